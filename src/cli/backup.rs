@@ -4,6 +4,7 @@ mod prune;
 mod replaced;
 mod restore;
 pub(super) mod rules;
+mod stopped;
 
 use std::path::{Path, PathBuf};
 
@@ -81,6 +82,9 @@ enum Action {
         #[arg(long, value_name = "ID", requires = "dir")]
         #[arg(value_parser = pontoon_config::parse_cluster_id)]
         replaced: Option<String>,
+        /// Read the disks of the stopped cluster in --dir, which must never run again
+        #[arg(long, hide = true, requires = "dir", conflicts_with = "replaced")]
+        stopped: bool,
     },
     /// List the backups in an archive and check that their chain is intact
     #[command(
@@ -316,9 +320,15 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
         Action::Archive {
             cluster,
             replaced: Some(id),
+            ..
         } => {
             replaced::archive(&cluster, &id).await?;
         }
+        Action::Archive {
+            cluster,
+            stopped: true,
+            ..
+        } => stopped::archive(&cluster).await?,
         Action::Archive { cluster, .. } => {
             let (repository, clients) = cluster.open().await?;
             let created = backup::archive(&repository, &clients).await?;

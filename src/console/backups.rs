@@ -14,6 +14,7 @@ mod restore;
 mod retention;
 mod rules;
 mod schedule;
+mod stopped;
 mod target;
 mod timelines;
 mod window;
@@ -54,7 +55,7 @@ const DAY_MS: i64 = 24 * 3600 * 1000;
 pub const GRACE_DAYS: u32 = pontoon_supervisor::replaced::GRACE_DAYS;
 /// [`GRACE_DAYS`] in milliseconds.
 pub const GRACE_MS: i64 = GRACE_DAYS as i64 * DAY_MS;
-/// How long a power-off or a deletion waits for the last writes to be archived.
+/// How long a service that is about to stop waits for the last writes to be archived.
 pub(crate) const FINAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the master key's file.
 pub const MASTER_KEY: &str = "master.key";

@@ -1,14 +1,11 @@
 //! Deleted services, which can be restored from their backups during the grace period.
 //!
 //! Invariants:
-//! - The log is archived before a service stops, so undeleting the service loses no writes. If that
-//!   archiving fails during a deletion, a `problem` event reports it. It is skipped if the service
-//!   has no primary.
+//! - Undeleting a service loses no writes, unless a user accepted that (see `deletion`).
 //! - An undeleted service is a fork with a new ID, endpoint, password and CA. The old password and
 //!   CA were destroyed with the data, and the old port may belong to another service by now.
 
 use serde::{Deserialize, Serialize};
-use tokio::time::error::Elapsed;
 use utoipa::ToSchema;
 
 use pontoon_control::model::{DesiredState, Service};
@@ -16,7 +13,7 @@ use pontoon_control::model::{DesiredState, Service};
 use crate::backups::{Base, FINAL_ARCHIVE_TIMEOUT};
 use crate::db::Tombstone;
 use crate::limits::DELETED_LISTED_MAX;
-use crate::{Console, Error, kubernetes, now_ms};
+use crate::{Console, kubernetes, now_ms};
 
 /// A deleted service that can still be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -89,7 +86,7 @@ impl Console {
     }
 
     /// Archives the last writes of a service that is about to be powered off or deleted. The
-    /// power-off or deletion proceeds even if archiving fails.
+    /// service stops even if archiving fails.
     pub(crate) async fn archive_before_stop(&self, service: &Service) {
         let id = service.id.as_str();
         if self.primary(id).is_err() {
@@ -102,33 +99,13 @@ impl Console {
         };
         let archived = tokio::time::timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
 
-        if service.wanted == DesiredState::Gone {
-            self.report_final_archive(id, archived);
-        } else if !matches!(archived, Ok(Ok(()))) {
-            // The nodes keep the log, and it is archived after the next power-on.
+        if !matches!(archived, Ok(Ok(()))) {
+            // The nodes keep the log. It is archived after the next power-on, or from their disks.
             tracing::warn!(
                 service = id,
                 ?archived,
-                "cannot archive the log before the power-off"
+                "cannot archive the log before the service stops"
             );
         }
-    }
-
-    /// Raises an event if the last writes of a service that is being deleted were not archived.
-    pub(crate) fn report_final_archive(
-        &self,
-        id: &str,
-        archived: Result<Result<(), Error>, Elapsed>,
-    ) {
-        let why = match archived {
-            Ok(Ok(())) => return,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("timed out after {} s", FINAL_ARCHIVE_TIMEOUT.as_secs()),
-        };
-        let text = format!(
-            "cannot archive the latest log before the deletion, so the backups lack the last \
-             writes: {why}"
-        );
-        self.note(Some(id), "problem", &text);
     }
 }

@@ -29,6 +29,8 @@ pub(crate) struct DetailedOverview {
     pub overview: Overview,
     /// The durability mode and the lag, sampled every 5 seconds; null without a primary.
     pub durability: Option<DurabilityStatus>,
+    /// Why the last writes cannot be archived, if that blocks the service's deletion.
+    pub deletion_blocked: Option<String>,
 }
 
 /// The most recent loss of asynchronous writes that has been handled for a cluster. Only a later

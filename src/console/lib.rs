@@ -26,6 +26,7 @@ pub mod catalog;
 pub mod compat;
 pub mod db;
 pub mod deleted;
+mod deletion;
 pub mod dns;
 mod durability;
 mod events;
@@ -412,6 +413,11 @@ impl Console {
                     || before.memory_mib != now.memory_mib
                     || before.restore != now.restore
                     || before.release != now.release;
+                let is_deleting = service.wanted == DesiredState::Gone;
+                let blocker = is_deleting.then(|| self.deletion_blocker(&service.id));
+                let blocked = blocker
+                    .flatten()
+                    .map(|cause| deletion::blocked_text(&service.id, &cause));
 
                 Overview {
                     health: match (service.wanted, overview.health) {
@@ -420,6 +426,7 @@ impl Console {
                         (_, health) => health,
                     },
                     doing: match (overview.doing.as_str(), self.imports.of(&service.id)) {
+                        _ if blocked.is_some() => blocked.unwrap_or_default(),
                         ("", Some(i)) => format!("importing from {}: {}", i.source, i.said),
                         ("", None) => String::new(),
                         // A killed restore can leave a stale progress file, so read it only during

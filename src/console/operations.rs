@@ -213,6 +213,7 @@ impl Operations {
     pub(crate) fn with_details(&self, overview: Overview) -> DetailedOverview {
         DetailedOverview {
             durability: self.console.durability(&overview.service.id),
+            deletion_blocked: self.console.deletion_blocker(&overview.service.id),
             overview,
         }
     }
@@ -230,7 +231,37 @@ impl Operations {
     /// # Errors
     /// Fails if the service is already being deleted.
     pub fn want(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
+        if wanted == DesiredState::Gone {
+            return self.delete(id, false);
+        }
         self.check_state_change(id, wanted)?;
+        self.set_wanted(id, wanted)
+    }
+
+    /// Deletes a service once its last writes are archived or, with `accepts_loss`, even if they
+    /// cannot be. Repeating the request makes a blocked deletion try again.
+    pub(crate) fn delete(&self, id: &str, accepts_loss: bool) -> Result<(), Error> {
+        self.check_state_change(id, DesiredState::Gone)?;
+        // Refuse now, because a service that is being deleted cannot be powered on or recovered.
+        if let Some(remote) = self.console.kubernetes.of(id)
+            && !accepts_loss
+            && self.service(id)?.wanted != DesiredState::Gone
+        {
+            remote.check_deletable()?;
+        }
+
+        self.console.prepare_deletion(id, accepts_loss)?;
+        if accepts_loss {
+            self.note(
+                Some(id),
+                "delete",
+                "accepted the loss of any writes that cannot be archived",
+            );
+        }
+        self.set_wanted(id, DesiredState::Gone)
+    }
+
+    fn set_wanted(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
         if self.console.store.want(id, wanted)? {
             let (kind, text) = match wanted {
                 DesiredState::On => ("power", "service powered on"),

@@ -336,6 +336,12 @@ impl Reconciler {
             return Ok(false);
         };
         let is_deleted = action == Action::Delete;
+        if is_deleted {
+            let archive = self.console.archive_stopped(&self.service);
+            if !self.console.clear_for_deletion(&id, archive).await? {
+                return Ok(false);
+            }
+        }
         self.execute(action, &view, deployment.as_ref())
             .await
             .map(|()| is_deleted)
@@ -529,7 +535,10 @@ impl Reconciler {
         let overview = Overview {
             service: self.service.clone(),
             health,
-            doing: action.map_or(String::new(), planner::doing),
+            doing: match action {
+                Some(Action::Delete) => "archiving the last writes, then deleting the data".into(),
+                action => action.map_or(String::new(), planner::doing),
+            },
             connection: deployment
                 .and_then(|p| p.connection.clone())
                 .map(|c| connection_of(c, &nodes, deployment.map_or("", |p| &p.name))),

@@ -76,6 +76,20 @@ impl StoppedNode {
         Ok(self.stored_digest)
     }
 
+    /// Archives the log entries that the archive lacks, without reading the store. This suits a
+    /// witness, whose store has no data. Fails if the log cannot continue the archive.
+    pub async fn archive_log(&self, repository: &Repository) -> anyhow::Result<Option<Manifest>> {
+        let added = offline::archive(repository, &self.log).await?;
+        let chain = repository.chain(0).await?;
+        let archived = chain.iter().map(|manifest| manifest.part.last).max();
+        ensure!(
+            archived >= self.last(),
+            "the log in {} does not continue the archive",
+            self.dir.display()
+        );
+        Ok(added)
+    }
+
     /// Archives the log entries that the archive lacks, preceded by a full backup if the log alone
     /// cannot continue the archive. Returns the manifests of the added files.
     pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {

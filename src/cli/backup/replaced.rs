@@ -10,7 +10,8 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use pontoon_node::stopped::StoppedNode;
-use pontoon_supervisor::replaced::{self, ReplacedCluster};
+use pontoon_supervisor::replaced;
+use pontoon_supervisor::status_file::node_dir;
 
 use super::SourceArgs;
 
@@ -33,7 +34,7 @@ pub(super) async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Resu
     let mut nodes = Vec::new();
     let mut failures = Vec::new();
     for id in cluster.unarchived_nodes() {
-        match open(cluster, id).await {
+        match open(&cluster.dir, cluster_id, id).await {
             Ok(node) => nodes.push(node),
             Err(error) => failures.push(format!("cannot read the disk of node {id}: {error:#}")),
         }
@@ -64,11 +65,12 @@ async fn lock(dir: &Path) -> std::io::Result<File> {
     }
 }
 
-async fn open(cluster: &ReplacedCluster, id: u64) -> anyhow::Result<StoppedNode> {
+/// Opens the disk of node `id` of the cluster in `dir`.
+pub(super) async fn open(dir: &Path, cluster_id: &str, id: u64) -> anyhow::Result<StoppedNode> {
     // If the node ran in a container, copy its data out of the volume first.
-    pontoon_supervisor::fetch(&cluster.dir, id).await?;
+    pontoon_supervisor::fetch(dir, id).await?;
 
-    let data = cluster.node_dir(id).join("data");
-    let cluster_id = cluster.spec.cluster_id.clone();
+    let data = node_dir(dir, id).join("data");
+    let cluster_id = cluster_id.to_string();
     tokio::task::spawn_blocking(move || StoppedNode::open(&data, &cluster_id)).await?
 }

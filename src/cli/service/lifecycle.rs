@@ -73,14 +73,22 @@ Examples:
     },
     /// Delete a service and its data
     ///
-    /// Its backups are kept for seven days, during which `pontoon service undelete` restores it.
-    #[command(after_help = "Example:\n  pontoon service delete sessions --yes --dir ./console")]
+    /// Its last writes are archived first. If that fails, its disks are kept until a retry succeeds
+    /// or you repeat the command with --accept-loss. Its backups are kept for seven days, during
+    /// which `pontoon service undelete` restores it.
+    #[command(after_help = "\
+Examples:
+  pontoon service delete sessions --yes --wait --dir ./console
+  pontoon service delete sessions --yes --accept-loss --dir ./console")]
     Delete {
         #[command(flatten)]
         one: ServiceSelector,
         /// Confirm that the data is deleted
         #[arg(long)]
         yes: bool,
+        /// Delete the service even if its last writes cannot be archived
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         wait: Wait,
     },
@@ -159,13 +167,19 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let text = format!("{service} is {state}");
             service.console.print(&overview, &text);
         }
-        Action::Delete { one, yes, wait } => {
+        Action::Delete {
+            one,
+            yes,
+            accept_loss,
+            wait,
+        } => {
             let service = one.find().await?;
             if !yes {
                 bail!("this deletes service {service} and its data; pass --yes to confirm");
             }
             let mark = wait.mark(&service).await?;
-            let overview = service.send(Method::DELETE, "", None).await?;
+            let query = if accept_loss { "?accept_loss=true" } else { "" };
+            let overview = service.send(Method::DELETE, query, None).await?;
             let text = match wait.until(&service, Goal::Deleted, mark).await? {
                 Some(_) => format!("{service} was deleted"),
                 None => format!("{service} is being deleted"),

@@ -2,7 +2,8 @@
 //!
 //! **Invariants**
 //! - The wait fails if the service stops making progress. The exception is copying data (a restore,
-//!   or a learner catching up), which has no default time limit unless a problem is reported.
+//!   a learner catching up, or archiving before a deletion), which has no default time limit unless
+//!   a problem is reported.
 //! - The error includes the cause, if the console's events or the nodes' logs show one.
 //! - A failed wait does not undo the change; the console keeps trying to complete it.
 
@@ -78,10 +79,13 @@ impl Goal {
         }
     }
 
-    /// Returns why the goal cannot be reached, if the service's desired state conflicts with it.
-    fn obstacle(self, overview: &Json) -> Option<&'static str> {
+    /// Returns why the goal cannot be reached, if that needs another request from the user.
+    fn obstacle(self, overview: &Json) -> Option<&str> {
         match (self, str_field(&overview["service"], "wanted")) {
-            (Goal::Deleted, _) => None,
+            (Goal::Deleted, _) => {
+                let is_blocked = overview["deletion_blocked"].is_string();
+                is_blocked.then(|| str_field(overview, "doing"))
+            }
             (_, "gone") => Some("it is being deleted"),
             (Goal::Off, "on") => Some("it was powered on again"),
             (Goal::Running | Goal::Restored, "off") => {
@@ -354,8 +358,10 @@ impl Watch {
 
     fn is_stuck(&self, now: Instant) -> bool {
         let is_catching_up = |node: &Json| node["answers"] == true && node["voter"] == false;
-        let is_copying =
-            is_restoring(&self.overview) || items(&self.overview["nodes"]).any(is_catching_up);
+        let is_archiving = str_field(&self.overview, "doing").starts_with("archiving");
+        let is_copying = is_archiving
+            || is_restoring(&self.overview)
+            || items(&self.overview["nodes"]).any(is_catching_up);
         let is_changing = str_field(&self.overview, "health") == "changing";
         match self.blocked_since() {
             Some(since) if is_copying => now - since >= STALL_TIMEOUT,

@@ -84,7 +84,11 @@ impl Console {
 
     /// Archives the last writes on the disks of replaced nodes, for the timeline `only` or else for
     /// all timelines.
-    async fn archive_replaced(&self, service: &Service, only: Option<&str>) -> Result<(), Error> {
+    pub(super) async fn archive_replaced(
+        &self,
+        service: &Service,
+        only: Option<&str>,
+    ) -> Result<(), Error> {
         let id = service.id.as_str();
         let dir = self.cluster_dir(id)?;
         let mut result = Ok(());

@@ -151,7 +151,7 @@ impl Monitor {
             _ => Expectation::Off,
         });
         if self.service.wanted == DesiredState::Gone {
-            return self.delete().await.map(|()| true);
+            return self.delete().await;
         }
 
         console.start_scheduled_upgrade(&mut self.service)?;
@@ -297,12 +297,16 @@ impl Monitor {
         Ok(())
     }
 
-    async fn delete(&mut self) -> anyhow::Result<()> {
+    /// Deletes the service, unless its last writes block that. Returns whether it is deleted.
+    async fn delete(&mut self) -> anyhow::Result<bool> {
         let id = &self.service.id;
         let name = &self.service.name;
         let text = match &self.remote.cluster {
             Some(cluster) => {
-                self.remote.archive_before_deletion(&self.console).await;
+                let archive = self.remote.archive_before_deletion(&self.console);
+                if !self.console.clear_for_deletion(id, archive).await? {
+                    return Ok(false);
+                }
                 cluster.api.delete_cache(id).await?;
                 let kept = match self.cache.as_ref().filter(|cache| cache.has_backups()) {
                     Some(_) => format!("; its backups are kept for seven days under the name {id}"),
@@ -318,7 +322,8 @@ impl Monitor {
 
         self.console.check_thresholds(id, None);
         self.note("delete", &text);
-        self.console.store.forget(id, now_ms() + GRACE_MS)
+        self.console.store.forget(id, now_ms() + GRACE_MS)?;
+        Ok(true)
     }
 
     /// Schedules the retry after an `error`. Raises one event when the problem has lasted for

@@ -18,7 +18,7 @@ use pontoon_kube::status::{BackupFile, RequestReport, condition};
 
 use super::manifest::Resource;
 use super::{Observed, Remote, Tunnel};
-use crate::backups::{Backup, FINAL_ARCHIVE_TIMEOUT};
+use crate::backups::Backup;
 use crate::limits::LOG_SHOWN_LEN;
 use crate::{Console, Error, now_ms};
 
@@ -30,6 +30,17 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// console sees it respond.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const NO_PRIMARY: &str = "in Kubernetes that needs a primary, and the service has none";
+
+/// Whether the cache has backups, and may have served. Without backups it cannot be undeleted.
+fn has_writes_to_archive(cache: &Resource) -> bool {
+    let status = &cache.status;
+    let was_archived = status.backup.as_ref().is_some_and(|b| !b.files.is_empty());
+    let is_starting = status.phase == "Starting" && status.primary.is_none();
+    let is_new = status.cluster_id.is_empty() || is_starting && !was_archived;
+    cache.has_backups() && !is_new
+}
 
 pub(super) fn require_backups(cache: &Resource) -> Result<(), Error> {
     if cache.has_backups() {
@@ -140,21 +151,39 @@ impl Remote {
         }
     }
 
+    /// Why the last writes cannot be archived, judging by the `Cache` as it was last read.
+    pub(crate) fn obstacle(&self) -> Option<&'static str> {
+        let cache = self.cache().ok()?;
+        (has_writes_to_archive(&cache) && cache.status.primary.is_none()).then_some(NO_PRIMARY)
+    }
+
+    /// Fails if a deletion could not archive the last writes.
+    pub(crate) fn check_deletable(&self) -> Result<(), Error> {
+        let Some(cause) = self.obstacle() else {
+            return Ok(());
+        };
+        Err(Error::Conflict(format!(
+            "cannot archive the last writes, so nothing was deleted: {cause}. Power the service on \
+             or recover it first, or accept the loss with --accept-loss (accept_loss=true)"
+        )))
+    }
+
     /// Archives the last writes of a service that is being deleted, so that undeleting it loses
     /// nothing. It polls the API server directly: the caller is the monitor, which cannot update
     /// the observed state during the call.
-    pub(crate) async fn archive_before_deletion(&self, console: &Console) {
+    pub(crate) async fn archive_before_deletion(&self, console: &Console) -> Result<(), Error> {
         let id = self.id.as_str();
+        let api = &self.cluster()?.api;
+        let Some(cache) = api.cache(id).await?.filter(has_writes_to_archive) else {
+            return Ok(());
+        };
+        if cache.status.primary.is_none() {
+            return Err(Error::Conflict(NO_PRIMARY.into()));
+        }
+
         let token = new_token();
         let started_ms = now_ms();
         let archive = async {
-            let api = &self.cluster()?.api;
-            let is_serving = |c: &Resource| c.has_backups() && c.status.primary.is_some();
-            // If the API server is unreachable, the deletion fails too and is retried.
-            if !matches!(api.cache(id).await, Ok(Some(cache)) if is_serving(&cache)) {
-                return Ok(());
-            }
-
             let patch = json!({ "metadata": { "annotations": { request::ARCHIVE: token } } });
             let mut cache = Some(api.patch_cache(id, &patch).await?);
             while let Some(now) = cache {
@@ -169,11 +198,11 @@ impl Remote {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 cache = api.cache(id).await?;
             }
-            Ok::<(), Error>(())
+            Ok(())
         };
 
-        let archived = timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
-        console.report_final_archive(id, archived);
+        let archived = timeout(ARCHIVE_TIMEOUT, archive).await;
+        archived.map_err(|_| still_requested("archiving", ARCHIVE_TIMEOUT))?
     }
 
     /// Records the verification of the newest full backup, if it has been verified. The operator

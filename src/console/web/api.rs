@@ -17,7 +17,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
-use pontoon_control::model::{Change, Create, DesiredState, Principal, Service};
+use pontoon_control::model::{Change, Create, Principal, Service};
 use pontoon_control::workload::Workload;
 
 use super::problem::{Body, ErrorBody, Path, Problem, Query};
@@ -321,16 +321,27 @@ async fn plan_change(
     Ok(Json(operations.plan_change(&id, &new.plan)?))
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DeletionOptions {
+    /// Delete the service even if its last writes cannot be archived.
+    accept_loss: Option<bool>,
+}
+
 /// Deletes a service and its data.
 ///
-/// Its backups are kept for seven days, during which the service can be restored.
-#[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
+/// Its last writes are archived first. If that fails, the disks are kept and the service's
+/// `deletion_blocked` gives the cause, until a retry succeeds or the request is repeated with
+/// `accept_loss`. The backups are kept for seven days, during which the service can be restored.
+#[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])),
+    params(("id" = String, Path), DeletionOptions),
     responses((status = 202, body = DetailedOverview), CommonErrors))]
 async fn delete(
     TokenUser(operations): TokenUser,
     Path(id): Path<String>,
+    Query(options): Query<DeletionOptions>,
 ) -> Result<(StatusCode, Json<DetailedOverview>), Problem> {
-    operations.want(&id, DesiredState::Gone)?;
+    operations.delete(&id, options.accept_loss == Some(true))?;
     Ok((
         StatusCode::ACCEPTED,
         Json(operations.detailed_overview(&id)?),

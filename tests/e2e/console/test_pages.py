@@ -159,7 +159,7 @@ def test_a_service_page(new_console, tmp_path):
     wait_for("the node to stop", lambda: me.get(path + "/users").status == 409)
     assert 'id="service-name"' in me.get(path + "/settings").source
     assert '<nav class="tabs"' in me.get(path + "/users").source
-    assert me.post(path, action="delete", name=" shop ").result == "shop was deleted."
+    assert me.post(path, action="delete", name=" shop ").result == "shop is being deleted."
 
 
 def test_the_pages_without_a_service(new_console):

@@ -121,8 +121,11 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         "delete" => {
             check_typed_name(fields, &name, "deleted").at("name")?;
-            operations.want(id, DesiredState::Gone)?;
-            return Ok(redirect_with_notice("/", &format!("{name} was deleted.")));
+            operations.delete(id, sent("accept_loss") == "true")?;
+            return Ok(redirect_with_notice(
+                "/",
+                &format!("{name} is being deleted."),
+            ));
         }
         other => return Err(unknown_action(other)),
     };

@@ -63,6 +63,12 @@ pub(super) fn delete_page(
 ) -> Result<Response, Error> {
     let name = changeable(caller, id)?.service.name;
     let path = Tab::Overview.path(id);
+    let blocker = caller.console().deletion_obstacle(id);
+    let (accept_loss, button) = match blocker {
+        Some(_) => ("true", "Delete and accept the loss"),
+        None => ("false", "Delete service"),
+    };
+
     let grace = plural(GRACE_MS.unsigned_abs() / DAY_MS, "day");
     let card = Confirmation {
         title: &format!("Delete {name}?"),
@@ -70,6 +76,14 @@ pub(super) fn delete_page(
             ul {
                 li { "All clients are disconnected, and the service's URI stops working for good." }
                 li { "Its nodes are deleted, together with the data on their disks." }
+                @if let Some(cause) = &blocker {
+                    li.problem {
+                        "The writes since its last backup are permanently lost, because they "
+                        "cannot be archived: " (cause) "."
+                    }
+                } @else {
+                    li { "Its last writes are archived first. If that fails, the disks are kept." }
+                }
                 li {
                     "If the service has backups, they are kept for " (grace) ". Until then you "
                     "can restore it from the list of services, with a new URI, password and CA "
@@ -78,9 +92,9 @@ pub(super) fn delete_page(
             }
         },
         action: &path,
-        hidden: &[("action", "delete")],
+        hidden: &[("action", "delete"), ("accept_loss", accept_loss)],
         type_name: Some(&name),
-        button: "Delete service",
+        button,
         cancel: &path,
     }
     .card(caller, form);

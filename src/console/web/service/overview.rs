@@ -106,6 +106,8 @@ fn summary(caller: &SessionUser, overview: &Overview) -> Markup {
     let path = Tab::Overview.path(&service.id);
     let plan = console.catalog().plan(&service.plan);
     let primary = overview.nodes.iter().find(|node| node.role == "primary");
+    let may_accept_loss = caller.operations.may(Role::Operator).is_ok()
+        && console.deletion_blocker(&service.id).is_some();
 
     html! {
         section.card.summary {
@@ -147,6 +149,10 @@ fn summary(caller: &SessionUser, overview: &Overview) -> Markup {
                         button name="action" value="on" { "Power on" }
                     }
                     a.button.plain.danger href={ (path) "/delete" } { "Delete" }
+                }
+            } @else if may_accept_loss {
+                div.actions {
+                    a.button.plain.danger href={ (path) "/delete" } { "Delete anyway" }
                 }
             }
         }

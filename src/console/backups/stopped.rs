@@ -1,0 +1,70 @@
+//! Archives the last writes of a service that is being deleted, from the disks of its nodes.
+//!
+//! The disks are read even if the primary's log was archived just before it stopped, because
+//! clients could write until then.
+//!
+//! Invariant: the nodes never run again afterwards, because the archive may then contain entries
+//! that they would discard as uncommitted.
+
+use pontoon_backup::stall::stalled;
+use pontoon_control::model::Service;
+use pontoon_supervisor::self_exec::watched;
+
+use crate::{Console, Error, now_ms};
+
+/// The per-service setting that is present once the disks are archived. An interrupted deletion may
+/// have left only a part of them, which must not be read again.
+const DISKS_ARCHIVED: &str = "disks-archived";
+
+impl Console {
+    /// Stops the nodes, and archives their writes and those of nodes that a restore replaced.
+    pub(crate) async fn archive_stopped(&self, service: &Service) -> Result<(), Error> {
+        let id = service.id.as_str();
+        let done = format!("{DISKS_ARCHIVED}/{id}");
+        let Some(timeline) = self.cluster_of(id) else {
+            return Ok(());
+        };
+        if self.store.setting(&done)?.is_some() {
+            return Ok(());
+        }
+
+        // Nodes outlive a supervisor that was killed.
+        self.provider.stop(id).await?;
+        let current = self.archive_current(id, &timeline).await;
+        current.and(self.archive_replaced(service, None).await)?;
+        Ok(self.store.set(&done, "")?)
+    }
+
+    async fn archive_current(&self, id: &str, timeline: &str) -> Result<(), Error> {
+        let dir = self.cluster_dir(id)?;
+        let spec = pontoon_supervisor::read_spec(&dir)?;
+        // A cluster that never had a primary has acknowledged no write.
+        if !spec.is_some_and(|spec| spec.formed) {
+            return Ok(());
+        }
+
+        let _guard = self.backup_locks.of(id).await;
+        // A store that is not mounted looks empty, and would be given a new archive.
+        let timelines = self.store.timelines(id)?;
+        if let Some((_, seen)) = timelines.iter().find(|(name, _)| name == timeline) {
+            self.chain(id, timeline, *seen).await?;
+        }
+
+        let args = [
+            "backup".into(),
+            "archive".into(),
+            "--stopped".into(),
+            format!("--store={}", self.backup_store_url(id)?),
+            format!("--master-key={}", self.archives.key_file.display()),
+            format!("--dir={}", dir.display()),
+        ];
+        watched(&args, stalled).await?;
+
+        if let Some(newest) = self.chain(id, timeline, 0).await?.last() {
+            self.store.archived(id, timeline, newest.number)?;
+            self.store
+                .set(&format!("archived/{id}"), &now_ms().to_string())?;
+        }
+        Ok(())
+    }
+}
