@@ -65,7 +65,11 @@ services:
         pontoon certs --dir /etc/pontoon --cluster-id "${PONTOON_CLUSTER_ID:-compose}" \
             --node 1 --node 2 --node 3 \
             --name "$$HOST" --name gateway --name node1 --name node2 --name node3
-        printf 'rediss://default:%s@%s:%s\n' "$$(cat /etc/pontoon/password)" "$$HOST" "$$PORT" > /etc/pontoon/uri
+        password=$$(cat /etc/pontoon/password)
+        case $$password in *[!A-Za-z0-9]*)
+            password=$$(printf %s "$$password" | od -An -v -tx1 | tr -d '\n' | tr ' ' %)
+        esac
+        printf 'rediss://default:%s@%s:%s\n' "$$password" "$$HOST" "$$PORT" > /etc/pontoon/uri
     environment: { HOST: "${PONTOON_HOST:-localhost}", PORT: "${PONTOON_PORT:-6379}" }
     restart: "no"
     healthcheck: { disable: true }

@@ -7,3 +7,4 @@ pub mod limits;
 pub mod socket;
 pub mod tls;
 pub mod transport;
+pub mod uri;

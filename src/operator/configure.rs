@@ -14,6 +14,7 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_kube::names::{CLIENT_PORT, reason, request};
 use pontoon_kube::spec::PASSWORD_OVERLAP_SECONDS;
 use pontoon_net::tls::peer::Credentials;
+use pontoon_net::uri::service_uri;
 use pontoon_resp::Value;
 
 use crate::certificates;
@@ -29,9 +30,7 @@ use crate::state::AppliedSetting;
 const USER_SECRET_TTL: Duration = Duration::from_secs(15);
 
 fn uri(password: &str, host: &str) -> String {
-    let encoded: String = url::form_urlencoded::byte_serialize(password.as_bytes()).collect();
-    let encoded = encoded.replace('+', "%20");
-    format!("rediss://default:{encoded}@{host}:{CLIENT_PORT}")
+    service_uri("default", password, host, CLIENT_PORT)
 }
 
 impl Pass<'_> {

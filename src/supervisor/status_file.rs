@@ -12,6 +12,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use pontoon_admin_client::Topology;
+use pontoon_net::uri::service_uri;
 
 use super::cluster_dir::ClusterDir;
 use super::container::unreachable_since;
@@ -184,7 +185,7 @@ impl StatusFile {
 
         let host = spec.host();
         let port = spec.port;
-        let uri = |port: u16| format!("rediss://default:{password}@{host}:{port}");
+        let uri = |port: u16| service_uri("default", password, &host, port);
         StatusFile {
             uri: uri(port),
             replica_uri: Some(uri(spec.replica_port)),

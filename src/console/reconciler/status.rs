@@ -4,6 +4,7 @@
 use pontoon_control::colocation::sharing;
 use pontoon_control::model::{Connection, Node};
 use pontoon_control::planner::ServiceStatus;
+use pontoon_net::uri::service_uri;
 
 use crate::Console;
 use crate::provider::{DeployedNode, Deployment};
@@ -11,11 +12,8 @@ use crate::provider::{DeployedNode, Deployment};
 /// Adds the replica and DNS URIs to the `published` connection details. `name` is the domain name
 /// in the service's certificates.
 pub(crate) fn connection_of(published: Connection, nodes: &[Node], name: &str) -> Connection {
-    let uri = |host: &str, port: &str| {
-        let user = &published.user;
-        let password = &published.password;
-        format!("rediss://{user}:{password}@{host}:{port}")
-    };
+    let uri =
+        |host: &str, port: &str| service_uri(&published.user, &published.password, host, port);
     let standby = nodes.iter().find(|n| n.role == "standby" && n.answers);
     let by_name =
         |host: String| (!name.is_empty()).then(|| uri(&host, &published.port.to_string()));
