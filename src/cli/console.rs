@@ -21,7 +21,7 @@ use pontoon_common::telemetry;
 use pontoon_common::{lock_file, secret};
 use pontoon_console::backups::{Archives, MASTER_KEY};
 use pontoon_console::dns::{self, Dns};
-use pontoon_console::provider::Local;
+use pontoon_console::provider::{Local, PortRange, set_port_range};
 use pontoon_console::webhooks::{self, Hooks};
 use pontoon_console::{CATALOG, Console, acme, auth, proxy, web};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
@@ -49,6 +49,8 @@ Examples:
       --trusted-proxy 127.0.0.1
   pontoon console --dir ./console --tls-cert chain.pem --tls-key key.pem
   pontoon console --dir ./console --service-host cache.example.com
+  pontoon console --dir ./second --listen 127.0.0.1:8444 \\
+      --service-ports 9000-9099
   pontoon console --dir ./console --engines ./engines.toml
   pontoon console --dir ./console --engines ./engines.toml --check
   pontoon console --dir ./console --dns 0.0.0.0:53 --zone cache.example.com
@@ -140,6 +142,12 @@ pub(super) struct Args {
     /// [default: 0.0.0.0, or 127.0.0.1 with --dns]
     #[arg(long, value_name = "ADDR", env = "PONTOON_SERVICE_BIND")]
     bind: Option<IpAddr>,
+    /// Ports for the endpoints of new services; give each console on a host its own range
+    /// [default: 7100-9899]
+    ///
+    /// A service's replica endpoint gets the port 10000 higher, if that is free.
+    #[arg(long, value_name = "FIRST-LAST", env = "PONTOON_SERVICE_PORTS")]
+    service_ports: Option<PortRange>,
     #[command(flatten)]
     endpoint: EndpointArgs,
     #[command(flatten)]
@@ -403,7 +411,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
             Some(options) => options.endpoint(&dir, &authority)?,
             None => Endpoint::from(args.endpoint).checked()?,
         };
-        let provider = Arc::new(Local::new(dir.join("services"), bind, endpoint)?);
+        let mut provider = Local::new(dir.join("services"), bind, endpoint)?;
+        set_port_range(&mut provider, args.service_ports.unwrap_or_default());
+        let provider = Arc::new(provider);
         let engines = engines.as_deref();
         let dns = dns_options.clone();
         let console =

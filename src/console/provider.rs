@@ -7,6 +7,7 @@
 mod applied_plan;
 mod host;
 mod local;
+mod ports;
 mod request;
 
 use std::path::PathBuf;
@@ -23,7 +24,8 @@ use pontoon_net::tls::peer::Files;
 use super::ProviderConfig;
 use crate::catalog::Plan;
 
-pub use local::Local;
+pub use local::{Local, set_port_range};
+pub use ports::{InvalidPortRange, PortRange};
 pub use request::{ForkOptions, RestoreRequest, RestoreTo};
 
 /// The infrastructure on which services run.

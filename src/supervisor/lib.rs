@@ -51,8 +51,8 @@ pub use process::Identity as ProcessIdentity;
 pub use replica_port::SERVICE_PORTS;
 pub use run::run;
 pub use spec::{
-    ExternalCert, Node as NodeSpec, Spec, SpecOverrides, free_ports, new_cluster_id, read_spec,
-    refuse_copies, replace,
+    ExternalCert, Node as NodeSpec, Spec, SpecOverrides, ephemeral_ports, free_ports,
+    neighbor_ports, new_cluster_id, read_spec, refuse_copies, replace,
 };
 pub use status_file::StatusFile;
 

@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 
 use crate::spec::{Spec, ephemeral_ports, free_port, neighbor_ports};
 
-/// The ports that a console gives to service endpoints.
+/// The ports that a console gives to service endpoints by default.
 pub const SERVICE_PORTS: Range<u16> = 7_100..9_900;
 /// The distance from a service port to its preferred replica port.
 const OFFSET: u16 = 10_000;

@@ -26,9 +26,9 @@ use super::container::{Placement, without_refusals};
 use super::docker_host::{DockerHosts, NodePlacement, check_docker_hosts};
 use super::{Error, replica_port};
 
-pub use ports::free_ports;
+pub(crate) use ports::free_port;
 use ports::{check_console, service_port_at};
-pub(crate) use ports::{ephemeral_ports, free_port, neighbor_ports};
+pub use ports::{ephemeral_ports, free_ports, neighbor_ports};
 
 /// Checks a node's configuration before it is written.
 pub(crate) type ConfigCheck = fn(&pontoon_config::Node) -> anyhow::Result<()>;

@@ -13,6 +13,7 @@ use pontoon_common::{input, lock_file, preflight};
 use pontoon_console::backups::MASTER_KEY;
 use pontoon_console::catalog::Catalog;
 use pontoon_console::db::Store;
+use pontoon_console::provider::PortRange;
 use pontoon_net::tls::ca::{Authority, CA_CERT, CA_KEY};
 use pontoon_net::tls::check;
 use pontoon_net::tls::files::{self, Pair};
@@ -101,6 +102,15 @@ pub(super) fn required(args: &Args) -> anyhow::Result<()> {
 /// Checks the options that only some services or clients need. At startup, a failure is only a
 /// warning, because the console must still repair the other services.
 pub(super) fn advisable(args: &Args) -> anyhow::Result<()> {
+    if let Some(PortRange(ports)) = &args.service_ports {
+        let (low, high) = pontoon_supervisor::ephemeral_ports().into_inner();
+        ensure!(
+            *ports.end() < low || *ports.start() > high,
+            "--service-ports overlaps net.ipv4.ip_local_port_range ({low} to {high}), so an \
+             outgoing connection can take a service's port; choose ports outside that range"
+        );
+    }
+
     if let Some(ip) = args.bind {
         with_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
     }

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,11 +25,13 @@ use pontoon_net::tls::files::Pair;
 use pontoon_supervisor::self_exec::{asked, watched};
 use pontoon_supervisor::status_file::{self, StatusFile};
 use pontoon_supervisor::{
-    Cluster, Endpoint, Error, Plan, PlanChange, SERVICE_PORTS, SpecOverrides, credentials, replaced,
+    Cluster, Endpoint, Error, Plan, PlanChange, SpecOverrides, credentials, neighbor_ports,
+    replaced,
 };
 
 use super::applied_plan::{self, AppliedPlan};
 use super::host::{self, Host};
+use super::ports::{PortRange, Ports};
 use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider, RestorePoint};
 use crate::limits::LOG_SHOWN_LEN;
 use crate::{ProviderConfig, catalog};
@@ -48,6 +50,12 @@ pub struct Local {
     dir: PathBuf,
     bind: IpAddr,
     endpoint: Endpoint,
+    ports: Ports,
+}
+
+/// Sets the ports that new services get. Existing services keep theirs.
+pub fn set_port_range(provider: &mut Local, range: PortRange) {
+    provider.ports.range = range;
 }
 
 /// A Docker host's name for display, with its zone.
@@ -84,11 +92,15 @@ impl Local {
             }
         }
 
-        Ok(Local {
+        let local = Local {
             dir,
             bind,
             endpoint,
-        })
+            ports: Ports::default(),
+        };
+        let used: Vec<u16> = local.found()?.iter().map(|service| service.port).collect();
+        local.ports.claim_only(&used);
+        Ok(local)
     }
 
     fn service_dir(&self, id: &str) -> PathBuf {
@@ -619,12 +631,10 @@ impl Provider for Local {
     }
 
     fn port(&self, taken: &[u16]) -> anyhow::Result<u16> {
-        let is_free = |p: &u16| !taken.contains(p) && TcpListener::bind((self.bind, *p)).is_ok();
-        let first = SERVICE_PORTS.start;
-        let last = SERVICE_PORTS.end - 1;
-        (first..=last)
-            .find(is_free)
-            .with_context(|| format!("no free port between {first} and {last}"))
+        self.ports.claim_only(taken);
+        // The range may include the node and replica ports of services that are powered off.
+        let taken = [taken, &neighbor_ports(&self.service_dir("new"))].concat();
+        self.ports.choose(self.bind, &taken)
     }
 }
 

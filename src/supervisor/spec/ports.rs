@@ -17,7 +17,7 @@ const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The ports of the clusters in sibling directories of `dir`, such as a console's services. The
 /// ports of a stopped cluster look free, but it will need them again.
-pub(crate) fn neighbor_ports(dir: &Path) -> Vec<u16> {
+pub fn neighbor_ports(dir: &Path) -> Vec<u16> {
     let beside = dir.parent().and_then(|all| std::fs::read_dir(all).ok());
     let entries = beside.into_iter().flatten().flatten();
     let specs = entries.filter_map(|entry| read_spec(&entry.path()).ok()?);
@@ -67,7 +67,7 @@ pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
 }
 
 /// The ports that the kernel gives to outgoing connections.
-pub(crate) fn ephemeral_ports() -> RangeInclusive<u16> {
+pub fn ephemeral_ports() -> RangeInclusive<u16> {
     let range =
         std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut ends = range
