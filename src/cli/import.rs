@@ -1,15 +1,24 @@
 //! `pontoon import`: the flags, signals and exit code. `pontoon_migrate::import` does the work.
 //!
 //! **Invariant**: the exit code is 0 only if all data was imported (or, in a dry run, would be).
+//! If an import ends early after it has changed the service, the error says what is left there.
 
 mod signals;
 mod source_args;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use anyhow::anyhow;
+
 use pontoon_common::input::{BYTE, size};
-use pontoon_migrate::import::{ExistingData, Import, Options, Signals, dry_run};
+use pontoon_migrate::import::{
+    Audience, Changes, ExistingData, Import, Leftovers, Options, Signals, dry_run,
+};
 use pontoon_term::{ExitStatus, Output, print};
 
 use self::source_args::{ConnectionArgs, LiveArgs};
+use super::failure;
 use super::service_args::ServiceArgs;
 
 /// Import RDB or append-only files, or a running Redis or Valkey, into a service
@@ -41,7 +50,7 @@ Examples:
       --ca ca.pem --output json
   pontoon import redis://:PASSWORD@old:6379 --follow --dir ./cluster
 
-Exit codes: 0 complete; 1 failed; 3 finished but incomplete (see the report).")]
+Exit codes: 0 complete; 1 failed or stopped; 3 finished but incomplete (see the report).")]
 pub(super) struct Args {
     /// A file, a directory, - for standard input, or redis://[user:password@]host:port (rediss://
     /// for TLS; also valkey:// and valkeys://)
@@ -107,6 +116,7 @@ impl Args {
             connection: self.connection.to_options(),
             live: self.live.to_options(),
             samples: self.samples,
+            leftovers: Leftovers::default(),
         }
     }
 }
@@ -125,15 +135,45 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     let import = Import::connect(&options)?;
+    let existing_data = options.existing_data;
+    let audience = if args.attached {
+        Audience::Console
+    } else {
+        Audience::CommandLine
+    };
+    let interruption = move |changes: &Changes| {
+        if changes.is_empty() {
+            return anyhow!("interrupted by a signal; the service was not changed");
+        }
+        changes.explain(anyhow!("interrupted by a signal"), existing_data, audience)
+    };
+
     let signals = Signals::default();
+    // `signals.stop` does not show this, because a shard that fails sets it too.
+    let was_interrupted = Arc::new(AtomicBool::new(false));
     if import.is_live() {
         if args.attached {
             signals::exit_with_parent();
         }
-        signals::listen(&signals, args.follow)?;
+        signals::listen(&signals, was_interrupted.clone(), args.follow)?;
+    } else {
+        // Reading a pipe can block for any time, so exit without waiting for the import.
+        let leftovers = options.leftovers.clone();
+        let output = args.output;
+        signals::on_shutdown(move || {
+            let changes = leftovers.lock();
+            failure::report(output, &interruption(&changes));
+            std::process::exit(1);
+        })?;
     }
 
-    let report = import.run(&signals)?;
+    let report = import.run(&signals).map_err(|error| {
+        let changes = options.leftovers.lock();
+        if was_interrupted.load(Relaxed) {
+            return interruption(&changes);
+        }
+        changes.explain(error, existing_data, audience)
+    })?;
     print(args.output, || report.text(), || report.json());
     Ok(exit_status(report.is_clean()))
 }

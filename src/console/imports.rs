@@ -305,7 +305,11 @@ impl Console {
             Some(0) => Ok(Outcome::Complete(summary(report.as_ref(), true))),
             Some(3) => Ok(Outcome::Incomplete(summary(report.as_ref(), false))),
             Some(_) => anyhow::bail!("{last}"),
-            None => anyhow::bail!("the process was killed ({status})"),
+            None => anyhow::bail!(
+                "the process was killed ({status}); the service may hold partial data; start the \
+                 import again to resume it or, if that is refused, with the option to replace the \
+                 existing data"
+            ),
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod dry_run;
 mod file;
+mod leftovers;
 mod live;
 mod loader;
 mod options;
@@ -21,6 +22,7 @@ mod verify;
 use pontoon_psync::{Conn, Uri};
 
 pub use self::dry_run::{Preview, dry_run};
+pub use self::leftovers::{Audience, Changes, Leftovers};
 pub use self::options::{AddressMapping, ExistingData, LiveOptions, Method, Options, Signals};
 pub use self::report::Report;
 pub use self::source_options::SourceOptions;
@@ -54,7 +56,8 @@ impl<'a> Import<'a> {
     /// Copies the data and compares the result with the source.
     ///
     /// # Errors
-    /// Fails if the import fails or is stopped. Keys that were already written remain.
+    /// Fails if the import fails or is stopped. Keys that were already written remain, and
+    /// [`Options::leftovers`] describes them.
     pub fn run(self, signals: &Signals) -> anyhow::Result<Report> {
         match &self.source_uri {
             Some(uri) => live::run(self.options, uri, self.service, signals),

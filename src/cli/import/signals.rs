@@ -4,31 +4,52 @@
 //! because an unhandled SIGUSR1 would kill the process.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
 
 use pontoon_migrate::import::Signals;
 
-/// Sets `signals.stop` on a shutdown signal, and `signals.cut_over` on SIGUSR1 or, with `follow` on
-/// a terminal, when the user presses Enter.
-pub(super) fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let flags = signals.clone();
+/// Calls `handler` in another thread when a shutdown signal arrives. Returns the handle of a
+/// runtime that lasts until then.
+pub(super) fn on_shutdown(handler: impl FnOnce() + Send + 'static) -> anyhow::Result<Handle> {
     let runtime = pontoon_term::runtime(1)?;
-    let (mut usr1, shutdown) = {
+    let handle = runtime.handle().clone();
+    let shutdown = {
         let _guard = runtime.enter();
-        let usr1 = signal(SignalKind::user_defined1())?;
-        (usr1, pontoon_term::shutdown_signal())
+        pontoon_term::shutdown_signal()
     };
 
-    let cut_over = flags.cut_over.clone();
+    std::thread::spawn(move || {
+        let _ = runtime.block_on(shutdown);
+        handler();
+    });
+    Ok(handle)
+}
+
+/// Sets `was_interrupted` and `signals.stop` on a shutdown signal. Sets `signals.cut_over` on
+/// SIGUSR1 or, with `follow` on a terminal, when the user presses Enter.
+pub(super) fn listen(
+    signals: &Signals,
+    was_interrupted: Arc<AtomicBool>,
+    follow: bool,
+) -> anyhow::Result<()> {
+    let stop = signals.stop.clone();
+    let runtime = on_shutdown(move || {
+        was_interrupted.store(true, Relaxed);
+        stop.store(true, Relaxed);
+    })?;
+
+    let mut usr1 = {
+        let _guard = runtime.enter();
+        signal(SignalKind::user_defined1())?
+    };
+    let cut_over = signals.cut_over.clone();
     runtime.spawn(async move {
         usr1.recv().await;
         cut_over.store(true, Relaxed);
-    });
-    std::thread::spawn(move || {
-        let _ = runtime.block_on(shutdown);
-        flags.stop.store(true, Relaxed);
     });
 
     if follow && io::IsTerminal::is_terminal(&io::stdin()) {

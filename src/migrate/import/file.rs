@@ -217,7 +217,7 @@ pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report
 
     let evicted_before = evicted_keys(&mut service)?;
     let now = ServiceTime::read(&mut service).now_ms();
-    let mut loader = Loader::new(service);
+    let mut loader = Loader::new(service, &options.leftovers);
     let mut samples = Samples::new(options.samples);
     let mut meter = Meter::new();
     let found = files.read(now, &mut |item| {

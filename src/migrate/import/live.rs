@@ -61,6 +61,7 @@ pub(crate) fn run(
     report.method = Some("psync");
 
     if let Some(checkpoint) = checkpoint(options, &mut service)? {
+        options.leftovers.lock().is_resumable = true;
         ensure!(
             options.live.method != Method::Scan,
             "the service holds an interrupted import that used PSYNC; resume it without --method \

@@ -19,6 +19,7 @@ use pontoon_keyspace::types::Limits;
 use pontoon_psync::Conn;
 use pontoon_resp as resp;
 
+use super::leftovers::Leftovers;
 use super::pieces;
 use super::report::Report;
 use super::verify::Samples;
@@ -33,7 +34,7 @@ const BATCH_REQUESTS: usize = 2048;
 const MSET_KEYS_MAX: usize = 128;
 const MSET_PAIR_LEN_MAX: usize = 512;
 
-const CONNECTION_LOST: &str = "lost the connection to the service";
+pub(crate) const CONNECTION_LOST: &str = "lost the connection to the service";
 
 /// Error codes that abort the import, because the service would reject every further write too.
 const FATAL_ERRORS: [&str; 7] = [
@@ -79,10 +80,11 @@ pub(crate) struct Loader {
     /// it. `finish` deletes these keys.
     partial: BTreeSet<(u32, Vec<u8>)>,
     limits: Limits,
+    leftovers: Leftovers,
 }
 
 impl Loader {
-    pub(crate) fn new(service: Conn) -> Loader {
+    pub(crate) fn new(service: Conn, leftovers: &Leftovers) -> Loader {
         Loader {
             service,
             db: None,
@@ -93,6 +95,7 @@ impl Loader {
             unsent: 0,
             partial: BTreeSet::new(),
             limits: Limits::default(),
+            leftovers: leftovers.clone(),
         }
     }
 
@@ -127,6 +130,8 @@ impl Loader {
         if !self.select(key.db, &key.key, report)? {
             return Ok(());
         }
+
+        self.leftovers.lock().keys += 1;
 
         let db = key.db;
         let name = &key.key;
@@ -208,6 +213,7 @@ impl Loader {
     /// # Errors
     /// Fails in the same cases as [`Loader::put`].
     pub(crate) fn function(&mut self, code: &[u8], report: &mut Report) -> anyhow::Result<()> {
+        self.leftovers.lock().has_started = true;
         let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", code];
         self.request(&words, Pending::Function, report)
     }

@@ -8,6 +8,7 @@ use anyhow::{bail, ensure};
 
 use pontoon_psync::{Conn, Uri};
 
+use super::leftovers::Leftovers;
 use super::source_options::SourceOptions;
 use crate::service::Service;
 
@@ -28,6 +29,8 @@ pub struct Options {
     pub live: LiveOptions,
     /// The minimum number of values to compare at the end.
     pub samples: usize,
+    /// Where the import records what it has changed in the service.
+    pub leftovers: Leftovers,
 }
 
 impl Options {
@@ -75,6 +78,7 @@ impl Options {
     /// Empties the service or checks that it is empty, according to [`ExistingData`].
     pub(crate) fn prepare_service(&self, service: &mut Conn) -> anyhow::Result<()> {
         if self.flushes() {
+            self.leftovers.lock().was_flushed = true;
             service.ask(&[b"FLUSHALL"])?;
             return Ok(());
         }

@@ -16,7 +16,6 @@ use super::compare;
 use super::indexes::Indexes;
 use super::pause::Pause;
 use super::session::{Follow, Session, Shard};
-use super::topology::HOW_TO_RESUME;
 use crate::import::options::Signals;
 use crate::import::report::Report;
 use crate::read::fetched::Fetched;
@@ -166,7 +165,7 @@ fn check_primaries<'a>(
             follower.finish()?;
             bail!(
                 "cut-over refused: the source is a replica, and its primary {primary} would keep \
-                 accepting writes; {HOW_TO_RESUME} and with the primary as the source"
+                 accepting writes; use the primary as the source"
             );
         }
     }

@@ -26,8 +26,7 @@ use super::requests::{self, ShardEffect};
 use super::resync::Resync;
 use super::session::{self, Follow, Shard};
 use super::slots::Slots;
-use super::topology::HOW_TO_RESUME;
-use crate::import::loader::is_fatal;
+use crate::import::loader::{CONNECTION_LOST, is_fatal};
 use crate::read::reply::RESHARDED;
 use crate::service::select_database;
 
@@ -52,6 +51,8 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// If the source deletes a key or field with at most this many milliseconds left to live, the
 /// deletion counts as an expiration and not as a client's write.
 const EXPIRY_SLACK_MS: i64 = 100;
+
+const INTERRUPTED: &str = "replication was interrupted";
 
 /// Applies the source's changes to the service.
 pub(crate) struct Follower<'a> {
@@ -87,7 +88,7 @@ impl<'a> Follow<'a> for Follower<'a> {
 
     fn check_stop(&self) -> anyhow::Result<()> {
         if self.shard.session.topology.is_stopped() {
-            bail!("stopped at offset {}; {HOW_TO_RESUME}", self.applied.offset);
+            bail!("stopped at offset {}", self.applied.offset);
         }
         Ok(())
     }
@@ -161,7 +162,7 @@ impl<'a> Follower<'a> {
         let info = self.shard.control.replication();
         let source_offset = info.and_then(|info| info.offset(&self.source.place().id));
         (self.source_offset, self.last_poll) =
-            (source_offset.with_context(interrupted)?, Instant::now());
+            (source_offset.context(INTERRUPTED)?, Instant::now());
         Ok(())
     }
 
@@ -189,7 +190,7 @@ impl<'a> Follower<'a> {
             }
             ensure!(
                 last_progress.elapsed() < STALL_TIMEOUT,
-                "the source's last changes did not arrive; {HOW_TO_RESUME}"
+                "the source's last changes did not arrive"
             );
         }
     }
@@ -206,8 +207,8 @@ impl<'a> Follower<'a> {
             has_work = resync.is_due(position.offset) && !self.source.within();
         }
 
-        self.source.alive().with_context(interrupted)?;
-        let has_work = has_work || self.source.wait().with_context(interrupted)?;
+        self.source.alive().context(INTERRUPTED)?;
+        let has_work = has_work || self.source.wait().context(INTERRUPTED)?;
         while let Some(event) = self.source.next_told()? {
             if let ReplEvent::Change(change) = event {
                 self.install(self.source.place().offset - 1)?;
@@ -287,7 +288,7 @@ impl<'a> Follower<'a> {
         self.shard.report.changes += 1;
         session::sweep(&mut self.shard.loader.service, db, |_, keys| {
             keys.retain(|key| slots.holds(key));
-            self.source.alive().with_context(interrupted)
+            self.source.alive().context(INTERRUPTED)
         })
     }
 
@@ -439,9 +440,7 @@ impl<'a> Follower<'a> {
 
     fn reply(&mut self) -> anyhow::Result<Value> {
         let reply = self.shard.loader.service.reply();
-        match reply
-            .with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?
-        {
+        match reply.context(CONNECTION_LOST)? {
             Value::Error(error) if is_fatal(&error) => {
                 bail!("the service refuses changes: {error}")
             }
@@ -464,12 +463,8 @@ impl<'a> Follower<'a> {
     /// Checks that the import still holds its lease, then saves the applied offset in the service.
     fn checkpoint(&mut self) -> anyhow::Result<()> {
         let saved = self.shard.save(Some(self.applied.clone()));
-        saved.with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?;
+        saved.context(CONNECTION_LOST)?;
         (self.last_checkpoint, self.dirty) = (Some(Instant::now()), false);
         Ok(())
     }
-}
-
-fn interrupted() -> String {
-    format!("replication was interrupted ({HOW_TO_RESUME})")
 }

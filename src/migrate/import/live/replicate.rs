@@ -153,7 +153,6 @@ fn load_snapshot<'a>(
     mut source: Source,
     spooled: Option<Spooled>,
 ) -> anyhow::Result<Follower<'a>> {
-    let open = || session.topology.options.service.open().map(Loader::new);
     let mut report = Report::new(String::new());
     // Take no samples while loading: the data keeps changing, so the final comparison chooses its
     // own keys.
@@ -162,14 +161,14 @@ fn load_snapshot<'a>(
 
     let mut loader;
     if let Some(Spooled { file, .. }) = spooled {
-        loader = open()?;
+        loader = session.open_loader()?;
         let len = file.metadata()?.len();
         let file = BufReader::new(KeepAlive(&mut source, file));
         let mut reader = Reader::new(file, Limits::default())?;
         load(&mut reader, &mut loader, &mut report, &mut unused, len, now)?;
     } else {
         let data = source.copy_begins()?;
-        loader = open()?;
+        loader = session.open_loader()?;
         let mut reader = Reader::new(&mut source, Limits::default()).context(UNREADABLE)?;
         load(
             &mut reader,
@@ -222,7 +221,7 @@ pub(crate) fn resume(
     let followers = session.start(sources, |index, (source, saved)| {
         let mut report = Report::new(String::new());
         report.resume(saved.place.offset, saved.unapplied);
-        let loader = Loader::new(topology.options.service.open()?);
+        let loader = session.open_loader()?;
         let mut shard = Shard::open(&session, index, loader, report)?;
         // A new replication ID means a failover at the source. Compare every value then, because
         // the service may hold changes from the old primary that the new primary never received.

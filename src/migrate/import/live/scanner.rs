@@ -31,7 +31,6 @@ use super::notifications::{CallCounts, Coverage, Feed, KeySet};
 use super::requests::KeyName;
 use super::session::{Follow, Session, Shard};
 use super::topology::{Node, TICK, Topology};
-use crate::import::loader::Loader;
 use crate::import::options::Signals;
 use crate::import::report::Report;
 use crate::import::verify::Samples;
@@ -47,7 +46,7 @@ const CHANGES_PER_KEY_MAX: usize = 4;
 /// still holds the import lease.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-const STOPPED: &str = "stopped; an import by SCAN cannot resume, so start over with --flush";
+const STOPPED: &str = "stopped";
 const NO_COUNTER: &str = "the source's INFO has no write counter, so writes during the final pass \
                           cannot be ruled out; stop the writers and use --writers-stopped";
 
@@ -208,7 +207,7 @@ struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     fn open(session: &'a Session<'a>, index: usize) -> anyhow::Result<Scanner<'a>> {
-        let loader = Loader::new(session.topology.options.service.open()?);
+        let loader = session.open_loader()?;
         Ok(Scanner {
             shard: Shard::open(session, index, loader, Report::new(String::new()))?,
             feed: None,

@@ -108,9 +108,16 @@ impl<'a> Session<'a> {
             options.prepare_service(&mut service)?;
         }
         if !options.merges() {
+            options.leftovers.lock().has_started = true;
             session.write_checkpoint(&mut service, COPYING)?;
         }
         Ok(session)
+    }
+
+    /// Opens a connection for writing keys to the service.
+    pub(crate) fn open_loader(&self) -> anyhow::Result<Loader> {
+        let options = self.topology.options;
+        Ok(Loader::new(options.service.open()?, &options.leftovers))
     }
 
     /// Returns the time up to which the source's keys are skipped as expired. Returns 0 (skip none)
@@ -150,7 +157,9 @@ impl<'a> Session<'a> {
         };
         let layout = self.topology.layout();
         let checkpoint = ImportCheckpoint { layout, shards }.text();
-        self.write_checkpoint(service, checkpoint.as_bytes())
+        self.write_checkpoint(service, checkpoint.as_bytes())?;
+        self.topology.options.leftovers.lock().is_resumable = true;
+        Ok(())
     }
 
     fn write_checkpoint(&self, service: &mut Conn, value: &[u8]) -> anyhow::Result<()> {

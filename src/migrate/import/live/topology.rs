@@ -24,8 +24,6 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of shards in a source cluster. Each shard needs a few threads and connections.
 const SHARDS_MAX: usize = 256;
 
-pub(crate) const HOW_TO_RESUME: &str = "to resume, run the same command again without --flush";
-
 /// A server that is imported.
 pub(crate) struct Node {
     pub uri: Uri,
@@ -98,7 +96,7 @@ impl<'a> Topology<'a> {
 
         if seed.is_shard {
             topology.nodes = topology.shards(&mut seed.conn, &node.uri)?;
-            topology.check_shards("wait until the cluster is stable, and try again")?;
+            topology.check_shards("; wait until the cluster is stable, and try again")?;
             return Ok(topology);
         }
 
@@ -231,26 +229,21 @@ impl<'a> Topology<'a> {
     /// Fails if the source's Sentinel or cluster has failed over, or slots have moved, since
     /// discovery.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        let advice = format!("if the import uses PSYNC: {HOW_TO_RESUME}");
         if let Some(Sentinel { uri, name }) = &self.sentinel {
             let mut sentinel = self.connect(uri)?;
             let old = &self.nodes[0].uri;
             let new = self.primary_of(&mut sentinel, name, old)?;
-            ensure!(
-                new == *old,
-                "the source has failed over to {}; {advice}",
-                new.shown()
-            );
+            ensure!(new == *old, "the source has failed over to {}", new.shown());
         }
 
         if self.is_cluster() {
-            self.check_shards(&advice)?;
+            self.check_shards("")?;
         }
         Ok(())
     }
 
     /// Fails if a shard has failed over or slots have moved. Queries every node, because only the
-    /// node itself reports that it is migrating a slot.
+    /// node itself reports that it is migrating a slot. `after_failover` is appended to that error.
     fn check_shards(&self, after_failover: &str) -> anyhow::Result<()> {
         for node in &self.nodes {
             let shown = node.uri.shown();
@@ -264,7 +257,7 @@ impl<'a> Topology<'a> {
             };
             ensure!(
                 myself.is_primary,
-                "the shard of {shown} has failed over; {after_failover}"
+                "the shard of {shown} has failed over{after_failover}"
             );
 
             let shards = members.iter().filter(|member| member.serves_slots());
