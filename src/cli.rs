@@ -23,6 +23,7 @@ mod lenient;
 mod man;
 mod node;
 mod operator;
+mod outbound;
 mod pod;
 mod redact;
 #[cfg(test)]

@@ -33,6 +33,7 @@ use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 use super::backup::parse_store;
 use super::certs::parse_name;
 use super::cluster::EndpointArgs;
+use super::outbound::OutboundArgs;
 
 /// Run the console: a web UI and REST API that create, monitor and repair services
 ///
@@ -122,6 +123,8 @@ pub(super) struct Args {
     webhook_secret_file: Option<PathBuf>,
     #[command(flatten)]
     destinations: destinations::DestinationArgs,
+    #[command(flatten)]
+    outbound: OutboundArgs,
     /// Run a DNS server on this address (UDP and TCP) for services created from now on; requires
     /// --zone
     #[arg(long, value_name = "ADDR:PORT", requires = "zone", env = "PONTOON_DNS")]
@@ -287,6 +290,7 @@ fn default_bind(has_dns: bool) -> IpAddr {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
+    args.outbound.install()?;
     if args.check {
         // This validates PONTOON_LOG.
         telemetry::start(args.log_format.into(), "warn", None).map_err(|e| anyhow!(e))?;

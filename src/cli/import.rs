@@ -19,6 +19,7 @@ use pontoon_term::{ExitStatus, Output, print};
 
 use self::source_args::{ConnectionArgs, LiveArgs};
 use super::failure;
+use super::outbound::OutboundArgs;
 use super::service_args::ServiceArgs;
 
 /// Import RDB or append-only files, or a running Redis or Valkey, into a service
@@ -88,6 +89,8 @@ pub(super) struct Args {
     connection: ConnectionArgs,
     #[command(flatten)]
     live: LiveArgs,
+    #[command(flatten)]
+    outbound: OutboundArgs,
     /// Minimum number of values to compare at the end
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     samples: usize,
@@ -127,6 +130,7 @@ fn parse_pause(text: &str) -> Result<u32, String> {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    args.outbound.install()?;
     let options = args.to_options();
     if args.dry_run {
         let preview = dry_run(&options, args.maxmemory)?;

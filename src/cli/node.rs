@@ -42,6 +42,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE", env = "PONTOON_LOG_FILE")]
     log_file: Option<PathBuf>,
     #[command(flatten)]
+    outbound: super::outbound::OutboundArgs,
+    #[command(flatten)]
     overrides: Overrides,
 }
 
@@ -115,6 +117,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         return Ok(ExitStatus::Yes);
     }
 
+    args.outbound.install()?;
     let variables = config::Node::variables();
     if args.config.is_none() && variables.is_empty() && args.overrides.0.is_empty() {
         return Err(anyhow!(

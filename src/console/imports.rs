@@ -19,6 +19,7 @@ use tokio::process::Child;
 use utoipa::ToSchema;
 
 use pontoon_control::model::{Connection, Service};
+use pontoon_net::outbound;
 use pontoon_psync::{ImportCheckpoint, Uri};
 use pontoon_supervisor::self_exec;
 
@@ -356,6 +357,10 @@ fn spawn_import(
         command.args(["import", "--follow", "--attached", "--output=json"]);
         if replace {
             command.arg("--flush");
+        }
+
+        if let Some(list) = outbound::Policy::current().to_variable() {
+            command.env(outbound::VARIABLE, list);
         }
 
         // Pass passwords in the environment, because other users can read the arguments.

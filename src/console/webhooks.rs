@@ -1,7 +1,7 @@
 //! Webhooks: posts signed events to the configured URLs as they happen. `payload` defines the
 //! request bodies, `queue` retries failed deliveries, and `options` reads the configuration.
 //! `destinations` adds each organization's own webhooks, which `guard` confines to the operator's
-//! `allow_list`.
+//! allow-list.
 //!
 //! Invariants:
 //! - An unresponsive receiver delays only its own queue.
@@ -10,7 +10,6 @@
 //!   flags between restarts does not mix up the queues.
 //! - A URL is often a secret, so only its host and port are ever shown or logged.
 
-mod allow_list;
 mod destinations;
 mod guard;
 mod options;
@@ -36,13 +35,13 @@ use pontoon_control::model::{DesiredState, Principal, Service};
 
 use super::db::{ALERT, Delivery, NewEvent, Store};
 use crate::{Console, Error, now_ms};
-pub use allow_list::{AllowedAddress, InvalidAddress};
 use destinations::Destinations;
 pub use destinations::allow_destinations;
 pub(crate) use destinations::{CreatedDestination, Destination, NewDestination};
 use guard::{Guard, Refusal};
 pub use options::Options;
 use payload::Payload;
+pub use pontoon_net::outbound::{AllowedAddress, InvalidAddress};
 use queue::Queue;
 
 /// How long a receiver may take to answer.

@@ -4,6 +4,7 @@ pub mod allowlist;
 pub mod fd_passing;
 pub mod http;
 pub mod limits;
+pub mod outbound;
 pub mod socket;
 pub mod tls;
 pub mod transport;

@@ -28,16 +28,25 @@ pub fn tune(tcp: &TcpStream, keepalive_s: u64) -> io::Result<()> {
     socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive)
 }
 
-/// The cloud metadata addresses outside the IPv4 link-local range: AWS, Azure and Alibaba.
-const METADATA_ADDRESSES: [IpAddr; 3] = [
+/// The cloud metadata addresses outside the IPv4 link-local range: AWS, Google, Azure, Alibaba and
+/// Oracle.
+const METADATA_ADDRESSES: [IpAddr; 5] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
 ];
 
 /// Whether `ip` is the address of a cloud metadata service, which exposes the machine's
 /// credentials.
 pub fn is_clouds_own(ip: IpAddr) -> bool {
-    let ip = ip.to_canonical();
+    let ip = match ip.to_canonical() {
+        // NAT64 forwards to the IPv4 address in the last 32 bits.
+        IpAddr::V6(ip) if matches!(ip.segments(), [0x64, 0xff9b, ..]) => {
+            Ipv4Addr::from(ip.to_bits() as u32).into()
+        }
+        ip => ip,
+    };
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local()) || METADATA_ADDRESSES.contains(&ip)
 }

@@ -16,7 +16,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 
 use pontoon_common::limits::LINE_LEN_MAX;
 use pontoon_common::secret::without_arguments;
-use pontoon_net::socket::is_clouds_own;
+use pontoon_net::outbound::Policy;
 use pontoon_resp::Value;
 use pontoon_resp_client::{BlockingClient, info_field, is_read_timeout};
 
@@ -72,17 +72,19 @@ impl Conn {
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
-        Self::establish(uri, tls, tick, halt)
-            .with_context(|| format!("cannot connect to {}", uri.shown()))
+        open_within(Policy::UNRESTRICTED, uri, tls, tick, halt)
     }
 
     fn establish(
+        policy: &Policy,
         uri: &Uri,
         tls: &TlsOptions,
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
-        let tcp = connect(uri, |addr| TcpStream::connect_timeout(&addr, IO_TIMEOUT))?;
+        let tcp = connect(policy, uri, |addr| {
+            TcpStream::connect_timeout(&addr, IO_TIMEOUT)
+        })?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(tick))?;
         tcp.set_write_timeout(Some(IO_TIMEOUT))?;
@@ -232,18 +234,46 @@ impl Conn {
     }
 }
 
-/// Resolves the URI's host, and calls `dial` on each address until a connection succeeds.
-fn connect<T>(uri: &Uri, dial: impl Fn(SocketAddr) -> io::Result<T>) -> anyhow::Result<T> {
+/// Like [`Conn::open_with`], for a source that a user has named. The outbound policy of the process
+/// applies.
+///
+/// # Errors
+/// Fails if the address is not allowed, or connecting or authenticating fails.
+pub fn open_source(
+    uri: &Uri,
+    tls: &TlsOptions,
+    tick: Duration,
+    halt: Arc<AtomicBool>,
+) -> anyhow::Result<Conn> {
+    open_within(Policy::current(), uri, tls, tick, halt)
+}
+
+fn open_within(
+    policy: &Policy,
+    uri: &Uri,
+    tls: &TlsOptions,
+    tick: Duration,
+    halt: Arc<AtomicBool>,
+) -> anyhow::Result<Conn> {
+    Conn::establish(policy, uri, tls, tick, halt)
+        .with_context(|| format!("cannot connect to {}", uri.shown()))
+}
+
+/// Resolves the URI's host, and calls `dial` on each allowed address until a connection succeeds.
+fn connect<T>(
+    policy: &Policy,
+    uri: &Uri,
+    dial: impl Fn(SocketAddr) -> io::Result<T>,
+) -> anyhow::Result<T> {
+    let found = match (uri.host.as_str(), uri.port).to_socket_addrs() {
+        Ok(found) => found.collect(),
+        // The resolver's error would reveal which internal names exist.
+        Err(_) if policy.is_restricted() => Vec::new(),
+        Err(error) => return Err(error.into()),
+    };
+
     let mut failure = None;
-    for addr in (uri.host.as_str(), uri.port).to_socket_addrs()? {
-        // Refuse cloud metadata addresses: a user-supplied URI must not give access to this
-        // machine's cloud credentials.
-        if is_clouds_own(addr.ip()) {
-            failure = Some(io::Error::other(
-                "connections to cloud metadata addresses are not allowed",
-            ));
-            continue;
-        }
+    for addr in policy.select(&uri.host, uri.port, found)? {
         match dial(addr) {
             Ok(connection) => return Ok(connection),
             Err(error) => failure = Some(error),
@@ -270,7 +300,7 @@ mod tests {
             let uri = Uri::parse(&format!("redis://{host}:80")).unwrap();
             // `Ok` replaces the dial function, so even a broken check sends nothing to these
             // addresses.
-            let error = format!("{:#}", connect(&uri, Ok).unwrap_err());
+            let error = format!("{:#}", connect(Policy::UNRESTRICTED, &uri, Ok).unwrap_err());
             assert!(error.contains("cloud metadata addresses"), "{error}");
         }
     }

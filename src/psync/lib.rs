@@ -14,7 +14,7 @@ mod tls;
 mod uri;
 
 pub use checkpoint::{Checkpoint, ImportCheckpoint};
-pub use conn::{Conn, IO_TIMEOUT};
+pub use conn::{Conn, IO_TIMEOUT, open_source};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply, unparsed_len};
 pub use tls::{TlsOptions, Verify};
 pub use uri::Uri;

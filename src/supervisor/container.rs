@@ -47,6 +47,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::clock::Clock;
 use pontoon_common::telemetry::file::Rotating;
+use pontoon_net::outbound;
 use pontoon_term::shutdown_signal;
 
 use super::cluster_dir::{PROXY_KEY, config_text};
@@ -549,7 +550,10 @@ fn body(
     // limit, which is updated in place. It also omits the default image in the Docker hosts file,
     // because editing that file would otherwise restart all nodes at once.
     let program = spec.program_of(node);
-    let config = format!("{program} {cmd:?} {memory_mib} {ports:?} {}", node.restarts);
+    let outbound = std::env::var(outbound::VARIABLE).ok();
+    let outbound = outbound.map(|list| format!("{}={list}", outbound::VARIABLE));
+    let mut config = format!("{program} {cmd:?} {memory_mib} {ports:?} {}", node.restarts);
+    config.extend(outbound.as_deref());
     let labels = [
         (SERVICE, label.to_string()),
         (CLUSTER, spec.cluster_id.clone()),
@@ -563,14 +567,17 @@ fn body(
 
     let rotated = [("max-size", "10m"), ("max-file", "3")];
     let text = |(k, v): (&str, &str)| (k.to_string(), v.to_string());
+    let mut env = vec![format!(
+        "PONTOON_HEALTH_ADDR=localhost:{}",
+        node.client_port
+    )];
+    env.extend(outbound);
+
     Ok(ContainerCreateBody {
         image: Some(image.to_string()),
         cmd: Some(cmd),
         hostname: Some(format!("node-{}", node.id)),
-        env: Some(vec![format!(
-            "PONTOON_HEALTH_ADDR=localhost:{}",
-            node.client_port
-        )]),
+        env: Some(env),
         // Disable the image's health check where it cannot pass: it cannot verify an external
         // certificate, and a witness has no client port.
         healthcheck: (spec.given.is_some() || spec.is_witness(node)).then(|| HealthConfig {

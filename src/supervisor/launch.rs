@@ -12,6 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
+use pontoon_net::outbound;
+
 use crate::Error;
 use crate::self_exec::{self, Report};
 use crate::spec::{ExternalCert, SpecOverrides};
@@ -188,6 +190,10 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     // Unlike standard error, this log is rotated: a supervisor may run for years.
     command.arg("--log-file").arg(dir.join("supervisor.log"));
     command.args(overrides.to_args()).stderr(stderr);
+    // The nodes inherit the variable from the supervisor.
+    if let Some(list) = outbound::Policy::current().to_variable() {
+        command.env(outbound::VARIABLE, list);
+    }
     let child = command.process_group(0).kill_on_drop(false).spawn();
     let mut child = child.context("cannot start the supervisor")?;
     let stdout = child.stdout.take().context("the supervisor has no pipe")?;

@@ -15,8 +15,8 @@ use utoipa::ToSchema;
 
 use pontoon_common::{input, secret};
 use pontoon_control::model::Principal;
+use pontoon_net::outbound::{AllowList, AllowedAddress};
 
-use super::allow_list::{AllowList, AllowedAddress};
 use super::guard::Guard;
 use super::options::parse_target;
 use super::payload::{Payload, TEST_TEXT};

@@ -14,7 +14,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::net::lookup_host;
 use url::{Host, Url};
 
-use super::allow_list::AllowList;
+use pontoon_net::outbound::{AllowList, Denial};
 
 /// How long a DNS lookup may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,26 +82,16 @@ impl Guard {
         self.keep_allowed(name, found)
     }
 
-    fn keep_allowed(
-        &self,
-        name: &str,
-        mut found: Vec<SocketAddr>,
-    ) -> Result<Vec<SocketAddr>, Refusal> {
+    fn keep_allowed(&self, name: &str, found: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Refusal> {
         let not_allowed = || Refusal::NotAllowed(name.into(), self.port);
         let list = self.list.get().ok_or_else(not_allowed)?;
-        let is_resolved = !found.is_empty();
-        found.retain(|address| list.allows(Some(name), address.ip(), self.port));
 
-        if !found.is_empty() {
-            Ok(found)
-        } else if !list.has_name(name, self.port) {
-            // The error is the same whether or not the name exists, which hides internal names.
-            Err(not_allowed())
-        } else if is_resolved {
-            Err(Refusal::Private(name.into()))
-        } else {
-            Err(Refusal::Unresolved(name.into()))
-        }
+        let allowed = list.select(Some(name), self.port, found);
+        allowed.map_err(|denial| match denial {
+            Denial::NotAllowed => not_allowed(),
+            Denial::Private => Refusal::Private(name.into()),
+            Denial::Unresolved => Refusal::Unresolved(name.into()),
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 
 use pontoon_common::input::read_password;
-use pontoon_psync::{Conn, TlsOptions, Uri, Verify};
+use pontoon_psync::{Conn, TlsOptions, Uri, Verify, open_source};
 
 /// The password and TLS options of a running source.
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl SourceOptions {
             tls.verify = Verify::Nothing;
         }
 
-        Conn::open_with(uri, &tls, tick, halt).map_err(|error| {
+        open_source(uri, &tls, tick, halt).map_err(|error| {
             match advice(&format!("{error:#}"), source, uri) {
                 Some(advice) => anyhow!("{error:#}; {advice}"),
                 None => error,

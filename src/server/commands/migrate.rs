@@ -6,13 +6,13 @@
 //!
 //! Invariants: no uncommitted data is sent. A key is deleted only if the target acknowledged it and
 //! it has not changed since it was sent. The number of tasks is limited, and each is bounded by the
-//! timeout.
+//! timeout. A task connects only to an address that the outbound policy allows.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -28,6 +28,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{Dialect, ValueRef, module, payload};
 use pontoon_keyspace::types::{Hash, Limits};
+use pontoon_net::outbound::{Policy, Refusal};
 use pontoon_resp::{ReplyBuffer, put_request};
 use pontoon_resp_client::AsyncClient;
 
@@ -346,10 +347,8 @@ impl Job {
     /// Sends all requests and records the replies in `replies`. Returns an error only if the
     /// connection fails or times out.
     async fn send<'a>(&'a self, replies: &mut Replies<'a>) -> Result<(), CommandError> {
-        let connect = TcpStream::connect((self.address.0.as_str(), self.address.1));
-        let Ok(Ok(stream)) = timeout(self.timeout, connect).await else {
-            return Err(CONNECT_FAILED);
-        };
+        let connected = timeout(self.timeout, self.connect()).await;
+        let stream = connected.map_err(|_| CONNECT_FAILED)??;
 
         let mut client = AsyncClient::new(stream, LINE_MAX, None);
         self.write(&mut client, &self.requests).await?;
@@ -387,6 +386,23 @@ impl Job {
             }
         }
         Ok(())
+    }
+
+    async fn connect(&self) -> Result<TcpStream, CommandError> {
+        let (host, port) = &self.address;
+        let found = lookup_host((host.as_str(), *port)).await;
+        let found = found.into_iter().flatten().collect();
+
+        let allowed = match Policy::current().select(host, *port, found) {
+            Ok(allowed) => allowed,
+            Err(Refusal::Unresolved) => return Err(CONNECT_FAILED),
+            Err(refusal) => {
+                let text = format!("ERR cannot connect to the target instance: {refusal}");
+                return Err(CommandError::text(text));
+            }
+        };
+        let connected = TcpStream::connect(&allowed[..]).await;
+        connected.map_err(|_| CONNECT_FAILED)
     }
 
     async fn write(

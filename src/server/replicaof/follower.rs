@@ -19,7 +19,9 @@ use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_psync::{Change, Conn, ReplEvent, ReplOffset, Source, SyncReply, Uri, unparsed_len};
+use pontoon_psync::{
+    Change, ReplEvent, ReplOffset, Source, SyncReply, TlsOptions, Uri, open_source, unparsed_len,
+};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::guard::{EngineAccess, NO_MEMORY, POLL_INTERVAL, to_anyhow};
@@ -113,7 +115,9 @@ impl Follower {
         let (uri, ca, position) = self.prepare()?;
         self.access
             .update_link(|link| link.state = State::Connecting);
-        let conn = Conn::open_until(&uri, ca.as_deref(), POLL_INTERVAL, self.access.halt.clone())?;
+        let mut tls = TlsOptions::default();
+        tls.ca = ca;
+        let conn = open_source(&uri, &tls, POLL_INTERVAL, self.access.halt.clone())?;
         self.access
             .update_link(|link| link.state = State::Handshake);
         let mut source = Source::open(conn, Some(self.access.server.options.port))?;

@@ -1,11 +1,12 @@
-//! The addresses that the console's operator allows as destinations. This module does no I/O.
+//! The addresses that an operator allows for alert destinations, or for connections to Redis
+//! servers. This module does no I/O.
 //!
 //! Invariants:
 //! - An empty list allows nothing.
 //! - An entry for a name allows only public addresses, because the name's owner can point it
 //!   anywhere. Any other address needs an entry for an IP address or a network.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::{IpNet, Ipv4Net};
@@ -13,7 +14,7 @@ use url::Host;
 
 use pontoon_common::input;
 
-/// One value of `--allow-destination`.
+/// One value of `--allow-destination` or `--allow-outbound`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllowedAddress {
     hosts: Hosts,
@@ -103,8 +104,20 @@ fn canonical_network(network: IpNet) -> Option<IpNet> {
     }
 }
 
-/// All values of `--allow-destination`.
-pub(super) struct AllowList(pub Vec<AllowedAddress>);
+/// Why an [`AllowList`] allows none of a host's addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Denial {
+    /// No entry applies. Whether the name exists is not revealed, which hides internal names.
+    NotAllowed,
+    /// The name is allowed, but has only private addresses.
+    Private,
+    /// The name is allowed, but has no address.
+    Unresolved,
+}
+
+/// All values of one such flag.
+#[derive(Debug)]
+pub struct AllowList(pub Vec<AllowedAddress>);
 
 impl AllowList {
     fn hosts_at(&self, port: u16) -> impl Iterator<Item = &Hosts> {
@@ -113,17 +126,38 @@ impl AllowList {
         entries.map(|entry| &entry.hosts)
     }
 
-    pub(super) fn has_name(&self, name: &str, port: u16) -> bool {
+    pub fn has_name(&self, name: &str, port: u16) -> bool {
         self.hosts_at(port).any(|hosts| hosts.has_name(name))
     }
 
-    pub(super) fn has_networks(&self, port: u16) -> bool {
+    pub fn has_networks(&self, port: u16) -> bool {
         self.hosts_at(port)
             .any(|hosts| matches!(hosts, Hosts::Network(_)))
     }
 
-    /// Whether the console may connect to `ip`. `name` is the host name that resolved to it.
-    pub(super) fn allows(&self, name: Option<&str>, ip: IpAddr, port: u16) -> bool {
+    /// Returns the allowed addresses among those that `name` has resolved to, and at least one.
+    pub fn select(
+        &self,
+        name: Option<&str>,
+        port: u16,
+        mut found: Vec<SocketAddr>,
+    ) -> Result<Vec<SocketAddr>, Denial> {
+        let is_resolved = !found.is_empty();
+        found.retain(|address| self.allows(name, address.ip(), port));
+
+        if !found.is_empty() {
+            Ok(found)
+        } else if !name.is_some_and(|name| self.has_name(name, port)) {
+            Err(Denial::NotAllowed)
+        } else if is_resolved {
+            Err(Denial::Private)
+        } else {
+            Err(Denial::Unresolved)
+        }
+    }
+
+    /// Whether a connection to `ip` is allowed. `name` is the host name that resolved to it.
+    pub fn allows(&self, name: Option<&str>, ip: IpAddr, port: u16) -> bool {
         let ip = ip.to_canonical();
         self.hosts_at(port).any(|hosts| match hosts {
             Hosts::Network(network) => network.contains(&ip),
