@@ -69,6 +69,7 @@ def test_a_service_without_a_majority_is_archived_from_its_disk(new_console):
     assert undeleted_keys(console, service_id) == 200
 
 
+@pytest.mark.long
 def test_a_powered_off_service_is_archived_from_its_disk(new_console):
     console = new_console()
     service_id = console.create()
@@ -149,5 +150,5 @@ def test_a_write_that_only_the_witness_still_has_is_archived(new_cluster, backup
 
     backup("archive", "--stopped", "--dir", cluster.dir)
     backup("restore", "--to", tmp_path / "restored", "--port", cluster.port())
-    restored = new_cluster("startup", directory=tmp_path / "restored")
+    restored = new_cluster("hobbyist", directory=tmp_path / "restored")
     assert restored.client().mget("early", "late") == [b"1", b"1"]
