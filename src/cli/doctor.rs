@@ -140,10 +140,11 @@ fn read_number<T: std::str::FromStr>(path: &str) -> Option<T> {
 
 fn inspect_host(dir: &Path, listens: &[SocketAddr]) -> Facts {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let cgroup_limit = pontoon_common::memory::cgroup_limit().unwrap_or(u64::MAX);
     let memory = |name: &str| {
         let line = meminfo.lines().find(|l| l.starts_with(name))?;
         let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-        Some(kib << 10)
+        Some(cgroup_limit.min(kib << 10))
     };
 
     let disk = rustix::fs::statvfs(dir).ok();

@@ -3,8 +3,9 @@
 //!
 //! Code that is about to allocate a megabyte or more for a client checks the budget first. The
 //! check uses the process's measured resident memory, so it includes fragmentation, RocksDB and
-//! Lua. The budget is global because that measurement and the allocator are. It is unlimited until
-//! [`set_plan`] is called, so unit tests and the simulation never depend on a measurement.
+//! Lua. The kernel's buffers for connections reduce the budget ([`sockets`]). The budget is global
+//! because these measurements and the allocator are. It is unlimited until [`set_plan`] is called,
+//! so unit tests and the simulation never depend on a measurement.
 //!
 //! Invariant: a reservation is granted only if resident memory plus all reservations stays `MARGIN`
 //! below the process's memory limit (the *ceiling*). Small allocations do not check the budget: the
@@ -13,6 +14,7 @@
 
 mod cgroup;
 pub mod pressure;
+pub mod sockets;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -57,7 +59,7 @@ static PLAN: OnceLock<Plan> = OnceLock::new();
 /// memory.
 static LIFTED: AtomicBool = AtomicBool::new(false);
 /// The resident size of this process, in bytes, at which its cgroup would reach its memory limit
-/// and the kernel would kill a process.
+/// and the kernel would throttle or kill a process.
 static CGROUP_CEILING: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// The total number of bytes in all [`Reservation`]s.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
@@ -106,6 +108,12 @@ pub fn follow_maxmemory(maxmemory: u64) {
     }
 }
 
+/// Returns the lowest memory limit of this process's cgroup and its ancestors, in bytes.
+pub fn cgroup_limit() -> Option<u64> {
+    let cgroups = cgroup::Cgroup::of_this_process();
+    cgroups.iter().map(|cgroup| cgroup.limit as u64).min()
+}
+
 /// Whether [`set_plan`] was called.
 pub fn is_planned() -> bool {
     PLAN.get().is_some()
@@ -145,10 +153,12 @@ impl Plan {
         bytes
     }
 
-    /// Returns this process's memory limit in bytes: the lower of the plan's limit and the memory
-    /// available to the process in its cgroup.
+    /// Returns the limit on this process's resident bytes: what its sockets leave of the plan's
+    /// limit, or the memory available to the process in its cgroup if that is less.
     fn ceiling(&self) -> usize {
-        self.ceiling.min(CGROUP_CEILING.load(Relaxed))
+        let sockets = sockets::queued().saturating_sub(sockets::ALLOWANCE);
+        let ceiling = self.ceiling.saturating_sub(sockets);
+        ceiling.min(CGROUP_CEILING.load(Relaxed))
     }
 
     /// Returns the number of bytes that can still be granted. The caller's own reservation of `own`

@@ -8,6 +8,9 @@ pub const LOADING_CONNECTIONS_MAX: usize = 256;
 /// The size of each thread's read buffer, in bytes. It is also the maximum amount of data that a
 /// connection buffers in each direction when the receiver does not read.
 pub const GATEWAY_CHUNK: usize = 64 * 1024;
+/// Maximum bytes that wait unsent in the kernel for each socket of a proxied connection. Further
+/// replies stay at the node, which counts them. Bytes in transit are not limited by it.
+pub(crate) const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// Maximum number of accepted connections that are queued for one worker thread. When a queue is
 /// full, the listener waits before it accepts more.
 pub const GATEWAY_HANDOVER: usize = 1024;

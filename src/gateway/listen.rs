@@ -352,12 +352,9 @@ async fn serve(
                 upstream.write_all(&header).await?;
             }
 
-            Abortable::new(
-                proxy::copy_bidirectional(&mut client, &mut upstream),
-                registration,
-            )
-            .await
-            .unwrap_or_else(|_| Err(lost()))
+            Abortable::new(proxy::proxy(&mut client, &mut upstream), registration)
+                .await
+                .unwrap_or_else(|_| Err(lost()))
         }
     }
 }

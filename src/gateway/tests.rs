@@ -255,11 +255,37 @@ async fn large_transfers_arrive_whole_through_both_sockets() {
 }
 
 #[tokio::test]
+async fn a_reset_by_the_node_reaches_a_client_that_does_not_read() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let (gateway, _sender) = start(
+        topology([(1, node(&addr, "primary", 1))]),
+        Options::default(),
+    );
+    let client = TcpStream::connect(gateway.addr()).await.unwrap();
+    let (mut upstream, _) = listener.accept().await.unwrap();
+
+    let stall = Duration::from_millis(200);
+    while let Ok(written) = tokio::time::timeout(stall, upstream.write(&[7; 1 << 16])).await {
+        written.unwrap();
+    }
+    let at_once = Some(Duration::ZERO);
+    socket2::SockRef::from(&upstream)
+        .set_linger(at_once)
+        .unwrap();
+    drop(upstream);
+
+    let failed = client.ready(tokio::io::Interest::ERROR);
+    let failed = tokio::time::timeout(Duration::from_secs(30), failed).await;
+    assert!(failed.unwrap().unwrap().is_error());
+}
+
+#[tokio::test]
 async fn a_slow_reader_applies_backpressure() {
     const PIPE: usize = 1000;
     let (mut client, mut a) = tokio::io::duplex(PIPE);
     let (mut b, mut server) = tokio::io::duplex(PIPE);
-    tokio::spawn(async move { proxy::copy_bidirectional(&mut a, &mut b).await });
+    tokio::spawn(async move { proxy::copy_bidirectional(&mut a, &mut b, |_, _| Ok(())).await });
 
     let mut written = 0_usize;
     // The writer blocks once both pipes and the proxy's buffer are full.

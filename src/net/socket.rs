@@ -1,13 +1,20 @@
-//! TCP socket options for client and peer connections.
+//! TCP socket options for client and peer connections, and the kernel memory of their sockets.
 //!
 //! Invariant: small writes are sent immediately and, where keepalive is on, a peer that vanished
 //! without closing the connection is detected.
+
+mod account;
+mod metered;
+mod queues;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
+
+pub use account::{Account, QUEUED_BYTES_MIN, Registration};
+pub use metered::Metered;
 
 /// The largest TCP_KEEPIDLE that Linux accepts.
 const KEEPALIVE_IDLE_SECONDS_MAX: u64 = 32_767;

@@ -17,7 +17,7 @@ use pontoon_common::ids::NodeId;
 use pontoon_common::limits::PEER_SILENCE_SECONDS;
 
 use crate::limits::PEER_WRITE_LEN;
-use crate::socket::tune;
+use crate::socket::{Metered, tune};
 use crate::tls::Identity;
 use crate::tls::peer::{ALPN_GRPC, ALPN_RELAY, Credentials};
 
@@ -121,15 +121,17 @@ impl Dial for TlsDial {
                 let tcp = TcpStream::connect(&addr).await?;
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
                 let mut stream = credentials.connect(target, tcp, alpn).await?;
-                if protocol == Protocol::Grpc {
-                    let session = stream.get_mut().1;
-                    session.set_buffer_limit(Some(PEER_WRITE_LEN));
+                if protocol == Protocol::Relay {
+                    return Ok(Box::new(Metered::new(stream)) as Stream);
                 }
-                Ok::<_, io::Error>(stream)
+
+                let session = stream.get_mut().1;
+                session.set_buffer_limit(Some(PEER_WRITE_LEN));
+                Ok::<_, io::Error>(Box::new(stream) as Stream)
             });
 
             match connected.await {
-                Ok(Ok(stream)) => Ok(Box::new(stream) as Stream),
+                Ok(Ok(stream)) => Ok(stream),
                 Ok(Err(e)) => Err(io::Error::new(
                     e.kind(),
                     format!("node {target} at {addr}: {e}"),
@@ -168,14 +170,15 @@ impl Listen for TlsListen {
                     return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
                 }
 
+                let (stream, carries): (Stream, _) = if accepted.relay {
+                    (Box::new(Metered::new(accepted.stream)), Protocol::Relay)
+                } else {
+                    (Box::new(accepted.stream), Protocol::Grpc)
+                };
                 Ok(Accepted {
-                    stream: Box::new(accepted.stream),
+                    stream,
                     identity: accepted.identity,
-                    carries: if accepted.relay {
-                        Protocol::Relay
-                    } else {
-                        Protocol::Grpc
-                    },
+                    carries,
                 })
             });
             Ok((handshake, addr))

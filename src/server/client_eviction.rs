@@ -99,7 +99,7 @@ fn evict(clients: &Clients, limit: usize) -> u64 {
             bytes,
             "client evicted: maxmemory-clients exceeded"
         );
-        clients.end(&client);
+        clients.evict(&client);
         total -= bytes;
         evicted += 1;
     }

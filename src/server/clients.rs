@@ -12,13 +12,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use pontoon_common::memory::pressure;
 
 use self::footprint::{Footprint, MESSAGE_OVERHEAD};
 use self::names::Names;
 use crate::durability::ClientDurability;
-use crate::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
+use crate::limits::{DISCONNECTS_MAX, OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
 /// The shared part of a connection: its CLIENT LIST fields and its inbox of pushed messages.
 pub struct Client {
@@ -205,6 +206,7 @@ impl Client {
             since.elapsed().as_secs() >= seconds.max(1)
         };
         if inbox.bytes > max || overdue {
+            self.footprint.discard_on_close();
             self.killed.store(true, Ordering::Release);
             inbox.messages.clear();
         } else {
@@ -259,6 +261,13 @@ impl Client {
         self.wake();
     }
 
+    /// Disconnects the client because of the memory that it holds. Unlike [`Client::kill`], this
+    /// discards the replies that are in its socket.
+    pub(crate) fn evict(&self) {
+        self.footprint.discard_on_close();
+        self.kill();
+    }
+
     /// Wakes the client's task, so that it rechecks the condition that it waits for.
     pub fn wake(&self) {
         if let Some(waker) = self.inbox.lock().waker.take() {
@@ -308,6 +317,8 @@ pub struct Clients {
     names: Arc<AtomicUsize>,
     /// The output buffer limits, which all clients share.
     pub bounds: Arc<Bounds>,
+    /// Limits the requests to other nodes to disconnect a client that are in progress.
+    pub(crate) disconnects: Semaphore,
 }
 
 impl Clients {
@@ -320,6 +331,7 @@ impl Clients {
             node,
             names: Arc::default(),
             bounds: Arc::default(),
+            disconnects: Semaphore::new(DISCONNECTS_MAX),
         }
     }
 
@@ -433,12 +445,18 @@ impl Clients {
         let all = self.all.lock();
         let overdue: Vec<_> = all.values().filter(|c| c.is_overdue()).cloned().collect();
         drop(all);
-        overdue.iter().for_each(|c| c.kill());
+        overdue.iter().for_each(|c| c.evict());
     }
 
     /// Disconnects a client. It leaves CLIENT LIST at once, and its task exits later.
     pub fn end(&self, client: &Client) {
         client.kill();
+        self.remove(client.id);
+    }
+
+    /// Like [`Clients::end`], for a client that holds too much memory.
+    pub(crate) fn evict(&self, client: &Client) {
+        client.evict();
         self.remove(client.id);
     }
 

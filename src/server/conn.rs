@@ -203,6 +203,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Serves the client until the connection closes, and then releases its session.
     pub async fn run(mut self) {
+        self.session.client.footprint.adopt_sockets();
         loop {
             match poll_fn(|cx| self.next_event(cx)).await {
                 Event::Closed => break,
@@ -225,6 +226,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 }
             }
         }
+
+        // Do this first, because the next steps can wait for a slow script.
+        self.session.client.footprint.discard_if_evicted();
 
         if let Some((done, _)) = self.worker_job.take()
             && let Ok(done) = done.await

@@ -43,6 +43,9 @@ pub const RELAY_FRAME_LEN_MAX: usize = 64 * 1024;
 /// Maximum bytes of state that the primary sends for a forwarded session. A session with more,
 /// which takes thousands of subscriptions, does not survive a failover.
 pub const RELAY_NOTE_LEN_MAX: usize = 256 * 1024;
+/// Maximum number of connections that a primary opens at a time to have forwarded clients
+/// disconnected. Further requests wait, because thousands of TLS handshakes would time out.
+pub(crate) const DISCONNECTS_MAX: usize = 32;
 /// Maximum bytes of unsent replies, and separately of waiting input, for an unauthenticated client.
 /// At the reply limit its requests stop running. At the input limit its socket is no longer read.
 pub const UNAUTHENTICATED_BACKLOG_MAX: usize = 16 * 1024;

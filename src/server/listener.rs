@@ -17,10 +17,10 @@ use pontoon_common::limits::{
 };
 use pontoon_common::memory::pressure;
 use pontoon_common::rlimit::open_files_limit;
-use pontoon_net::socket::tune;
+use pontoon_net::socket::{Metered, Registration, tune};
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::Relayed;
-use pontoon_net::transport::{PeerStream, Stream, rehome};
+use pontoon_net::transport::{Stream, rehome};
 
 use super::conn::Conn;
 use super::forward;
@@ -180,105 +180,135 @@ async fn run_worker(
     }
 }
 
+/// Serves a job. A connection keeps its permits until the kernel has delivered its last reply.
 async fn serve(
     job: Job,
     server: Arc<Server>,
     tls: Option<TlsAcceptor>,
     handshakes: Arc<Semaphore>,
 ) {
-    let mut job = job;
-    let moved = match &mut job {
-        Job::Client(tcp, ..) | Job::Plain(tcp, ..) => rehome(tcp),
-        Job::Relayed(relayed) => relayed.stream.rehome(),
-        Job::Piped(..) | Job::Task(_) => Ok(()),
-    };
-    if let Err(e) = moved {
-        tracing::warn!(
-            error = %e, "connection dropped: cannot move its socket to an I/O thread"
-        );
-        return;
-    }
-
     match job {
         Job::Task(task) => task.await,
+        Job::Piped(stream, addr) => admit(stream, addr, String::new(), -1, None, server).await,
         Job::Relayed(relayed) => {
             let Relayed {
                 stream,
-                slot,
+                slot: _permit,
                 from,
                 addr,
             } = *relayed;
-            let stream = Box::new(PermitStream {
-                stream,
-                _permit: slot,
-            });
-            match from {
-                Identity::Node(_) => forward::accept(server, stream).await,
-                Identity::Admin => forward::operate(server, stream, addr).await,
-                // The peer port does not accept sessions from gateways.
-                Identity::Gateway => {}
-            }
-        }
-        Job::Plain(_, addr, _) if !server.lets_in(addr.ip()) => {
-            tracing::debug!(%addr, "connection refused: not on the allow-list");
+            let sockets = Registration::open();
+            sockets.scope(serve_peer(stream, from, addr, server)).await;
+            sockets.close().await;
         }
         Job::Plain(tcp, addr, _permit) => {
-            let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
-            let fd = tcp.as_raw_fd();
-            let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
-            admit(tcp, addr, laddr, fd, None, server).await;
+            let sockets = Registration::open();
+            sockets.scope(serve_plain(tcp, addr, server)).await;
+            sockets.close().await;
         }
-        Job::Piped(stream, addr) => admit(stream, addr, String::new(), -1, None, server).await,
-        // The permits are held until the connection closes.
-        Job::Client(mut tcp, mut addr, _permits) => {
+        Job::Client(tcp, addr, _permits) => {
             let Some(tls) = tls else {
                 return;
             };
-            let timeout = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
+            let sockets = Registration::open();
+            sockets
+                .scope(serve_tls(tcp, addr, server, tls, &handshakes))
+                .await;
+            sockets.close().await;
+        }
+    }
+}
 
-            // A gateway first sends the client's address, which the allow-list check needs.
-            if let Some(key) = &server.options.proxy_key {
-                match tokio::time::timeout(timeout, key.take(&mut tcp)).await {
-                    Ok(Ok(Some(client))) => addr = client,
-                    Ok(Ok(None)) => {}
-                    Ok(Err(e)) => {
-                        return tracing::warn!(%addr, error = %e, "connection closed: bad PROXY header");
-                    }
-                    Err(_) => return,
-                }
-            }
-            if !server.lets_in(addr.ip()) {
-                return tracing::debug!(%addr, "connection refused: not on the allow-list");
-            }
+/// Returns whether a socket was moved to the calling thread, and logs the error otherwise.
+fn is_moved(rehomed: std::io::Result<()>) -> bool {
+    let warn = |error: &std::io::Error| {
+        tracing::warn!(%error, "connection dropped: cannot move its socket to an I/O thread");
+    };
+    rehomed.inspect_err(warn).is_ok()
+}
 
-            let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
-            let fd = tcp.as_raw_fd();
-            let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
+/// Serves a session from the peer port.
+async fn serve_peer(mut stream: Stream, from: Identity, addr: SocketAddr, server: Arc<Server>) {
+    if !is_moved(stream.rehome()) {
+        return;
+    }
 
-            // A client that sends nothing must not occupy a handshake permit.
-            if !matches!(
-                tokio::time::timeout(timeout, starts_tls_handshake(&tcp)).await,
-                Ok(true)
-            ) {
-                return tracing::debug!(%addr, "connection closed: no TLS handshake");
-            }
-            let Ok(permit) = handshakes.acquire().await else {
-                return;
-            };
-            let tls = server.live.tls.restricted_acceptor().unwrap_or(&tls);
-            let handshake = tokio::time::timeout(timeout, tls.accept(tcp)).await;
-            drop(permit);
+    match from {
+        Identity::Node(_) => forward::accept(server, stream).await,
+        Identity::Admin => forward::operate(server, stream, addr).await,
+        // The peer port does not accept sessions from gateways.
+        Identity::Gateway => {}
+    }
+}
 
-            match handshake {
-                Ok(Ok(stream)) => {
-                    let version = stream.get_ref().1.protocol_version();
-                    admit(stream, addr, laddr, fd, version, server).await;
-                }
-                Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
-                Err(_) => tracing::debug!(
-                    "TLS handshake with {addr} timed out after {HANDSHAKE_SECONDS_MAX} s"
-                ),
+async fn serve_plain(mut tcp: TcpStream, addr: SocketAddr, server: Arc<Server>) {
+    if !is_moved(rehome(&mut tcp)) {
+        return;
+    }
+    if !server.lets_in(addr.ip()) {
+        return tracing::debug!(%addr, "connection refused: not on the allow-list");
+    }
+
+    let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
+    let fd = tcp.as_raw_fd();
+    let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
+    admit(Metered::new(tcp), addr, laddr, fd, None, server).await;
+}
+
+async fn serve_tls(
+    mut tcp: TcpStream,
+    mut addr: SocketAddr,
+    server: Arc<Server>,
+    tls: TlsAcceptor,
+    handshakes: &Semaphore,
+) {
+    if !is_moved(rehome(&mut tcp)) {
+        return;
+    }
+    let timeout = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
+
+    // A gateway first sends the client's address, which the allow-list check needs.
+    if let Some(key) = &server.options.proxy_key {
+        match tokio::time::timeout(timeout, key.take(&mut tcp)).await {
+            Ok(Ok(Some(client))) => addr = client,
+            Ok(Ok(None)) => {}
+            Ok(Err(e)) => {
+                return tracing::warn!(%addr, error = %e, "connection closed: bad PROXY header");
             }
+            Err(_) => return,
+        }
+    }
+    if !server.lets_in(addr.ip()) {
+        return tracing::debug!(%addr, "connection refused: not on the allow-list");
+    }
+
+    let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
+    let fd = tcp.as_raw_fd();
+    let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
+
+    // A client that sends nothing must not occupy a handshake permit.
+    if !matches!(
+        tokio::time::timeout(timeout, starts_tls_handshake(&tcp)).await,
+        Ok(true)
+    ) {
+        return tracing::debug!(%addr, "connection closed: no TLS handshake");
+    }
+    let tcp = Metered::new(tcp);
+    let Ok(permit) = handshakes.acquire().await else {
+        return;
+    };
+    let tls = server.live.tls.restricted_acceptor().unwrap_or(&tls);
+    let handshake = tokio::time::timeout(timeout, tls.accept(tcp)).await;
+    drop(permit);
+
+    match handshake {
+        Ok(Ok(stream)) => {
+            let version = stream.get_ref().1.protocol_version();
+            admit(stream, addr, laddr, fd, version, server).await;
+        }
+        Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
+        Err(_) => {
+            tracing::debug!("TLS handshake with {addr} timed out after {HANDSHAKE_SECONDS_MAX} s")
         }
     }
 }
@@ -336,49 +366,6 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     server.note_early(&session.client, is_open() && server.engine.era() == 0);
     session.authenticated = is_open();
     Conn::new(stream, server, session).run().await;
-}
-
-/// A session's stream from the peer port, bundled with the permit that counts it toward the limit
-/// on forwarded sessions.
-struct PermitStream {
-    stream: Stream,
-    _permit: tokio::sync::OwnedSemaphorePermit,
-}
-
-impl PeerStream for PermitStream {}
-
-impl tokio::io::AsyncRead for PermitStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buf: &mut tokio::io::ReadBuf<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl tokio::io::AsyncWrite for PermitStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buf: &[u8],
-    ) -> std::task::Poll<std::io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_flush(
-        mut self: Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(
-        mut self: Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
 }
 
 #[cfg(test)]

@@ -3,10 +3,13 @@
 //!
 //! The guard takes the least disruptive steps first. It returns unused pages to the kernel, then
 //! drops the CLIENT TRACKING table and the compiled scripts, then closes the clients with the
-//! largest buffers. As a last resort it limits the size of the data.
+//! largest buffers. As a last resort it limits the size of the data. The kernel's buffers have a
+//! guard of their own, in `sockets`.
 //!
 //! Invariant: the guard limits the data to less than `maxmemory` only while the node is close to
 //! its cgroup's memory limit, at which the kernel would kill it.
+
+mod sockets;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -52,6 +55,8 @@ pub(crate) fn client_limit(server: &Server) -> usize {
 
 /// Guards the node's memory for as long as the server exists.
 pub(crate) async fn run(server: Weak<Server>) {
+    sockets::start(server.clone());
+
     let mut data_limit = DataLimit::default();
     loop {
         let round = Round::next(POLL_INTERVAL).await;
@@ -124,20 +129,26 @@ async fn shed_clients(server: &Server, round: &Round) {
     }
 }
 
+/// Whether a client may be closed for its memory. Some are protected until the kernel is about to
+/// kill the node.
+fn may_close(client: &Client) -> bool {
+    let about = client.about.lock();
+    let is_protected =
+        about.replica || about.no_evict || client.operator || client.footprint.is_spared();
+    !is_protected || pressure::is_exhausted()
+}
+
 /// Returns the total bytes held by the clients that may be closed, and those clients with their
 /// sizes, sorted with the largest last.
 fn closable(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
     let mut found = Vec::new();
     for client in clients.list() {
-        let about = client.about.lock();
-        let is_exempt = about.replica || client.operator;
-        let is_spared = about.no_evict || client.footprint.is_spared();
-        drop(about);
-        if is_exempt || client.killed() || is_spared && !pressure::is_exhausted() {
+        let is_exempt = client.about.lock().replica || client.operator;
+        if is_exempt || client.killed() || !may_close(&client) {
             continue;
         }
 
-        let bytes = client.held_bytes();
+        let bytes = client.held_bytes() + client.footprint.socket_bytes();
         if bytes >= CLOSABLE_BYTES_MIN {
             found.push((bytes, client));
         }
@@ -166,7 +177,7 @@ fn close_largest(clients: &Clients, missing: usize) -> u64 {
             bytes,
             "client evicted: the node is out of memory"
         );
-        clients.end(&client);
+        clients.evict(&client);
         held -= bytes;
         closed += 1;
     }

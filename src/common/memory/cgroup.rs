@@ -21,6 +21,18 @@ const V2_FIELDS: [&str; 7] = [
     "percpu",
     "slab_unreclaimable",
 ];
+/// The limits of cgroup v2. Above `memory.high` the kernel kills nothing, but it slows the cgroup's
+/// processes down until they no longer answer.
+const V2_LIMITS: [&str; 2] = ["memory.max", "memory.high"];
+
+/// The unreclaimable memory of all processes in a cgroup, in bytes.
+#[derive(Default)]
+pub(super) struct Usage {
+    pub total: usize,
+    /// The part of `total` that is in socket buffers, or `None` under cgroup v1, which does not
+    /// count them.
+    pub sockets: Option<usize>,
+}
 
 /// A cgroup that has a memory limit.
 pub(super) struct Cgroup {
@@ -51,9 +63,10 @@ impl Cgroup {
             let directory = mount_point.join(ancestor);
             let limit = if is_v1 {
                 // This includes the limits of ancestors that a container cannot see.
-                sum_of_fields(&directory, &["hierarchical_memory_limit"])?
+                sum_of_fields(&read_stat(&directory)?, &["hierarchical_memory_limit"])?
             } else {
-                read_number(&directory.join("memory.max"))?
+                let limits = V2_LIMITS.map(|name| read_number(&directory.join(name)));
+                limits.into_iter().flatten().min()?
             };
             (1..UNLIMITED).contains(&limit).then_some(Cgroup {
                 directory,
@@ -64,10 +77,13 @@ impl Cgroup {
         Some(limited.collect())
     }
 
-    /// The unreclaimable bytes of all processes in the cgroup.
-    pub(super) fn usage(&self) -> Option<usize> {
+    pub(super) fn usage(&self) -> Option<Usage> {
+        let stat = read_stat(&self.directory)?;
         if !self.is_v1 {
-            return sum_of_fields(&self.directory, &V2_FIELDS);
+            return Some(Usage {
+                total: sum_of_fields(&stat, &V2_FIELDS)?,
+                sockets: sum_of_fields(&stat, &["sock"]),
+            });
         }
 
         // Cgroup v1 reports page tables and sockets together with the reclaimable dentry cache,
@@ -75,7 +91,10 @@ impl Cgroup {
         // tables and sockets alone.
         let kernel = read_number(&self.directory.join("memory.kmem.usage_in_bytes"));
         let kernel = kernel.unwrap_or(0).min(self.limit / 32);
-        Some(sum_of_fields(&self.directory, &V1_FIELDS)? + kernel)
+        Some(Usage {
+            total: sum_of_fields(&stat, &V1_FIELDS)? + kernel,
+            sockets: None,
+        })
     }
 }
 
@@ -107,8 +126,11 @@ fn read_number(path: &Path) -> Option<usize> {
     read_to_string(path).ok()?.trim().parse().ok()
 }
 
-fn sum_of_fields(directory: &Path, names: &[&str]) -> Option<usize> {
-    let stat = read_to_string(directory.join("memory.stat")).ok()?;
+fn read_stat(directory: &Path) -> Option<String> {
+    read_to_string(directory.join("memory.stat")).ok()
+}
+
+fn sum_of_fields(stat: &str, names: &[&str]) -> Option<usize> {
     let fields = stat.lines().filter_map(|line| line.split_once(' '));
     let wanted = fields.filter(|(name, _)| names.contains(name));
     wanted.map(|(_, value)| value.parse::<usize>().ok()).sum()
@@ -134,7 +156,7 @@ mod tests {
 
         let mounts = mounts.replace("MOUNT", top.path().to_str().unwrap());
         let cgroups = Cgroup::find(memberships, &mounts).unwrap_or_default();
-        let limit_and_usage = |cgroup: &Cgroup| (cgroup.limit, cgroup.usage().unwrap());
+        let limit_and_usage = |cgroup: &Cgroup| (cgroup.limit, cgroup.usage().unwrap().total);
         cgroups.iter().map(limit_and_usage).collect()
     }
 
@@ -159,6 +181,26 @@ mod tests {
         assert_eq!(
             limits_and_usages("0::/\n", mounts, &namespace),
             [(1000, 523)]
+        );
+    }
+
+    #[test]
+    fn version_2_takes_the_lower_of_max_and_high_at_each_level() {
+        let mounts = "30 23 0:26 / MOUNT rw - cgroup2 cgroup2 rw";
+        let files = [
+            ("a/b/c/memory.max", "1000\n"),
+            ("a/b/c/memory.high", "900\n"),
+            ("a/b/c/memory.stat", "anon 1\n"),
+            ("a/b/memory.max", "2000\n"),
+            ("a/b/memory.high", "2500\n"),
+            ("a/b/memory.stat", "anon 2\n"),
+            ("a/memory.max", "max\n"),
+            ("a/memory.high", "800\n"),
+            ("a/memory.stat", "anon 3\n"),
+        ];
+        assert_eq!(
+            limits_and_usages("0::/a/b/c\n", mounts, &files),
+            [(900, 1), (2000, 2), (800, 3)]
         );
     }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::cgroup::Cgroup;
-use super::{CGROUP_CEILING, MARGIN, MIB, STEP, plan};
+use super::{CGROUP_CEILING, MARGIN, MIB, STEP, plan, sockets};
 
 /// When fewer bytes than this are left below the process's memory limit, connections pause and the
 /// server's memory guard frees memory.
@@ -45,6 +45,8 @@ static DEMAND: AtomicUsize = AtomicUsize::new(0);
 static DATA_LIMIT: AtomicU64 = AtomicU64::new(u64::MAX);
 static EXHAUSTED_SINCE: Mutex<Option<Instant>> = Mutex::new(None);
 static SHARES_CGROUP: AtomicBool = AtomicBool::new(false);
+/// The cgroups that limit this process, and when they were looked up.
+static CGROUPS: Mutex<Option<(Instant, Vec<Cgroup>)>> = Mutex::new(None);
 
 static PAUSED: AtomicBool = AtomicBool::new(false);
 static PAUSED_TASKS: Mutex<Vec<Waker>> = Mutex::new(Vec::new());
@@ -54,33 +56,45 @@ thread_local! {
     static UNMEASURED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Recomputes how much memory this process may use in its cgroups: a cgroup's limit minus the usage
-/// of the kernel and of other processes. Reads several files.
+/// Like [`read_cgroups_now`], but does nothing if the last result is recent and far from any limit.
 pub fn read_cgroups() {
-    static KNOWN: Mutex<Option<(Instant, Vec<Cgroup>)>> = Mutex::new(None);
-    let Some(plan) = plan() else {
-        return;
-    };
-
-    let mut known = KNOWN.lock();
-    known.take_if(|(at, _)| at.elapsed() >= LOOKUP_INTERVAL);
-    if known.is_some() && cgroup_headroom() > NEAR_LIMIT_BYTES {
-        return;
+    let is_recent = |(at, _): &(Instant, _)| at.elapsed() < LOOKUP_INTERVAL;
+    let is_known = CGROUPS.lock().as_ref().is_some_and(is_recent);
+    if !is_known || cgroup_headroom() <= NEAR_LIMIT_BYTES {
+        read_cgroups_now();
     }
+}
+
+/// Recomputes how much memory this process may use in its cgroups: a cgroup's limit minus the usage
+/// of the kernel and of other processes. Reads several files. Returns the bytes of socket buffers
+/// in the most restrictive cgroup, if that counts them.
+pub fn read_cgroups_now() -> Option<usize> {
+    let plan = plan()?;
+
+    let mut known = CGROUPS.lock();
+    known.take_if(|(at, _)| at.elapsed() >= LOOKUP_INTERVAL);
     let (_, cgroups) = known.get_or_insert_with(|| (Instant::now(), Cgroup::of_this_process()));
 
     let ceilings = cgroups.iter().map(|cgroup| {
         // Measure this process both before and after reading the cgroup's usage, so that memory
         // that it allocates or frees in between is not attributed to other processes.
         let before = plan.resident();
-        let usage = cgroup.usage().unwrap_or(0);
+        let usage = cgroup.usage().unwrap_or_default();
         let own = plan.resident().max(before);
-        let others = usage.saturating_sub(own);
-        (cgroup.limit.saturating_sub(others), others > own)
+
+        let others = usage.total.saturating_sub(own);
+        let own_sockets = usage.sockets.unwrap_or(0).min(sockets::queued());
+        let is_shared = others.saturating_sub(own_sockets) > own;
+        (
+            cgroup.limit.saturating_sub(others),
+            is_shared,
+            usage.sockets,
+        )
     });
-    let (ceiling, shared) = ceilings.min().unwrap_or((usize::MAX, false));
+    let (ceiling, is_shared, sockets) = ceilings.min().unwrap_or((usize::MAX, false, None));
     CGROUP_CEILING.store(ceiling, Relaxed);
-    SHARES_CGROUP.store(shared, Relaxed);
+    SHARES_CGROUP.store(is_shared, Relaxed);
+    sockets
 }
 
 /// Whether other processes use more memory than this one in the most restrictive cgroup.
@@ -157,6 +171,7 @@ fn measure() {
     if has_grown && headroom() < CRITICAL {
         pause();
     }
+    sockets::check_unmeasured();
 }
 
 fn pause() {

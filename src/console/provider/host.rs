@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use pontoon_common::memory::cgroup_limit;
 use pontoon_common::rlimit::ensure_open_files;
 use pontoon_config::open_files::OWN_FILES;
 
@@ -26,10 +27,11 @@ pub(super) struct Host {
 impl Host {
     /// Reads this machine's memory size, and the total and free space of the file system of `dir`.
     pub(super) fn measure(dir: &Path) -> Host {
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let physical = physical_memory(&read("/proc/meminfo"));
-        let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
-        let memory = physical.into_iter().chain(limit).min();
+        let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let memory = physical_memory(&meminfo)
+            .into_iter()
+            .chain(cgroup_limit())
+            .min();
         // Some network and FUSE file systems report no size.
         let disk = rustix::fs::statvfs(dir).ok().filter(|d| d.f_blocks > 0);
         let disk = disk.map(|d| [d.f_blocks, d.f_bavail].map(|n| n.saturating_mul(d.f_frsize)));
@@ -97,29 +99,6 @@ fn physical_memory(meminfo: &str) -> Option<u64> {
     Some(kib << 10)
 }
 
-/// Returns the lowest memory limit, in bytes, of the cgroups in `membership` and their ancestors.
-/// `membership` is the text of `/proc/self/cgroup`, for cgroup v1 or v2.
-fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
-    let limit_of = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => (root.to_path_buf(), "memory.max"),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
-            }
-            _ => return None,
-        };
-
-        let read = |group: &Path| {
-            let text = std::fs::read_to_string(mount.join(group).join(file)).ok()?;
-            text.trim().parse::<u64>().ok()
-        };
-        let group = Path::new(group.trim_start_matches('/'));
-        group.ancestors().filter_map(read).min()
-    };
-    membership.lines().filter_map(limit_of).min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,24 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_of_a_group_and_its_ancestors_applies() {
-        let root = tempfile::tempdir().unwrap();
-        for (file, limit) in [
-            ("a/b/memory.max", "max"),
-            ("a/memory.max", "2048\n"),
-            ("memory.max", "4096\n"),
-            ("memory/memory.limit_in_bytes", "1024\n"),
-        ] {
-            let path = root.path().join(file);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, limit).unwrap();
-        }
-
-        let limit = |membership| cgroup_limit(root.path(), membership);
-        assert_eq!(limit("0::/a/b\n"), Some(2048));
-        assert_eq!(limit("0::/\n"), Some(4096));
-        assert_eq!(limit("5:cpu:/a\n4:memory:/docker/c\n"), Some(1024));
-        assert_eq!(limit("5:cpu:/a\n"), None);
+    fn the_physical_memory_is_read_in_bytes() {
         assert_eq!(physical_memory("MemTotal:   16 kB\n"), Some(16_384));
     }
 }

@@ -4,12 +4,14 @@
 //! `tot-mem` of CLIENT LIST and `maxmemory-clients` use a smaller figure. As in Redis, it leaves
 //! out TLS state and the engine's indexes of blocked commands and tracking prefixes.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use pontoon_common::memory::pressure;
+use pontoon_net::socket::Account;
 
 use super::Client;
 
@@ -49,6 +51,8 @@ pub(crate) struct Footprint {
     /// Bytes that the engine uses to index the client's CLIENT TRACKING prefixes.
     pub prefixes: Gauge,
     spared_at: Mutex<Option<Instant>>,
+    /// Unset for a client that has no socket.
+    sockets: OnceLock<Account>,
 }
 
 impl Footprint {
@@ -63,6 +67,37 @@ impl Footprint {
             .lock()
             .is_some_and(|at| at.elapsed() < SPARE_TIME)
     }
+
+    /// Attributes the sockets of the calling task to this client.
+    pub(crate) fn adopt_sockets(&self) {
+        if let Some(account) = Account::current() {
+            let _ = self.sockets.set(account);
+        }
+    }
+
+    pub(crate) fn sockets(&self) -> Option<&Account> {
+        self.sockets.get()
+    }
+
+    /// Returns the kernel memory of the client's sockets at the last measurement, in bytes.
+    pub(crate) fn socket_bytes(&self) -> usize {
+        self.sockets().map_or(0, Account::queued)
+    }
+
+    /// Marks the client as evicted, so that its sockets are reset if they hold data. This makes no
+    /// system call, so the caller may hold the engine lock.
+    pub(crate) fn discard_on_close(&self) {
+        if let Some(sockets) = self.sockets() {
+            sockets.discard_on_close();
+        }
+    }
+
+    /// Frees the data in the sockets of an evicted client now.
+    pub(crate) fn discard_if_evicted(&self) {
+        if let Some(sockets) = self.sockets().filter(|sockets| sockets.discards()) {
+            sockets.discard();
+        }
+    }
 }
 
 /// Estimates the bytes needed to index `names`, which are the keys of a blocked command or tracking
@@ -76,7 +111,7 @@ pub(crate) fn indexed_bytes<T: AsRef<[u8]>>(names: impl IntoIterator<Item = T>) 
 
 impl Client {
     /// Returns the number of bytes that closing the client would free, in addition to
-    /// [`CONNECTION_BYTES`].
+    /// [`CONNECTION_BYTES`] and the kernel's buffers.
     pub(crate) fn held_bytes(&self) -> usize {
         let (messages, message_bytes) = self.unread();
         let inbox = message_bytes + messages * MESSAGE_OVERHEAD;

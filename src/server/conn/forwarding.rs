@@ -15,6 +15,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::Sleep;
 
+use pontoon_net::socket::Account;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
@@ -324,7 +325,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             state_sender.bye()
         }
 
-        let noticed = forward::close(&mut self.stream).await;
+        // After a reset, the forwarding node would take the primary for lost and resume the
+        // session, although its client has missed messages.
+        let is_closed = forward::close(&mut self.stream).await;
+        let noticed = is_closed && !client.footprint.sockets().is_some_and(Account::was_reset);
         // Force the forwarding node to close the client's socket only if the client did not ask to
         // close. After QUIT or a half-close, it may take its time to read the last replies.
         let is_forced = client.killed() || !(self.session.closing || self.eof);

@@ -299,6 +299,7 @@ impl<S> Conn<S> {
                 buffered,
                 "client closed: its pipeline does not fit in memory"
             );
+            self.session.client.footprint.discard_on_close();
             return Admission::Close;
         }
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
+use pontoon_net::socket::Account;
+
 use crate::Server;
 use crate::clients::Client;
 
@@ -35,12 +37,18 @@ pub(super) struct Disconnect {
     disconnect: u64,
     /// The client's address. It must match too, because a restarted node reuses client ids.
     addr: String,
+    /// The client was closed for its memory, so the replies that it has not read are discarded.
+    #[serde(default)]
+    evicted: bool,
 }
 
 impl Disconnect {
     pub(super) fn apply(&self, server: &Server) {
         let client = server.clients.get(self.disconnect);
         if let Some(client) = client.filter(|client| client.addr == self.addr) {
+            if self.evicted {
+                client.footprint.discard_on_close();
+            }
             client.kill();
         }
     }
@@ -55,8 +63,10 @@ pub(crate) async fn disconnect(server: &Server, client: &Client) {
     let message = super::length_prefixed(&Disconnect {
         disconnect: client.id,
         addr: client.addr.clone(),
+        evicted: client.footprint.sockets().is_some_and(Account::discards),
     });
 
+    let _permit = server.clients.disconnects.acquire().await;
     let send = async {
         let mut stream = server.relay.dial(node).await?;
         stream.write_all(&message).await?;

@@ -144,7 +144,7 @@ impl Replica {
                     addr,
                     "replica disconnected: too many writes are waiting for it"
                 );
-                self.client.kill();
+                self.client.evict();
                 *feed = Feed::Off;
             }
             Feed::Held(held) => held.extend_from_slice(bytes),

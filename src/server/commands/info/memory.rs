@@ -2,7 +2,7 @@
 //! maxmemory limits, and the process's memory use as reported by the allocator and the kernel.
 
 use pontoon_common::limits::MEMORY_BASE;
-use pontoon_common::memory::pressure;
+use pontoon_common::memory::{pressure, sockets};
 use pontoon_engine::command::tracking;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::system::Table;
@@ -186,6 +186,7 @@ pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
     field(text, "mem_total_replication_buffers", 0);
     field(text, "mem_clients_slaves", 0);
     field(text, "mem_clients_normal", clients);
+    field(text, "mem_socket_buffers", sockets::queued());
     field(text, "mem_cluster_links", 0);
     field(text, "mem_aof_buffer", 0);
     field(text, "mem_allocator", "jemalloc");
