@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from cgroup_tree import is_v2
 from harness import REPOSITORY
 from kube.api import ApiError, wait_for
 from kube.caches import cache_resource, column
@@ -97,6 +98,15 @@ def test_a_name_that_cannot_name_the_services_is_rejected(operator, name):
         operator.api.create("caches", cache_resource(name, {"plan": "startup"}), dryRun="All")
 
 
+def container_limits(pid):
+    """The memory limit in bytes and the CPU quota in microseconds that a process sees."""
+    files = ["memory/memory.limit_in_bytes", "cpu/cpu.cfs_quota_us"]
+    if is_v2():
+        files = ["memory.max", "cpu.max"]
+    cgroups = Path(f"/proc/{pid}/root/sys/fs/cgroup")
+    return [int((cgroups / file).read_text().split()[0]) for file in files]
+
+
 @pytest.mark.long
 def test_each_plan_has_its_nodes_within_their_limits(kube, namespace):
     plans = {
@@ -118,9 +128,7 @@ def test_each_plan_has_its_nodes_within_their_limits(kube, namespace):
 
         wait_for("the role labels", has_labels)
         pid = kube.pid_of(cache.pods()[status["primary"]])
-        cgroups = Path(f"/proc/{pid}/root/sys/fs/cgroup")
-        assert int((cgroups / "memory/memory.limit_in_bytes").read_text()) == 300 << 20
-        assert int((cgroups / "cpu/cpu.cfs_quota_us").read_text()) == 70_000
+        assert container_limits(pid) == [300 << 20, 70_000]
         cache.wait_routed()
         with cache.client() as client:
             assert client.set("key", "value")

@@ -17,7 +17,7 @@ from pathlib import Path
 from . import images, programs
 from .api import Api, has_condition, wait_for
 from .layout import CONTEXT, MACHINES, S3_URL, SERVICE_NETWORK, State, machine_ip
-from .sandbox import host_sysctls, libc
+from .sandbox import first_process, host_sysctls, libc
 
 # The directory of a running cluster, which is then used instead of a new one.
 REUSE = "PONTOON_KUBERNETES"
@@ -137,7 +137,7 @@ class Kubernetes:
 
     def routes(self, machine):
         """The rules that kube-proxy has installed on a machine."""
-        pid = (self.state.cgroup / machine / "cgroup.procs").read_text().split()[0]
+        pid = first_process(self.state.cgroup / machine)
         return self.run("nsenter", f"--net=/proc/{pid}/ns/net", "iptables-save", "-t", "nat").stdout
 
     def container_cgroup(self, pod):

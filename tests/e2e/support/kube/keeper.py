@@ -16,7 +16,8 @@ from .sandbox import child_cgroups, spawn
 REMOVAL_TIMEOUT = 60
 # The scheduler gives a cgroup the weight of one process, which would starve the cluster's hundred
 # processes while other tests run.
-CPU_SHARES = 4096
+# These are the files of cgroup v1 and v2, each with four times its default.
+CPU_WEIGHTS = {"cpu.shares": 4096, "cpu.weight": 400}
 
 
 def remove_cgroup(cgroup):
@@ -43,8 +44,9 @@ def main(state):
         state.plane_pid.write_text(str(plane.pid))
         state.cgroup.symlink_to(cgroups["pids"])
         for cgroup in cgroups.values():
-            if (cgroup / "cpu.shares").exists():
-                (cgroup / "cpu.shares").write_text(str(CPU_SHARES))
+            for file, weight in CPU_WEIGHTS.items():
+                if (cgroup / file).exists():
+                    (cgroup / file).write_text(str(weight))
         os.read(0, 1)
     finally:
         if plane:

@@ -48,7 +48,7 @@ class State:
         self.keeper_pid = self.dir / "keeper.pid"
         # A process in the control plane's network namespace.
         self.plane_pid = self.dir / "plane.pid"
-        # The cluster's cgroup in the pids hierarchy.
+        # The cluster's cgroup; under v1, that in the pids hierarchy.
         self.cgroup = self.dir / "cgroup"
         self.api_ready = self.dir / "api-ready"
         self.resolv_conf = self.dir / "resolv.conf"

@@ -10,6 +10,8 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+from cgroup_tree import available_controllers, is_v2, parent_cgroup
+
 from .layout import PROGRAMS
 from .sandbox import hierarchies
 
@@ -20,11 +22,24 @@ DEBIAN = ["etcd-server", "containerd", "runc", "containernetworking-plugins", "b
 PYTHON = ["moto[s3]==5.2.7", "flask==3.*", "flask-cors==6.*"]
 
 HOST_COMMANDS = "micromamba apt-get ip iptables unshare nsenter openssl strip redis-cli".split()
-CONTROLLERS = {"cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "pids"}
+V1_CONTROLLERS = {"cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "pids"}
+V2_CONTROLLERS = {"cpu", "memory", "pids"}
 
 
 class Unavailable(Exception):
     """This machine cannot run a cluster."""
+
+
+def check_cgroups():
+    if is_v2():
+        missing = V2_CONTROLLERS - available_controllers(parent_cgroup())
+    else:
+        missing = V1_CONTROLLERS - {name for key in hierarchies() for name in key.split(",")}
+    if missing:
+        names = ", ".join(sorted(missing))
+        raise Unavailable(f"Kubernetes needs these cgroup controllers: {names}")
+    if not os.access(parent_cgroup("pids"), os.W_OK):
+        raise Unavailable(f"Kubernetes needs write access to {parent_cgroup('pids')}")
 
 
 def check_machine():
@@ -32,11 +47,7 @@ def check_machine():
         raise Unavailable("Kubernetes needs root")
     if missing := [command for command in HOST_COMMANDS if not shutil.which(command)]:
         raise Unavailable(f"Kubernetes needs these commands: {', '.join(missing)}")
-    mounted = {name for controllers in hierarchies() for name in controllers.split(",")}
-    if missing := sorted(CONTROLLERS - mounted):
-        raise Unavailable(f"Kubernetes needs these cgroup v1 controllers: {', '.join(missing)}")
-    if not os.access("/sys/fs/cgroup/pids", os.W_OK):
-        raise Unavailable("Kubernetes needs write access to /sys/fs/cgroup")
+    check_cgroups()
     probe = "ip link add probe type bridge && test -e /proc/sys/net/bridge/bridge-nf-call-iptables"
     done = subprocess.run(["unshare", "--net", "--mount", "sh", "-c", probe], capture_output=True)
     if done.returncode != 0:

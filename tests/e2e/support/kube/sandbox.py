@@ -6,13 +6,16 @@ network namespace. Its first process is PID 1, so all its processes and mounts e
 
 import ctypes
 import os
+import shlex
 import signal
 import subprocess
 import sys
 import time
 from pathlib import Path
 
-CGROUPS = Path("/sys/fs/cgroup")
+from cgroup_tree import LEAF, available_controllers, delegate, is_v2, memberships, parent_cgroup
+from cgroup_tree import ROOT as CGROUPS
+
 PR_SET_PDEATHSIG = 1
 
 # kubelet sets these for the whole host, even from a network namespace, unless they already have
@@ -39,8 +42,7 @@ def host_sysctls():
 
 def hierarchies():
     """This process's cgroup in each v1 hierarchy, by the hierarchy's list of controllers."""
-    lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
-    return {controllers: path.lstrip("/") for _, controllers, path in lines if controllers}
+    return {controllers: path for controllers, path in memberships().items() if controllers}
 
 
 def mount_point(controllers):
@@ -48,37 +50,54 @@ def mount_point(controllers):
 
 
 def child_cgroups(name):
-    """The directories of a child of this process's cgroup, so that its limits still apply."""
+    """The directories of a child of this process's cgroup, so that its limits still apply.
+
+    The keys are lists of controllers. Cgroup v2 has one directory, which stands in for `pids`.
+    """
+    if is_v2():
+        return {"pids": parent_cgroup() / name}
     return {c: mount_point(c) / path / name for c, path in hierarchies().items()}
+
+
+def delegate_all():
+    """Gives the children of this process's cgroup all its controllers, as v1 always does."""
+    if is_v2():
+        delegate(parent_cgroup(), available_controllers(parent_cgroup()))
+
+
+def first_process(cgroup):
+    """The ID of a daemon in the sandbox whose cgroup this is."""
+    leaf = cgroup / LEAF if is_v2() else cgroup
+    return int((leaf / "cgroup.procs").read_text().split()[0])
 
 
 def spawn(name, module, *args, enter_network, log):
     """Starts a module of this package in new namespaces, and in a new cgroup called `name`."""
+    delegate_all()
     cgroups = child_cgroups(name).values()
     for cgroup in cgroups:
         cgroup.mkdir()
         for file in ("cpuset.cpus", "cpuset.mems"):
-            if (cgroup / file).exists():
+            if not is_v2() and (cgroup / file).exists():
                 (cgroup / file).write_text((cgroup.parent / file).read_text())
 
-    def prepare():
-        libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        for cgroup in cgroups:
-            (cgroup / "cgroup.procs").write_text("0")
-
-    unshare = "unshare --mount --pid --uts --ipc --cgroup --fork --kill-child --mount-proc".split()
-    command = [*enter_network, *unshare, sys.executable, "-m", f"{__package__}.{module}", *args]
+    # Only the new PID 1 joins the cgroup. Under v2 it must later move all processes out of it, and
+    # could not move its parent, which is outside its PID namespace.
+    joins = [f"echo 0 >{shlex.quote(str(cgroup / 'cgroup.procs'))}" for cgroup in cgroups]
+    script = " && ".join([*joins, 'exec unshare --cgroup "$@"'])
+    unshare = "unshare --mount --pid --uts --ipc --fork --kill-child --mount-proc".split()
+    program = [sys.executable, "-m", f"{__package__}.{module}", *args]
     with log.open("ab") as output:
         return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, preexec_fn=prepare
+            [*enter_network, *unshare, "sh", "-c", script, "sh", *program],
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            preexec_fn=lambda: libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL),
         )
 
 
-def seal(directory):
-    """Hides the host's cgroups and kernel settings. Raises an error if that did not work."""
-    if os.getpid() != 1:
-        raise RuntimeError("this module runs only in a sandbox")
-    run("mount", "-t", "sysfs", "-o", "ro", "sysfs", "/sys")
+def mount_v1():
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", CGROUPS)
     for controllers in hierarchies():
         target = mount_point(controllers)
@@ -88,6 +107,29 @@ def seal(directory):
         if "," in controllers:
             for controller in controllers.split(","):
                 (CGROUPS / controller).symlink_to(target.name)
+
+    # Only the root of a hierarchy has this file.
+    if (CGROUPS / "pids/release_agent").exists():
+        raise RuntimeError("the host's cgroups are still visible")
+
+
+def mount_v2():
+    run("mount", "-t", "cgroup2", "cgroup2", CGROUPS)
+    # Only the root of the hierarchy lacks this file.
+    if not (CGROUPS / "cgroup.type").exists():
+        raise RuntimeError("the host's cgroups are still visible")
+    delegate_all()
+
+
+def seal(directory):
+    """Hides the host's cgroups and kernel settings. Raises an error if that did not work."""
+    if os.getpid() != 1:
+        raise RuntimeError("this module runs only in a sandbox")
+    run("mount", "-t", "sysfs", "-o", "ro", "sysfs", "/sys")
+    if is_v2():
+        mount_v2()
+    else:
+        mount_v1()
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
     run("mount", "--bind", "/proc/sys/net", "/proc/sys/net")
     run("mount", "--rbind", "/proc/sys", "/proc/sys")
@@ -101,9 +143,6 @@ def seal(directory):
     for path in ("/proc/sys/vm", "/proc/sys/kernel", "/sys/kernel"):
         if not os.statvfs(path).f_flag & os.ST_RDONLY:
             raise RuntimeError(f"{path} is still writable")
-    # Only the root of a hierarchy has this file.
-    if (CGROUPS / "pids/release_agent").exists():
-        raise RuntimeError("the host's cgroups are still visible")
 
 
 def flags(**options):
