@@ -12,7 +12,7 @@ from inputs import MISSING_INPUT
 from leftovers import no_leftovers
 from ports import STEADY
 
-pytest_plugins = ["failure_logs", "lanes"]
+pytest_plugins = ["failure_logs", "guest_kernel", "lanes"]
 
 AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
 

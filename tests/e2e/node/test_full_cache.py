@@ -9,15 +9,14 @@ import contextlib
 import itertools
 import os
 import re
-import shlex
 import time
 from pathlib import Path
 
 import pytest
 
 from cache_load import SHAPES, Load, batches
-from cgroups import cgroup_dir, cpu_share, memory_limit
-from harness import BIN, Cluster, pontoon, wait_for
+from cgroups import cgroup_dir, cpu_share, memory_limit, oom_kills, write_launcher
+from harness import Cluster, pontoon, wait_for
 
 SECONDS = int(os.environ.get("PONTOON_FULL_SECONDS", 300))
 PLAN_MIB = int(os.environ.get("PONTOON_FULL_MIB", 256))
@@ -30,24 +29,11 @@ WRITERS = 4
 pytestmark = [pytest.mark.alone, pytest.mark.long, pytest.mark.timeout(SECONDS + 4 * STEP_TIMEOUT)]
 
 
-def write_launcher(path):
-    """Writes a program that starts each node in its cgroups, so that a restart is limited too."""
-
-    def join(node, controller):
-        return f"echo $$ >{shlex.quote(str(cgroup_dir(node, controller)))}/cgroup.procs"
-
-    cases = "".join(
-        f"*/node-{node}/*) {join(node, 'memory')}; {join(node, 'cpu')} ;;\n" for node in NODES
-    )
-    path.write_text(f'#!/bin/sh -e\ncase "$*" in\n{cases}esac\nexec {shlex.quote(BIN)} "$@"\n')
-    path.chmod(0o755)
-    return path
-
-
 @pytest.fixture
 def cluster(tmp_path):
     flags = ["--memory", PLAN_MIB, "--set=maxmemory_policy=allkeys-lru"]
-    flags += ["--program", write_launcher(tmp_path / "launcher")]
+    cgroups = {node: [cgroup_dir(node), cgroup_dir(node, "cpu")] for node in NODES}
+    flags += ["--program", write_launcher(tmp_path / "launcher", cgroups)]
     cluster = Cluster(tmp_path / "cluster", "premium", flags)
     with contextlib.ExitStack() as stack:
         for node in NODES:
@@ -105,12 +91,6 @@ class Monitor:
         self.pids[killed] = wait_for("the restart", new_pid)
         goal = max(wait_for("the nodes' positions", applied, STEP_TIMEOUT).values())
         self.until(f"node {killed} to catch up", lambda: applied()[killed] >= goal)
-
-
-def oom_kills(node):
-    files = [cgroup_dir(node) / name for name in ("memory.oom_control", "memory.events")]
-    events = next(file for file in files if file.exists()).read_text()
-    return int(re.search(r"^oom_kill (\d+)", events, re.MULTILINE)[1])
 
 
 def peak_mib(pid):
