@@ -147,19 +147,16 @@ def test_a_full_node_survives_stalled_subscribers(stack, tmp_path, plan_mib, cou
 @pytest.mark.long
 def test_a_full_node_survives_input_that_it_cannot_read(stack, tmp_path):
     node = LimitedNode(stack, tmp_path, 64).fill()
-    senders = [node.open() for _ in range(1200)]
+    senders = [node.open() for _ in range(800)]
 
-    # The node runs no requests meanwhile, and stops reading them when it has no memory for more.
-    node.open().sendall(encode("DEBUG", "SLEEP", 20))
-    request = encode("SET", "key", b"x" * MIB)[:400_000]
+    # The node reads what follows a blocked command only while it has memory for that.
+    requests = encode("BLPOP", "empty", 0) + encode("SET", "key", b"x" * 300_000)
     for sender in senders:
-        sender.setblocking(False)
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, len(requests))
         with contextlib.suppress(*CLOSED):
-            sender.sendall(request)
+            sender.sendall(requests)
 
     wait_for("evictions", lambda: node.check_alive() or node.client.info()["evicted_clients"])
-    for sender in senders:
-        sender.close()
     node.check_serving()
 
 

@@ -25,9 +25,9 @@ MEMORY_MIB = 2560
 DISK_BYTES = 8 << 30
 # The guest's last line of output, followed by the command's exit code.
 EXIT_MARK = "the guest's command exited with "
-# The guest is a group of host processes. This kills them when the kernel exits or standard input is
-# closed, and so also when the test itself is killed.
-KEEPER = '{ "$@" </dev/null; kill -KILL 0; } & read -r _; kill -KILL 0'
+# The kernel starts a process group, with a host process for each of the guest's. This script kills
+# them when its standard input is closed, and so also when the test itself is killed.
+KEEPER = '"$@" </dev/null & exec >&- 2>&-; read -r _; kill -s KILL -- $! -$!; wait'
 
 INIT = """#!/bin/sh -e
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
