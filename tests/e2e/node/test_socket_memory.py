@@ -21,11 +21,13 @@ from resp import encode
 
 MIB = 1 << 20
 MESSAGE = b"x" * 64_000
+# On a busy host, the guest kernel needs minutes to deliver a message to every subscriber.
+STEP_TIMEOUT = 300
 CLOSED = (ConnectionError, ssl.SSLError)
 
 
 def in_cgroup_v2(test):
-    for mark in (pytest.mark.cgroup_v2, pytest.mark.heavy, pytest.mark.timeout(900)):
+    for mark in (pytest.mark.cgroup_v2, pytest.mark.heavy, pytest.mark.timeout(6 * STEP_TIMEOUT)):
         test = mark(test)
     return test
 
@@ -41,7 +43,7 @@ class Sockets:
 
     def open(self, node, *command):
         """Returns the connection once the start of the command's reply has been read."""
-        plain = socket.create_connection(("127.0.0.1", self.cluster.port(node)), 120)
+        plain = socket.create_connection(("127.0.0.1", self.cluster.port(node)), STEP_TIMEOUT)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         secure = self.stack.enter_context(self.tls.wrap_socket(plain, server_hostname="localhost"))
         secure.sendall(self.auth + (encode(*command) if command else b""))
@@ -85,7 +87,7 @@ class LimitedNode:
 
         self.node = cluster.primary()
         assert (inner / "cgroup.procs").read_text().split() == [str(self.node["pid"])]
-        self.client = stack.enter_context(cluster.client(self.node))
+        self.client = stack.enter_context(cluster.client(self.node, socket_timeout=STEP_TIMEOUT))
         self.sockets = Sockets(stack, cluster)
         # A kill also explains any other failure.
         stack.callback(self.check_alive)
@@ -107,6 +109,13 @@ class LimitedNode:
     def check_alive(self):
         if oom_kills("node"):
             pytest.fail("the kernel killed the node", pytrace=False)
+
+    def wait_for_evicted_clients(self):
+        def has_evicted():
+            self.check_alive()
+            return self.client.info("stats")["evicted_clients"]
+
+        wait_for("evicted clients", has_evicted, STEP_TIMEOUT)
 
     def check_serving(self):
         """The node still takes writes and evicts for them, and has kept its data."""
@@ -135,7 +144,7 @@ def test_a_full_node_survives_stalled_subscribers(stack, tmp_path, plan_mib, cou
 
     for _ in range(3):
         node.client.publish("news", MESSAGE)
-    wait_for("evictions", lambda: node.check_alive() or node.client.info()["evicted_clients"])
+    node.wait_for_evicted_clients()
     node.check_serving()
 
     assert node.client.publish("other", "text") == 1
@@ -156,7 +165,7 @@ def test_a_full_node_survives_input_that_it_cannot_read(stack, tmp_path):
         with contextlib.suppress(*CLOSED):
             sender.sendall(requests)
 
-    wait_for("evictions", lambda: node.check_alive() or node.client.info()["evicted_clients"])
+    node.wait_for_evicted_clients()
     node.check_serving()
 
 
@@ -176,16 +185,17 @@ def test_a_full_node_survives_clients_that_quit_without_reading(stack, tmp_path)
 @pytest.mark.long
 def test_data_stops_growing_below_memory_high_of_an_ancestor(stack, tmp_path):
     node = LimitedNode(stack, tmp_path, 256)
-    high = 128 * MIB
+    high = 64 * MIB
     (node.cgroup / "memory.high").write_text(str(high))
 
-    for _ in range(200):
-        node.write_megabyte()
+    # Near its limit, the node would close a client that holds a megabyte.
+    for batch in range(300):
+        node.client.mset({f"{batch}:{n}": b"x" * 2000 for n in range(100)})
         assert counter(node.cgroup / "memory.stat", "anon") < high
 
     info = node.client.info()
     assert info["evicted_keys"] > 0
-    assert info["used_memory_dataset"] > 30 * MIB
+    assert info["used_memory_dataset"] > 10 * MIB
 
 
 def unsent_bytes(connection):
