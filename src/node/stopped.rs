@@ -80,8 +80,8 @@ impl StoppedNode {
     /// witness, whose store has no data. Fails if the log cannot continue the archive.
     pub async fn archive_log(&self, repository: &Repository) -> anyhow::Result<Option<Manifest>> {
         let added = offline::archive(repository, &self.log).await?;
-        let chain = repository.chain(0).await?;
-        let archived = chain.iter().map(|manifest| manifest.part.last).max();
+        let inventory = Inventory::read(repository, 0).await?;
+        let archived = inventory.manifests.iter().map(|m| m.part.last).max();
         ensure!(
             archived >= self.last(),
             "the log in {} does not continue the archive",

@@ -47,7 +47,7 @@ impl Console {
         // A store that is not mounted looks empty, and would be given a new archive.
         let timelines = self.store.timelines(id)?;
         if let Some((_, seen)) = timelines.iter().find(|(name, _)| name == timeline) {
-            self.chain(id, timeline, *seen).await?;
+            self.inventory(id, timeline, *seen).await?;
         }
 
         let args = [
@@ -60,7 +60,7 @@ impl Console {
         ];
         watched(&args, stalled).await?;
 
-        if let Some(newest) = self.chain(id, timeline, 0).await?.last() {
+        if let Some(newest) = self.inventory(id, timeline, 0).await?.manifests.last() {
             self.store.archived(id, timeline, newest.number)?;
             self.store
                 .set(&format!("archived/{id}"), &now_ms().to_string())?;

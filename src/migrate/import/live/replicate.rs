@@ -22,7 +22,6 @@ use super::follower::Follower;
 use super::session::{Session, Shard};
 use super::topology::{Node, TICK, Topology};
 use crate::clock::server_time_us;
-use crate::import::loader::Loader;
 use crate::import::options::{Method, Signals};
 use crate::import::report::Report;
 use crate::import::snapshot::{UNREADABLE, load, read_through};
