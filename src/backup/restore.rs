@@ -4,6 +4,8 @@
 //! Invariant: a restore reaches exactly its target, or fails. It changes nothing in the archive
 //! except the findings about the files that it has read.
 
+mod step_back;
+
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 
@@ -56,11 +58,13 @@ impl<'a> Search<'a> {
         seen: u64,
         target: Target,
     ) -> Result<Search<'a>, Error> {
+        let mut inventory = Inventory::read(repository, seen).await?;
+        let target = step_back::resolve(repository, &mut inventory, target).await?;
         Ok(Search {
             repository,
             seen,
             target,
-            inventory: Inventory::read(repository, seen).await?,
+            inventory,
             failed: BTreeSet::new(),
             unloadable: Vec::new(),
             attempts: 1,

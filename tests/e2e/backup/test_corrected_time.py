@@ -3,11 +3,14 @@
 import datetime
 import time
 
+import pytest
+
 from clocks import DAY, Clocks
 from ports import free_port
 
 
-def test_a_restore_to_a_time_crosses_a_correction(new_cluster, backup, tmp_path, request):
+@pytest.mark.parametrize("files", ["one log file", "two log files"])
+def test_a_restore_to_a_time_crosses_a_correction(files, new_cluster, backup, tmp_path, request):
     clocks = Clocks(tmp_path / "clocks")
     request.addfinalizer(clocks.remove_shared_memory)
     cluster = new_cluster("hobbyist", "--program", clocks.program)
@@ -18,7 +21,8 @@ def test_a_restore_to_a_time_crosses_a_correction(new_cluster, backup, tmp_path,
     clocks.step(cluster, DAY)
     cluster.admin("correct-clock")
     client.set("while ahead", 1)
-    backup("archive", "--dir", cluster.dir)
+    if files == "two log files":
+        backup("archive", "--dir", cluster.dir)
 
     clocks.step(cluster, 0)
     cluster.admin("correct-clock")
