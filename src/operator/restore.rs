@@ -215,7 +215,10 @@ impl Pass<'_> {
             .primary()
             .map(|primary| primary.committed)
             .or(best.last);
+        // Without a primary, the user may be restoring an earlier point because of a damaged archive.
+        let is_chosen = self.observed.primary().is_none() && self.restore_request().is_some();
         if end.is_some()
+            && !is_chosen
             && end
                 <= self
                     .memory
@@ -402,8 +405,7 @@ impl Pass<'_> {
             .previous
             .take_if(|p| p.is_requested || is_named(p))
         else {
-            self.problems
-                .push(format!("the restore failed and is being retried: {why}"));
+            self.report_failed_attempt(&why).await?;
             return Ok(false);
         };
         self.state.cluster = previous.cluster;
@@ -417,6 +419,28 @@ impl Pass<'_> {
         let text = format!("the restore failed, so the cache returns to its previous data: {why}");
         self.warn_of_failure(text).await;
         Ok(true)
+    }
+
+    /// Reports a failed restore that cannot be rolled back. The archive may be damaged, so a volume
+    /// that it seemed to cover may have the only copy of some writes, and is retained and offered.
+    async fn report_failed_attempt(&mut self, why: &str) -> anyhow::Result<()> {
+        let until_ms = now_ms() + backups::GRACE_MS;
+        if self.state.keep_previous_volumes(until_ms) {
+            self.save().await?;
+        }
+
+        let mut text = format!("the restore failed and is being retried: {why}");
+        let survivors = self.state.previous.iter().flat_map(|p| &p.nodes);
+        for node in survivors.filter(|node| self.state.kept_volume(node.id).is_some()) {
+            text += &format!(
+                "; to continue with the volume of node {id} instead, set spec.restoreInPlace to \
+                 {{clusterId: {}, node: {id}}}",
+                self.state.cluster,
+                id = node.id
+            );
+        }
+        self.problems.push(text);
+        Ok(())
     }
 
     fn losses(&self) -> String {

@@ -184,6 +184,26 @@ impl State {
         self.kept.iter().find(|kept| kept.node.id == id)
     }
 
+    /// Retains the volumes with data of the cluster that a restore is replacing, until `until_ms`.
+    /// Returns whether any was not retained already.
+    pub(crate) fn keep_previous_volumes(&mut self, until_ms: u64) -> bool {
+        let Some(previous) = &self.previous else {
+            return false;
+        };
+
+        let is_new = |node: &&NodeRecord| self.kept_volume(node.id).is_none();
+        let data_nodes = previous.nodes.iter().filter(|n| !n.witness && n.has_data());
+        let keep = |node: &NodeRecord| KeptVolume {
+            cluster: previous.cluster.clone(),
+            node: node.clone(),
+            until_ms,
+        };
+        let added: Vec<_> = data_nodes.filter(is_new).map(keep).collect();
+
+        self.kept.extend_from_slice(&added);
+        !added.is_empty()
+    }
+
     /// Whether node `id`'s volume must be kept: it belongs to a current node, belongs to the
     /// cluster that a restore is replacing, or is retained after a restore.
     pub(crate) fn keeps_volume(&self, id: u64) -> bool {
@@ -363,6 +383,32 @@ mod tests {
             (6, true, Origin::Join),
         ];
         assert_eq!(nodes.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn the_data_volumes_of_a_failed_restore_outlive_the_next_one() {
+        let mut state = State::default();
+        state.bootstrap(Plan::Business, &VOLUME_OF_1_GIB);
+        let mut nodes = state.nodes.clone();
+        nodes.remove(0);
+        for node in &mut nodes {
+            node.origin = Origin::Existing;
+        }
+        state.previous = Some(Previous {
+            cluster: state.cluster.clone(),
+            nodes,
+            namespace: String::new(),
+            is_requested: false,
+        });
+        state.start_cluster();
+
+        assert!(state.keep_previous_volumes(7));
+        assert!(!state.keep_previous_volumes(8));
+        state.previous = None;
+        assert_eq!(
+            [1, 2, 3].map(|id| state.keeps_volume(id)),
+            [false, true, false]
+        );
     }
 
     #[test]
