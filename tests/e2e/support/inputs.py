@@ -19,16 +19,21 @@ def needs(is_present, what):
     return pytest.mark.skipif(not is_present, reason=f"{MISSING_INPUT}: {what}")
 
 
-def has_operator(program):
-    """Distinguishes release 0.2.0 from 0.1.0, which report the same version."""
-    return subprocess.run([program, "operator", "--help"], capture_output=True).returncode == 0
+def release_of(program):
+    """The first three releases all report 0.1.0, and differ in their subcommands."""
+    for release, words in ("0.3.0", ["service", "sso"]), ("0.2.0", ["operator"]):
+        if subprocess.run([program, *words, "--help"], capture_output=True).returncode == 0:
+            return release
+    return "0.1.0"
 
 
-needs_first_release = needs(
-    OLD_BIN and not has_operator(OLD_BIN), "the binary of release 0.1.0 in PONTOON_OLD_BIN"
-)
-needs_second_release = needs(
-    OLD_BIN and has_operator(OLD_BIN), "the binary of release 0.2.0 in PONTOON_OLD_BIN"
-)
+def needs_release(release):
+    is_present = OLD_BIN and release_of(OLD_BIN) == release
+    return needs(is_present, f"the binary of release {release} in PONTOON_OLD_BIN")
+
+
+needs_first_release = needs_release("0.1.0")
+needs_second_release = needs_release("0.2.0")
+needs_third_release = needs_release("0.3.0")
 needs_rdb_corpus = needs(RDB_CORPUS, "a directory of RDB files in PONTOON_RDB_CORPUS")
 needs_redis_checkout = needs(REDIS_CHECKOUT, "a checkout of Redis 7.2.6 in REDIS_CHECKOUT")

@@ -3,11 +3,11 @@
 import pytest
 
 from harness import BIN
-from inputs import needs_second_release
+from inputs import needs_third_release
 from test_rolling import old_service, restart_with, use_program
 
 
-@needs_second_release
+@needs_third_release
 @pytest.mark.long
 def test_wait_counts_old_and_new_standbys(tmp_path):
     with old_service(tmp_path / "cluster", "premium") as service:
