@@ -22,7 +22,7 @@ pub enum Error {
     #[error("{0} is truncated: its end is missing")]
     Truncated(String),
     /// An object was changed or renamed, or belongs to another service.
-    #[error("{0} failed authentication: it was changed or belongs to another service")]
+    #[error("{0} is damaged: it was changed or belongs to another service")]
     Tampered(String),
     /// An object has the content of another one.
     #[error("{name} was swapped: it has the content of {found}")]

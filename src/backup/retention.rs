@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use crate::inventory::Inventory;
 use crate::manifest::{Kind, Manifest};
 use crate::schedule::DAY_MS;
-use crate::{Error, Repository, findings};
+use crate::target::Target;
+use crate::{Error, Repository, chain, findings};
 
 /// The period that must stay restorable.
 #[derive(Debug, Clone, Copy)]
@@ -123,6 +124,27 @@ pub async fn is_secured(repository: &Repository, inventory: &mut Inventory) -> R
         return Ok(false);
     }
     is_intact(repository, inventory, &newest).await
+}
+
+/// Whether the newest state can be restored, so that the disks which also hold it may be deleted.
+/// This reads a whole chain, and adds any damage that it finds to `inventory`.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn has_intact_chain(
+    repository: &Repository,
+    inventory: &mut Inventory,
+) -> Result<bool, Error> {
+    // Each damaged file rules out a chain, so the loop ends.
+    'chains: while let Ok(chain) = chain::choose(inventory, Target::Newest) {
+        for file in chain.files() {
+            if !is_intact(repository, inventory, file).await? {
+                continue 'chains;
+            }
+        }
+        return Ok(true);
+    }
+    Ok(false)
 }
 
 /// Deletes the files that precede `anchor`, and unfinished files that are a day old. Returns the

@@ -345,8 +345,8 @@ impl Console {
             // An undelete has no way to name an earlier point.
             let advice = match (&job.deleted, &damage) {
                 (Some(_), Some(_)) => format!(
-                    "; to restore an earlier point, use `pontoon backup restore --service {} \
-                     --index N`",
+                    "; if an earlier point remains, `pontoon backup restore --service {} \
+                     --index N` restores it",
                     timeline.0
                 ),
                 _ => String::new(),

@@ -10,8 +10,9 @@ use anyhow::{Context, ensure};
 
 use pontoon_backup::Repository;
 use pontoon_backup::inventory::Inventory;
-use pontoon_backup::manifest::{LogPosition, Manifest};
+use pontoon_backup::manifest::{Kind, LogPosition, Manifest};
 use pontoon_backup::offline::{self, Checkpoint};
+use pontoon_backup::retention::has_intact_chain;
 use pontoon_common::data_dir;
 use pontoon_keyspace::mutation::entry::{self, Entry};
 use pontoon_store::{self as store, Position, Store};
@@ -91,24 +92,47 @@ impl StoppedNode {
     }
 
     /// Archives the log entries that the archive lacks, preceded by a full backup if the log alone
-    /// cannot continue the archive. Returns the manifests of the added files.
+    /// cannot continue the archive, or if the archive is damaged. Returns the manifests of the added
+    /// files. Succeeds only if it has read an intact chain to the newest state.
     pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {
         let mut added = Vec::from_iter(offline::archive(repository, &self.log).await?);
-        let inventory = Inventory::read(repository, 0).await?;
+        let mut inventory = Inventory::read(repository, 0).await?;
         let archived = inventory.manifests.iter().map(|m| m.part.last).max();
         let is_complete = archived >= self.last();
-        // The disk is about to be deleted, and may hold the only copy of what is damaged.
-        let is_repair = inventory.needs_full_backup() && self.stored.is_some();
-        if is_complete && !is_repair {
+
+        // The disk is about to be deleted, and may hold the only copy of a damaged file's writes.
+        if is_complete && has_intact_chain(repository, &mut inventory).await? {
             return Ok(added);
         }
 
-        // Otherwise the archive is empty, or the node has purged the entries that continue it.
+        // An incomplete archive is empty, or the node has purged the entries that continue it.
         ensure!(
             is_complete || self.stored > archived,
             "the log in {} does not continue the archive",
             self.dir.display()
         );
+        // A full backup that ends before the damage cannot bridge it, so an earlier attempt's is not
+        // repeated.
+        let is_stored = |file: &Manifest| {
+            let is_intact = !inventory.damaged.contains_key(&file.number);
+            file.part.kind == Kind::Base && Some(file.part.last) == self.stored && is_intact
+        };
+        if self.stored.is_some() && !inventory.manifests.iter().any(is_stored) {
+            added.push(self.back_up_store(repository).await?);
+            added.extend(offline::archive(repository, &self.log).await?);
+        }
+
+        let mut inventory = Inventory::read(repository, 0).await?;
+        ensure!(
+            has_intact_chain(repository, &mut inventory).await?,
+            "the archive cannot restore the writes in {}: {}",
+            self.dir.display(),
+            inventory.damage().unwrap_or("it has no full backup".into())
+        );
+        Ok(added)
+    }
+
+    async fn back_up_store(&self, repository: &Repository) -> anyhow::Result<Manifest> {
         let scratch = tempfile::tempdir_in(&self.dir)?;
         let files = scratch.path().join("checkpoint");
         let position = self.store.checkpoint(&files).await?;
@@ -118,9 +142,6 @@ impl StoppedNode {
             time_ms: position.service_time_ms,
             digest: position.digest,
         };
-
-        added.push(offline::base(repository, &checkpoint).await?);
-        added.extend(offline::archive(repository, &self.log).await?);
-        Ok(added)
+        offline::base(repository, &checkpoint).await
     }
 }

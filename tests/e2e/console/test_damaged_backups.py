@@ -208,3 +208,34 @@ def test_an_undelete_gets_past_a_missing_full_backup(new_console):
     shop.console.wait_running(restored)
     assert shop.console.service(restored).client().dbsize() == 2
     assert any(missing.name in event["text"] for event in shop.console.events(restored))
+
+
+@pytest.mark.parametrize(
+    ("plan", "action"),
+    [
+        ("startup", "delete"),
+        pytest.param("hobbyist", "delete", marks=pytest.mark.long),
+        pytest.param("startup", "restore", marks=pytest.mark.long),
+    ],
+)
+def test_disks_are_not_deleted_for_an_archive_with_unnoticed_damage(new_console, plan, action):
+    shop = Shop(new_console(), plan)
+    shop.command("SET", "a", 1)
+    full = shop.back_up()
+    wait_for("the verification", lambda: shop.verification(full) == "verified", 120)
+    shop.command("SET", "b", 1)
+    log = shop.archive_log()
+    zero_16_bytes(shop.file(full if plan == "hobbyist" else log))
+    shop.command("SET", "c", 1)
+
+    service_id = shop.id
+    if action == "delete":
+        shop.cli("delete", "--yes", "--wait")
+        shop.cli("undelete", "--wait")
+        [restored] = shop.console.api("GET", "/services")[1]
+        service_id = restored["service"]["id"]
+    else:
+        replaced = shop.timeline()
+        shop.restore("--full-backup")
+        shop.restore("--timeline", replaced)
+    assert shop.console.service(service_id).client().dbsize() == 3
