@@ -83,6 +83,11 @@ impl ClusterClock {
         self.machine.wall_us()
     }
 
+    /// The sum of all corrections, in milliseconds.
+    pub fn corrected_ms(&self) -> i64 {
+        self.anchor.lock().offset_ms
+    }
+
     /// This node's estimate, for another node. `has_lease` is whether it holds the leader's lease.
     pub fn sample(&self, has_lease: bool) -> Option<Sample> {
         let anchor = self.anchor.lock();

@@ -44,6 +44,8 @@ pub use rewrite::{dropped, has_no_effect, rewrite};
 pub const SETTING: &str = "replicaof";
 /// The row of [`Table::Source`] with the replication offset that the data has reached.
 const OFFSET_ROW: &[u8] = b"place";
+/// The error of cluster time up to which the source's absolute expiry times are still applied.
+const CLOCK_ERROR_MAX_MS: i64 = 10_000;
 /// The row that exists while the data is an incomplete copy of the source.
 const COPYING_ROW: &[u8] = b"copying";
 /// The row with the changes that could not be applied; see [`Unapplied`].
@@ -276,6 +278,15 @@ fn delete_data(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
 fn clear_sync_state(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     remove_row(ctx, OFFSET_ROW)?;
     remove_row(ctx, COPYING_ROW)
+}
+
+/// Makes REPLICAOF copy its source again after a large correction of cluster time. The keys that
+/// it copied before have the wrong expiry times, or have expired early.
+pub(crate) fn after_correction(ctx: &mut Ctx<'_>, step_ms: i64) -> Result<(), CommandError> {
+    if step_ms.abs() <= CLOCK_ERROR_MAX_MS {
+        return Ok(());
+    }
+    remove_row(ctx, OFFSET_ROW)
 }
 
 fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {

@@ -27,7 +27,7 @@ use super::options::Options;
 use super::report::Report;
 use super::snapshot::{Meter, Visit, format_position};
 use super::verify::{self, Samples};
-use crate::clock::ServiceTime;
+use crate::clock::{ServiceTime, check_cluster_time};
 use crate::service::check_databases;
 
 fn evicted_keys(service: &mut Conn) -> anyhow::Result<u64> {
@@ -199,6 +199,7 @@ fn report_extent(part: &Part, extent: &Extent, report: &mut Report) {
 pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report> {
     let mut report = Report::new(options.names().join(", "));
     let mut files = Files::open(options)?;
+    check_cluster_time(&mut service)?;
     if !options.flushes() {
         options.prepare_service(&mut service)?;
     }

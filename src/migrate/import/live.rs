@@ -60,6 +60,7 @@ pub(crate) fn run(
     report.notes.extend(topology.description());
     report.method = Some("psync");
 
+    crate::clock::check_cluster_time(&mut service)?;
     if let Some(checkpoint) = checkpoint(options, &mut service)? {
         options.leftovers.lock().is_resumable = true;
         ensure!(

@@ -214,6 +214,7 @@ fn correct_clock(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), Comma
         durability::require_commit(exec.core);
         // Redis replicas hold absolute expiry times, which they now have to copy again.
         exec.server.replicas.end();
+        crate::replicaof::after_correction(&mut exec.core.ctx(0), step_ms)?;
     }
     out.int(step_ms);
     Ok(())

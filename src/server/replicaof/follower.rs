@@ -15,6 +15,7 @@ use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
 use pontoon_common::{backoff, memory};
 use pontoon_engine::EngineState;
 use pontoon_engine::budget::transactions;
+use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
@@ -26,7 +27,8 @@ use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::guard::{EngineAccess, NO_MEMORY, POLL_INTERVAL, to_anyhow};
 use super::{
-    COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied, dropped, has_no_effect, rewrite,
+    CLOCK_ERROR_MAX_MS, COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied, dropped,
+    has_no_effect, rewrite,
 };
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
@@ -58,12 +60,15 @@ pub(super) struct Follower {
     in_full_sync: bool,
     /// The kinds of unsupported source state for which `log_dropped` has already logged a warning.
     logged: Vec<&'static str>,
+    /// The sum of the corrections of cluster time when the last connection attempt started.
+    corrected_ms: i64,
 }
 
 impl Follower {
     pub(super) fn new(access: EngineAccess, dir: PathBuf) -> Follower {
         Follower {
             session: new_session(&access),
+            corrected_ms: ClusterClock::of(&access.server.engine).corrected_ms(),
             access,
             dir,
             timeout: POLL_INTERVAL,
@@ -159,6 +164,12 @@ impl Follower {
             super::delete_data(&mut core.ctx(0)).map_err(to_anyhow)?;
         }
 
+        // The last attempt may have saved its offset again before it noticed a correction.
+        let step_ms = self.step_ms();
+        super::after_correction(&mut core.ctx(0), step_ms).map_err(to_anyhow)?;
+        self.corrected_ms += step_ms;
+        self.check_cluster_time()?;
+
         let setting = |name: &str| core.settings.shown.get(name).cloned().unwrap_or_default();
         let (host, port) = self
             .access
@@ -184,6 +195,28 @@ impl Follower {
         Ok((uri, ca.map(PathBuf::from), position))
     }
 
+    /// How far cluster time has been corrected since the last connection attempt started.
+    fn step_ms(&self) -> i64 {
+        ClusterClock::of(&self.access.server.engine).corrected_ms() - self.corrected_ms
+    }
+
+    /// Fails if the source's keys would expire early, or have to be copied again.
+    fn check_cluster_time(&self) -> anyhow::Result<()> {
+        let ahead_ms = ClusterClock::of(&self.access.server.engine)
+            .report()
+            .error_ms;
+        ensure!(
+            ahead_ms <= CLOCK_ERROR_MAX_MS,
+            "cluster time is ahead of the nodes' clocks, so keys would expire early; run `pontoon \
+             admin correct-clock`"
+        );
+        ensure!(
+            self.step_ms().abs() <= CLOCK_ERROR_MAX_MS,
+            "cluster time was corrected, so the source is copied again"
+        );
+        Ok(())
+    }
+
     /// Applies the source's replication stream.
     fn apply_stream(&mut self, source: &mut Source) -> anyhow::Result<Infallible> {
         let mut steps = Vec::new();
@@ -202,6 +235,7 @@ impl Follower {
                 heard_at = Instant::now();
             }
             ensure!(heard_at.elapsed() < self.timeout, "the source timed out");
+            self.check_cluster_time()?;
 
             // Wait until there is free memory for three times the received bytes, because each
             // change is copied into the keyspace, the log and the store's rows.

@@ -249,6 +249,33 @@ def test_an_import_goes_by_the_time_of_the_service(clocks, new_cluster, new_peer
     assert 500 < cluster.client().ttl("key") <= 600
 
 
+def test_no_copy_loses_keys_to_a_cluster_time_that_is_ahead(clocks, new_cluster, new_peer):
+    source = new_peer()
+    source.client().set("plain", 1)
+    source.client().set("expiring", 1, ex=1000)
+    source.client().save()
+    clocks.set(HOUR)
+    cluster = new_cluster("hobbyist", "--unrestricted", "--program", clocks.program)
+    client = cluster.client()
+
+    # While all clocks are ahead, the service cannot know that its copy is wrong.
+    client.execute_command("REPLICAOF", "127.0.0.1", source.port)
+    wait_for("the first copy", lambda: client.keys() == [b"plain"])
+    clocks.step(cluster, 0)
+    wait_for("the pause", lambda: "correct-clock" in cluster.command("INFO", "pontoon"))
+    cluster.admin("correct-clock")
+    wait_for("the second copy", lambda: 900 < client.ttl("expiring") <= 1000)
+
+    client.execute_command("REPLICAOF", "NO", "ONE")
+    clocks.step(cluster, -HOUR)
+    wait_for("the error", lambda: client.info("pontoon")["cluster_time_error_ms"] > 60_000)
+    refused = pontoon(
+        "import", source.dir / "dump.rdb", "--flush", "--dir", cluster.dir, check=False
+    )
+    assert refused.returncode == 1 and "correct-clock" in refused.stderr
+    assert client.dbsize() == 2
+
+
 def test_the_console_raises_an_alert_and_corrects(clocks, new_console, tmp_path):
     catalog = (REPOSITORY / "src/console/catalog.toml").read_text()
     release = f'\n[[release]]\nid = "test"\nname = "test"\nprogram = "{clocks.program}"\n'
