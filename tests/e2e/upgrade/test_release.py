@@ -122,6 +122,10 @@ def test_a_console_database_opens(release, new_console, tmp_path):
     found = read_console(new_console(directory=directory))
     recorded = {event["id"] for event in expected["events"]}
     found["events"] = [event for event in found["events"] if event["id"] in recorded]
+    # Reading the console has used the token of the token file again.
+    for token, before in zip(found["/tokens"], expected["/tokens"], strict=True):
+        if token["token_file"] and "last_used_ms" in before:
+            assert token["last_used_ms"] >= before.pop("last_used_ms")
     assert contains(found, expected), found
     assert {e["severity"] for e in found["events"] if e["kind"] == "create"} == {"info"}
 
