@@ -1,8 +1,8 @@
 //! `pontoon backup archive --stopped`: archives the last writes from the disks of a cluster that
 //! the console is about to delete.
 //!
-//! Invariant: the command succeeds only if it has read every data node's disk that still exists,
-//! and at least one. Otherwise it archives what it can, and fails.
+//! Invariant: the command succeeds only if it has read every data node's disk that still exists.
+//! Otherwise it archives what it can, and fails.
 
 use anyhow::{Context, ensure};
 
@@ -53,7 +53,6 @@ pub(super) async fn archive(args: &SourceArgs) -> anyhow::Result<()> {
     }
 
     ensure!(failures.is_empty(), "{}", failures.join("; "));
-    ensure!(furthest.is_some(), "the disks of all data nodes are lost");
     args.place.print_manifests(&repository, &added);
     Ok(())
 }
