@@ -469,7 +469,8 @@ impl Log {
     }
 
     /// Truncates the log at `committed.index` if the entry there has a term other than
-    /// `committed.term`. Returns whether the log was truncated.
+    /// `committed.term`, or at its first entry of a later term if it ends before that index. Returns
+    /// whether the log was truncated.
     ///
     /// A node may apply a committed entry before its own log has synced it. After a power failure
     /// the store is then ahead of the log, which may still end with a deposed leader's entries.
@@ -483,7 +484,18 @@ impl Log {
             return Err(Error::damage(&self.shared.dir, 0u64, what));
         }
 
+        // Raft orders entries by term first, so it would take such a short log to be ahead.
         let index = committed.index;
+        if let Some((first, last)) = self.first_index().zip(self.last())
+            && last.index < index
+            && last.term > committed.term
+        {
+            let terms = self.last_of_terms(first..last.index + 1);
+            let kept = terms.iter().rfind(|id| id.term <= committed.term);
+            self.truncate(kept.map_or(first, |id| id.index + 1))?;
+            return Ok(true);
+        }
+
         let ids_at_index = self.last_of_terms(index..index + 1);
         let conflicts = ids_at_index
             .first()

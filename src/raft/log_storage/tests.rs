@@ -216,6 +216,21 @@ async fn a_tail_that_conflicts_with_the_store_is_truncated() {
     assert_eq!(last(), Some((1, 4)), "truncated from entry 5");
 }
 
+#[tokio::test]
+async fn a_short_log_that_ends_in_a_later_term_than_the_store_is_truncated() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = Log::open(dir.path(), options(1 << 20)).unwrap();
+    let mut entries: Vec<_> = (1..=6).map(|i| normal(i, 8)).collect();
+    for entry in &mut entries[4..] {
+        entry.log_id = LogId::new_term_index(2, entry.log_id.index);
+    }
+    append(&mut LogStorage::new(log.clone()), entries).await;
+
+    assert!(!super::supersede(&log, &LogId::new_term_index(2, 9)).unwrap());
+    assert!(super::supersede(&log, &LogId::new_term_index(1, 9)).unwrap());
+    assert_eq!(log.last().map(|id| (id.term, id.index)), Some((1, 4)));
+}
+
 #[test]
 fn an_empty_log_with_a_nonempty_store_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
