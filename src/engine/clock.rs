@@ -228,15 +228,16 @@ pub fn correct(state: &mut EngineState) -> Result<i64, CommandError> {
 
     let clock = state.clock.clone();
     let boot_us = clock.machine.boottime_us();
-    let agreed_us = clock.walls.lock().last_poll.agreed_us(boot_us);
-    let Some(agreed_us) = agreed_us else {
+    let poll = clock.walls.lock().last_poll.clone();
+    if poll.agreed_us(boot_us).is_none() {
         return Err(CommandError::new(
             "ERR no majority of the voters has wall clocks that agree; `pontoon admin status` \
              shows them. Synchronize the hosts' clocks, and try again",
         ));
-    };
+    }
 
-    let step_ms = agreed_us.wrapping_sub(current_us(state)).cast_signed() / 1000;
+    // Clocks that agree still differ a little. Step only as far as a majority of them demands.
+    let step_ms = poll.error_us(current_us(state), boot_us).saturating_neg() / 1000;
     if step_ms.unsigned_abs() < CORRECTION_MIN_MS {
         return Ok(0);
     }
