@@ -108,7 +108,7 @@ fn collect_files(dir: &Path, files: &mut Vec<(String, String)>) {
 fn files_follow_the_style() {
     let mut files = Vec::new();
     collect_files(&repository(), &mut files);
-    for expected in ["src/lib.rs", "src/engine/clock.rs"] {
+    for expected in ["src/lib.rs", "src/data/engine/clock.rs"] {
         assert!(
             files.iter().any(|(path, _)| path == expected),
             "{expected} was not checked"

@@ -2,7 +2,7 @@
 //! that a bug in the write-ahead log cannot hide from the checks.
 //!
 //! An entry becomes durable when its whole record has been synced. It stays durable until a
-//! truncation record that removes it has been synced. `src/wal/record.rs` describes the format.
+//! truncation record that removes it has been synced. `src/node/wal/record.rs` describes the format.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 """--allow-outbound limits the servers that imports, MIGRATE and REPLICAOF connect to.
 
 Every address here is that of a server which the test has started. The refusal of cloud metadata
-addresses is tested without a network, in `src/net/outbound.rs`.
+addresses is tested without a network, in `src/base/net/outbound.rs`.
 """
 
 from harness import pontoon, wait_for

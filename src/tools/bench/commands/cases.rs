@@ -117,7 +117,7 @@ mod tests {
             let name = spec.full_name;
             assert!(
                 covered.contains(&name),
-                "add a case for {name} to src/bench/commands/cases.txt"
+                "add a case for {name} to src/tools/bench/commands/cases.txt"
             );
         }
     }

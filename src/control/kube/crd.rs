@@ -414,6 +414,6 @@ mod tests {
 
     #[test]
     fn the_chart_has_the_current_definition() {
-        expect_file!["../../cluster/helm/pontoon/crds/caches.yaml"].assert_eq(&super::yaml());
+        expect_file!["../../../cluster/helm/pontoon/crds/caches.yaml"].assert_eq(&super::yaml());
     }
 }

@@ -31,8 +31,8 @@ fn assert_contains(actual: &Value, expected: &Value, path: &str) {
 #[test]
 fn the_state_of_each_release_decodes() {
     for text in [
-        include_str!("../../../../tests/e2e/releases/6c20397/operator-state.json"),
-        include_str!("../../../../tests/e2e/releases/ac6ad85/operator-state.json"),
+        include_str!("../../../../../tests/e2e/releases/6c20397/operator-state.json"),
+        include_str!("../../../../../tests/e2e/releases/ac6ad85/operator-state.json"),
     ] {
         let state: State = serde_json::from_str(text).unwrap();
         assert_contains(&json!(state), &text.parse().unwrap(), "state");
@@ -42,8 +42,8 @@ fn the_state_of_each_release_decodes() {
 #[test]
 fn the_backup_record_of_each_release_decodes() {
     for text in [
-        include_str!("../../../../tests/e2e/releases/6c20397/operator-backups.json"),
-        include_str!("../../../../tests/e2e/releases/ac6ad85/operator-backups.json"),
+        include_str!("../../../../../tests/e2e/releases/6c20397/operator-backups.json"),
+        include_str!("../../../../../tests/e2e/releases/ac6ad85/operator-backups.json"),
     ] {
         let mut secret = Secret::default();
         secret.metadata.name = Some("shop-backups-01234567".into());
