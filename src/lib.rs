@@ -1,7 +1,7 @@
 //! Pontoon: a replicated cache that speaks the Redis protocol over TLS.
 //!
-//! This package holds the command line and builds the binary. Everything else is in the crates of
-//! the workspace; `docs/internals/architecture.md` lists them in reading order.
+//! This package builds the binary and keeps the released Rust API. Everything else is in the crates
+//! of the workspace; `docs/internals/architecture.md` lists them in reading order.
 
 pub mod cli;
 mod compat;

@@ -13,6 +13,7 @@ const MOVED: &[(&str, &str)] = &[
     ("base", "pontoon_common"),
     ("base::handover", "pontoon_net::fd_passing"),
     ("base::http", "pontoon_net::http"),
+    ("cli", "pontoon_cli"),
     ("cli::bench", "pontoon_bench"),
     ("cli::bench::null", "pontoon_bench::noop_server"),
     ("cli::dev", "pontoon_supervisor"),
@@ -106,12 +107,9 @@ mod tests {
             ),
             (
                 "pontoon::cli=info",
-                "pontoon_bench=info,pontoon_supervisor=info,",
+                "pontoon_cli=info,pontoon_bench=info,pontoon_supervisor=info,",
             ),
-            (
-                "info,pontoon=debug,pontoon_raft=warn,pontoon::cli::node=off",
-                "",
-            ),
+            ("info,pontoon=debug,pontoon_raft=warn", ""),
         ] {
             assert_eq!(translate(filter), format!("{added}{filter}"));
         }

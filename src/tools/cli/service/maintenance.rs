@@ -11,7 +11,7 @@ use super::client::url_encode;
 use super::lookup::ServiceSelector;
 use super::text::{items, str_field};
 use super::wait::{Goal, Wait};
-use crate::cli::failure::coded;
+use crate::failure::coded;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {

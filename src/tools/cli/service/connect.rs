@@ -17,7 +17,7 @@ use serde_json::{Value as Json, json};
 
 use super::lookup::{Service, ServiceSelector};
 use super::text::str_field;
-use crate::cli::failure::coded;
+use crate::failure::coded;
 
 /// The clients to run, in order of preference.
 const CLIENTS: [&str; 2] = ["redis-cli", "valkey-cli"];

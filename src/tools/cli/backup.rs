@@ -25,7 +25,7 @@ use pontoon_common::time::stamp;
 use pontoon_term::table;
 use pontoon_term::{ExitStatus, Output, print};
 
-use crate::cli::admin::TargetArgs;
+use crate::admin::TargetArgs;
 
 /// Create, verify and restore encrypted backups
 ///
@@ -191,7 +191,7 @@ struct ArchiveArgs {
 #[derive(Debug, clap::Args)]
 struct ArchiveSelection {
     /// Cluster id that names the archive [default: the only archive in the store]
-    #[arg(long, value_name = "ID", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "ID", value_parser = crate::lenient::trimmed)]
     service: Option<String>,
     /// Highest manifest number known to exist; an archive that ends earlier is rejected
     #[arg(long, value_name = "N", default_value_t = 0)]

@@ -11,7 +11,7 @@ use pontoon_control::model::Role;
 
 use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
 use super::text::{items, rfc3339, str_field, titled_table};
-use crate::cli::lenient::trimmed;
+use crate::lenient::trimmed;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Account {

@@ -12,7 +12,7 @@ use super::client::{ConsoleArgs, NO_ROUTE};
 use super::lookup::{Service, ServiceSelector};
 use super::text::{format_service, format_services, format_window, str_field};
 use super::wait::{Goal, Wait};
-use crate::cli::failure::code_of;
+use crate::failure::code_of;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {

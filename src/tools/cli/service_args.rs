@@ -9,7 +9,7 @@ use pontoon_migrate::Service;
 pub(super) struct ServiceArgs {
     /// Service URI; alternatively, use --dir
     #[arg(long, value_name = "URI", env = "PONTOON_URI", hide_env_values = true)]
-    #[arg(value_parser = crate::cli::lenient::trimmed)]
+    #[arg(value_parser = crate::lenient::trimmed)]
     service: Option<String>,
     /// CA certificate that verifies the service (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_CA")]

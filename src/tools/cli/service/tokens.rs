@@ -8,7 +8,7 @@ use pontoon_control::model::Role;
 
 use super::client::{ConsoleArgs, url_encode};
 use super::text::{items, rfc3339, str_field, titled_table};
-use crate::cli::lenient::trimmed;
+use crate::lenient::trimmed;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {

@@ -9,7 +9,7 @@ use pontoon_console::catalog::mib_text;
 
 use super::client::{Client, ConsoleArgs, needs_upgrade};
 use super::text::{items, region_in, str_field, titled_table};
-use crate::cli::failure::coded;
+use crate::failure::coded;
 
 /// The API route that lists each region's runtime (local, Docker or Kubernetes) and its plans.
 pub(super) const REGIONS: &str = "regions";

@@ -31,7 +31,7 @@ pub(super) struct Args {
     /// Address to check; the server's certificate must be valid for its host
     #[arg(
         long,
-        value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed,
+        value_name = "HOST:PORT", value_parser = crate::lenient::trimmed,
         default_value = "localhost:6379",
         env = "PONTOON_HEALTH_ADDR"
     )]

@@ -5,7 +5,7 @@ use clap::{Arg, Command, CommandFactory};
 use pontoon_config as config;
 
 use super::{Page, escape};
-use crate::cli::Cli;
+use crate::Cli;
 
 /// A table row: an option or subcommand, and its description.
 type Row = [String; 2];

@@ -20,7 +20,7 @@ use super::text::{
     titled_table,
 };
 use super::wait::{Goal, Wait};
-use crate::cli::failure::coded;
+use crate::failure::coded;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {

@@ -19,8 +19,8 @@ use pontoon_net::tls;
 use pontoon_term::Output;
 use pontoon_term::progress::waited;
 
-use crate::cli::console::{address, https};
-use crate::cli::failure::{code_of, coded};
+use crate::console::{address, https};
+use crate::failure::{code_of, coded};
 use reply::Reply;
 
 /// The console's URL if there is no --url and no address file in --dir. Consoles of earlier

@@ -17,7 +17,7 @@ use pontoon_raft::force_recover::{Survivor, relocate};
 use pontoon_supervisor as supervisor;
 use pontoon_term::{ExitStatus, Output, print};
 
-use crate::cli::backup::rules;
+use crate::backup::rules;
 
 /// The arguments of a forced recovery.
 #[derive(Debug, clap::Args)]
@@ -37,7 +37,7 @@ pub(super) struct Recover {
     #[arg(long, value_name = "ID")]
     new_cluster_id: Option<String>,
     /// Confirm the recovery with the value that this command prints without --confirm
-    #[arg(long, value_name = "NODE@TERM-INDEX", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "NODE@TERM-INDEX", value_parser = crate::lenient::trimmed)]
     confirm: Option<String>,
 }
 

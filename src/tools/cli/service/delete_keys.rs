@@ -15,7 +15,7 @@ use pontoon_term::progress::grouped;
 use super::client::{UNREACHABLE, needs_upgrade, url_encode};
 use super::lookup::{Service, ServiceSelector};
 use super::text::{items, str_field, titled_table};
-use crate::cli::failure::{code_of, coded};
+use crate::failure::{code_of, coded};
 
 const ROUTE: &str = "/data/deletions";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

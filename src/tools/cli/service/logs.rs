@@ -17,7 +17,7 @@ use super::lookup::{
     DELETED, NO_SERVICE, Service, ServiceSelector, choose, not_found, services_of,
 };
 use super::text::{format_events, items, str_field};
-use crate::cli::failure::code_of;
+use crate::failure::code_of;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 

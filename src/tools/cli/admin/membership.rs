@@ -22,13 +22,13 @@ pub(super) struct NewNode {
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
     /// Peer address of the new node
-    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::lenient::trimmed)]
     peer_addr: String,
     /// Client address of the new node, as gateways reach it
-    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::lenient::trimmed)]
     client_addr: String,
     /// Address announced to clients [default: --client-addr]
-    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::lenient::trimmed)]
     announced: Option<String>,
     /// Role of the new node
     #[arg(long, value_enum, default_value_t)]

@@ -68,7 +68,7 @@ impl Page {
     }
 
     fn assert_is_checked_in(&self, name: &str) {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference");
         expect_test::expect_file![dir.join(name)].assert_eq(&self.0);
     }
 }

@@ -20,7 +20,7 @@ use pontoon_term::progress::NOTICE_DELAY;
 use super::client::{UNREACHABLE, url_encode};
 use super::lookup::{NO_SERVICE, Service};
 use super::text::{items, str_field};
-use crate::cli::failure::{code_of, coded};
+use crate::failure::{code_of, coded};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const EVENTS_INTERVAL: Duration = Duration::from_secs(1);

@@ -56,10 +56,10 @@ pub(super) struct Args {
     /// A file, a directory, - for standard input, or redis://[user:password@]host:port (rediss://
     /// for TLS; also valkey:// and valkeys://)
     #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
-    #[arg(value_parser = crate::cli::lenient::trimmed)]
+    #[arg(value_parser = crate::lenient::trimmed)]
     source: String,
     /// More files or directories, such as those of a cluster's other shards
-    #[arg(value_name = "MORE", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(value_name = "MORE", value_parser = crate::lenient::trimmed)]
     more: Vec<String>,
     #[command(flatten)]
     service: ServiceArgs,

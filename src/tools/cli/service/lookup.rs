@@ -13,7 +13,7 @@ use pontoon_common::suggest::nearest;
 
 use super::client::{Client, ConsoleArgs, url_encode};
 use super::text::{items, str_field};
-use crate::cli::failure::coded;
+use crate::failure::coded;
 
 /// The console's error code for an unknown service.
 pub(super) const NO_SERVICE: &str = "no-service";

@@ -25,7 +25,7 @@ pub(super) struct ConnectionArgs {
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     source_key: Option<PathBuf>,
     /// Server name to request from a TLS source, and to expect in its certificate
-    #[arg(long, value_name = "NAME", value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "NAME", value_parser = crate::lenient::trimmed)]
     source_sni: Option<String>,
     /// Verify who issued the source's certificate but not its name, as redis-cli does
     #[arg(long)]
