@@ -112,7 +112,8 @@ pub mod follow {
         refusal, rewrite, run, script_refusal, stale,
     };
     pub mod lease {
-        pub use pontoon_server::replicaof::lease::{BUSY, LEASE_TTL, Lease, command};
+        pub use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
+        pub use pontoon_server::replicaof::lease::{Lease, command};
     }
 }
 pub mod forward {
@@ -181,12 +182,13 @@ pub mod relay {
     };
 }
 pub mod replicaof {
+    pub use pontoon_psync::{dropped, has_no_effect, rewrite};
     pub use pontoon_server::replicaof::{
-        Follow, Link, SETTING, State, Upstream, dropped, end, has_no_effect, refusal, rewrite, run,
-        script_refusal, stale,
+        Follow, Link, SETTING, State, Upstream, end, refusal, run, script_refusal, stale,
     };
     pub mod lease {
-        pub use pontoon_server::replicaof::lease::{BUSY, LEASE_TTL, Lease, command};
+        pub use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
+        pub use pontoon_server::replicaof::lease::{Lease, command};
     }
 }
 pub mod replicas {

@@ -1,20 +1,23 @@
 //! The replica's side of Redis replication: connecting, the full sync, and the stream of changes.
 //!
-//! `conn` is the connection and `source` the protocol. The caller decides what to do with the data:
-//! `pontoon import` writes it to a service as a client, and REPLICAOF (`server/replicaof`) applies
-//! it through the engine.
+//! `conn` is the connection, `source` the protocol, and `rewrite` adapts the changes of newer
+//! servers. The caller decides what to do with the data: `pontoon import` writes it to a service as
+//! a client, and REPLICAOF (`server/replicaof`) applies it through the engine.
 //!
 //! Invariant: a change counts as applied only after the caller has confirmed it.
 
 mod checkpoint;
 mod conn;
+pub mod import_lease;
 pub mod limits;
+mod rewrite;
 mod source;
 mod tls;
 mod uri;
 
 pub use checkpoint::{Checkpoint, ImportCheckpoint};
 pub use conn::{Conn, IO_TIMEOUT, open_source};
+pub use rewrite::{dropped, has_no_effect, rewrite};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply, unparsed_len};
 pub use tls::{TlsOptions, Verify};
 pub use uri::Uri;

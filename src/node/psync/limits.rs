@@ -9,3 +9,6 @@ pub const SOURCE_ARGS_MAX: usize = QUEUED_BYTES_MAX / 32;
 /// The longest reply from a source, in bytes. Until the source has answered PING, the limit is one
 /// line. A longer reply makes the connection fail.
 pub const SOURCE_REPLY_LEN_MAX: usize = 2 * BULK_LEN_MAX + LINE_LEN_MAX;
+/// The largest error of cluster time, in milliseconds, at which a source's absolute expiry times
+/// are applied. Beyond it, an import is refused and replication fails.
+pub const CLOCK_ERROR_MAX_MS: i64 = 10_000;

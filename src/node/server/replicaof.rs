@@ -14,7 +14,6 @@ mod follower;
 mod full_sync;
 mod guard;
 pub mod lease;
-mod rewrite;
 #[cfg(test)]
 mod tests;
 
@@ -33,19 +32,17 @@ use pontoon_engine::command::{CommandError, Ctx};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
+use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 
 use super::Server;
 use crate::limits::FOLLOWER_THREADS_MAX;
 use follower::Follower;
 use guard::EngineAccess;
-pub use rewrite::{dropped, has_no_effect, rewrite};
 
 /// The setting that holds the source's host and port.
 pub const SETTING: &str = "replicaof";
 /// The row of [`Table::Source`] with the replication offset that the data has reached.
 const OFFSET_ROW: &[u8] = b"place";
-/// The error of cluster time up to which the source's absolute expiry times are still applied.
-const CLOCK_ERROR_MAX_MS: i64 = 10_000;
 /// The row that exists while the data is an incomplete copy of the source.
 const COPYING_ROW: &[u8] = b"copying";
 /// The row with the changes that could not be applied; see [`Unapplied`].

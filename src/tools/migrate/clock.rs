@@ -1,10 +1,8 @@
 //! The clocks against which expiry times are compared: this host's, and the service's.
 
 use pontoon_psync::Conn;
+use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 use pontoon_resp::number::parse_u64;
-
-/// An import is refused if the service's cluster time is further ahead than this.
-const AHEAD_MAX_MS: i64 = 10_000;
 
 /// Fails if the service knows that its cluster time is ahead, because it would discard keys that
 /// have not expired yet.
@@ -12,7 +10,7 @@ pub(crate) fn check_cluster_time(service: &mut Conn) -> anyhow::Result<()> {
     let ahead_ms = service.info("pontoon", "cluster_time_error_ms")?;
     let ahead_ms: i64 = ahead_ms.and_then(|ms| ms.parse().ok()).unwrap_or(0);
     anyhow::ensure!(
-        ahead_ms <= AHEAD_MAX_MS,
+        ahead_ms <= CLOCK_ERROR_MAX_MS,
         "the service's cluster time is {} s ahead of its nodes' clocks, so keys would expire \
          early; run `pontoon admin correct-clock` or `pontoon service correct-clock` first",
         ahead_ms / 1000

@@ -20,16 +20,15 @@ use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
+use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 use pontoon_psync::{
-    Change, ReplEvent, ReplOffset, Source, SyncReply, TlsOptions, Uri, open_source, unparsed_len,
+    Change, ReplEvent, ReplOffset, Source, SyncReply, TlsOptions, Uri, dropped, has_no_effect,
+    open_source, rewrite, unparsed_len,
 };
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::guard::{EngineAccess, NO_MEMORY, POLL_INTERVAL, to_anyhow};
-use super::{
-    CLOCK_ERROR_MAX_MS, COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied, dropped,
-    has_no_effect, rewrite,
-};
+use super::{COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied};
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
 

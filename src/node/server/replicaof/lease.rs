@@ -17,15 +17,12 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::IMPORT_LEASE;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
+use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
 use pontoon_resp::number::parse_u64;
 
 use crate::Server;
 use crate::dispatch::Exec;
 
-/// How long a lease lasts without a renewal.
-pub const LEASE_TTL: Duration = Duration::from_secs(10);
-/// The error code with which a second import is refused.
-pub const BUSY: &str = "IMPORTBUSY";
 /// How often the primary checks that the importer that holds the lease is still connected.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

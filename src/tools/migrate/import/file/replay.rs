@@ -24,8 +24,8 @@ use pontoon_engine::command::table::{self, Flags, Keys};
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::rdb::{Item, Unsupported, indexes, payload};
 use pontoon_keyspace::types::Limits;
+use pontoon_psync::{dropped, has_no_effect, rewrite};
 use pontoon_resp::put_request;
-use pontoon_server::replicaof::{dropped, has_no_effect, rewrite};
 
 use super::aof::{Commands, Step, Words};
 use super::libraries::Libraries;

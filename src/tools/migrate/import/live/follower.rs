@@ -18,9 +18,8 @@ use indicatif::HumanBytes;
 use pontoon_common::limits::ARGS_MAX;
 use pontoon_common::secret::without_arguments;
 use pontoon_engine::command::args::is;
-use pontoon_psync::{Change, ReplEvent, ReplOffset, Source};
+use pontoon_psync::{Change, ReplEvent, ReplOffset, Source, dropped, has_no_effect, rewrite};
 use pontoon_resp::Value;
-use pontoon_server::replicaof::{dropped, has_no_effect, rewrite};
 
 use super::requests::{self, ShardEffect};
 use super::resync::Resync;

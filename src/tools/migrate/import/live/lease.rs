@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 
 use pontoon_psync::Conn;
+use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
 use pontoon_resp::Value;
-use pontoon_server::replicaof::lease::{BUSY, LEASE_TTL};
 
 use super::heartbeat::Heartbeat;
 use crate::import::loader::is_fatal;

@@ -7,7 +7,6 @@
 
 use std::ops::Range;
 
-use pontoon_engine::command::args::is;
 use pontoon_keyspace::rdb::{self, PRODUCER_STATE, kind, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::number::parse_u64;
@@ -96,6 +95,10 @@ pub fn dropped(words: &[Vec<u8>]) -> Option<&'static str> {
         }
         _ => has_no_effect(words).then_some(PRODUCER_STATE),
     }
+}
+
+fn is(word: &[u8], name: &str) -> bool {
+    word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 fn is_restore(name: &[u8]) -> bool {
