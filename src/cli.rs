@@ -1,3 +1,3 @@
-//! The released entry point of the command line, which is in the crate `pontoon-cli`.
+//! The released entry point of the command line, which is in `tools/`.
 
-pub use pontoon_cli::main;
+pub use pontoon_cli_full::main;

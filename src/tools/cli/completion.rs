@@ -1,10 +1,6 @@
 //! `pontoon completion`: prints a shell completion script.
 
-use clap::CommandFactory;
-
 use pontoon_term::ExitStatus;
-
-use super::Cli;
 
 /// Print a shell completion script
 #[derive(Debug, clap::Args)]
@@ -18,12 +14,7 @@ pub(super) struct Args {
     shell: clap_complete::Shell,
 }
 
-pub(super) fn run(args: &Args) -> ExitStatus {
-    clap_complete::generate(
-        args.shell,
-        &mut Cli::command(),
-        "pontoon",
-        &mut std::io::stdout(),
-    );
+pub(super) fn run(args: &Args, mut root: clap::Command) -> ExitStatus {
+    clap_complete::generate(args.shell, &mut root, "pontoon", &mut std::io::stdout());
     ExitStatus::Yes
 }

@@ -126,7 +126,9 @@ mod tests {
     #[test]
     fn a_usage_error_becomes_one_line() {
         let line = ["pontoon", "service", "rename", "a", "--dir", "."];
-        let error = crate::Cli::try_parse_from(line).unwrap_err();
+        let error = crate::Cli::<crate::Reduced>::try_parse_from(line)
+            .map(drop)
+            .unwrap_err();
         assert_eq!(
             summary(&error.to_string()),
             "the following required arguments were not provided: --name <NAME>"

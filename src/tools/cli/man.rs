@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_mangen::Man;
 
-use super::{Cli, ExitStatus, VERSION};
+use super::{ExitStatus, VERSION};
 
 /// Write a manual page for every command
 #[derive(Debug, clap::Args)]
@@ -16,10 +16,10 @@ pub(super) struct Args {
     dir: PathBuf,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args, root: Command) -> anyhow::Result<ExitStatus> {
     std::fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot create {}", args.dir.display()))?;
-    let mut root = Cli::command().disable_help_subcommand(true);
+    let mut root = root.disable_help_subcommand(true);
     root.build();
     write_pages(&root, &args.dir)?;
     Ok(ExitStatus::Yes)
@@ -52,7 +52,11 @@ mod tests {
     fn every_visible_command_has_a_page_with_its_examples() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("man1");
-        run(&Args { dir: dir.clone() }).unwrap();
+        run(
+            &Args { dir: dir.clone() },
+            crate::command::<crate::Reduced>(),
+        )
+        .unwrap();
         for name in ["pontoon", "pontoon-backup", "pontoon-backup-verify"] {
             let page = std::fs::read_to_string(dir.join(format!("{name}.1"))).unwrap();
             assert!(page.contains(".SH EXAMPLES\n.nf\n  pontoon "), "{page}");

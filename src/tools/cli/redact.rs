@@ -10,7 +10,7 @@ use pontoon_common::input::trim;
 use pontoon_common::secret::{redact, redact_uri};
 
 /// Masks the credentials in an error message.
-pub(super) fn error(message: &str) -> String {
+pub fn error(message: &str) -> String {
     redact(&mask_inputs(message))
 }
 

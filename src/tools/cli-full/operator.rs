@@ -91,7 +91,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         default_deny: args.default_deny,
     };
 
-    tracing::info!(version = super::VERSION, "operator starting");
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), "operator starting");
     let runtime = pontoon_term::runtime(2)?;
     let result = runtime.block_on(async {
         let signal = shutdown_signal();

@@ -1,17 +1,16 @@
 //! The command-line reference, from the clap definitions.
 
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 
 use pontoon_config as config;
 
 use super::{Page, escape};
-use crate::Cli;
 
 /// A table row: an option or subcommand, and its description.
 type Row = [String; 2];
 
 pub(super) fn page() -> Page {
-    let mut root = Cli::command().disable_help_subcommand(true);
+    let mut root = crate::command().disable_help_subcommand(true);
     root.build();
     let mut page = Page::new("Command-line reference");
     page.text("Every command also prints this text with `--help`.");

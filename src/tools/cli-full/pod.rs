@@ -55,7 +55,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         return Ok(ExitStatus::Yes);
     };
 
-    let message = super::redact::error(&format!("{error:#}"));
+    let message = pontoon_cli::redact_error(&format!("{error:#}"));
     if let Err(error) = pontoon_pod::report(&message) {
         tracing::debug!(%error, "cannot write the termination message");
     }

@@ -1,0 +1,60 @@
+//! The parts of the command line that are slow to compile, and that `cluster/up` does without.
+//!
+//! A binary supplies them as an [`Edition`]. They are not cargo features, so that the reduced and
+//! the full binary share every crate that both use, and nothing is compiled twice.
+
+use std::ffi::OsString;
+
+use anyhow::anyhow;
+
+use pontoon_term::ExitStatus;
+
+/// The subcommands that only some binaries have.
+pub trait Edition {
+    type Operator: clap::Args;
+    type Pod: clap::Args;
+    type Bench: clap::Args;
+
+    fn operator(args: Self::Operator) -> anyhow::Result<ExitStatus>;
+    fn pod(args: Self::Pod) -> anyhow::Result<ExitStatus>;
+    fn bench(args: Self::Bench) -> anyhow::Result<ExitStatus>;
+}
+
+/// The edition with none of the optional parts.
+pub struct Reduced;
+
+impl Edition for Reduced {
+    type Operator = Absent;
+    type Pod = Absent;
+    type Bench = Absent;
+
+    fn operator(_: Absent) -> anyhow::Result<ExitStatus> {
+        Err(Absent::error("operator"))
+    }
+
+    fn pod(_: Absent) -> anyhow::Result<ExitStatus> {
+        Err(Absent::error("pod"))
+    }
+
+    fn bench(_: Absent) -> anyhow::Result<ExitStatus> {
+        Err(Absent::error("bench"))
+    }
+}
+
+/// Not included in this build
+#[derive(Debug, clap::Args)]
+#[command(disable_help_flag = true)]
+pub struct Absent {
+    #[arg(allow_hyphen_values = true, hide = true, trailing_var_arg = true)]
+    ignored: Vec<OsString>,
+}
+
+impl Absent {
+    /// Returns the error for a use of the missing subcommand `name`.
+    pub fn error(name: &str) -> anyhow::Error {
+        anyhow!(
+            "this build of pontoon does not include `pontoon {name}`; build the full binary in \
+             the checkout with `. cluster/build-env && cargo build`"
+        )
+    }
+}
