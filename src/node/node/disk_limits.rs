@@ -13,7 +13,7 @@ use pontoon_wal::{self as wal, SpaceFloors};
 
 use crate::env::{Env, SYSTEM_BACKEND};
 
-pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> (wal::Options, FreeEstimate) {
+pub(crate) fn log_options(config: &config::Node, env: &dyn Env) -> (wal::Options, FreeEstimate) {
     let mut disk = env.disk();
     let mut estimate = disk::exact_estimate(disk.clone());
     if config.disk_mib > 0 {
@@ -43,7 +43,7 @@ pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> (wal::Option
 /// deletes.
 pub(crate) fn store_backend(
     config: &config::Node,
-    env: &impl Env,
+    env: &dyn Env,
     log: &wal::Options,
     estimate: FreeEstimate,
 ) -> Arc<dyn Backend> {

@@ -14,7 +14,7 @@ use crate::env::Env;
 
 /// Returns an engine that has no data yet.
 pub(crate) fn start(
-    env: &impl Env,
+    env: &dyn Env,
     config: &config::Node,
     extras: &config::Extras,
 ) -> anyhow::Result<Arc<Engine>> {

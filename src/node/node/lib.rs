@@ -1,5 +1,5 @@
-//! Assembles and runs one node. `serve` lists the steps of startup and shutdown in order, and the
-//! modules hold their details.
+//! Assembles and runs one node. `lifecycle` lists the steps of startup and shutdown in order, and
+//! the other modules hold their details.
 
 mod bridge;
 mod checkpoints;
@@ -11,6 +11,7 @@ pub mod corruption;
 mod disk_limits;
 mod engine;
 pub mod env;
+mod lifecycle;
 pub mod limits;
 pub mod preflight;
 pub mod process;
@@ -20,24 +21,16 @@ pub mod stopped;
 mod storage;
 pub mod verify;
 
-use std::time::Duration;
-
-use anyhow::{Context as _, anyhow};
-use tokio::sync::mpsc;
+use anyhow::Context as _;
 
 use pontoon_common::data_dir;
 use pontoon_config as config;
-use pontoon_raft::peers::Peers;
 
-use self::bridge::GroupSlot;
-use self::cluster::PeerPort;
 use self::env::Env;
+use self::lifecycle::Running;
 
 pub use self::cluster::member_of;
 pub use self::preflight::check;
-
-/// How long a stopping primary waits for a standby to take over.
-const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Like [`run_with_extras`], with the default [`config::Extras`].
 pub async fn run_on(
@@ -69,61 +62,21 @@ pub async fn run_with_extras(
 }
 
 async fn serve(
-    env: &impl Env,
+    env: &dyn Env,
     config: &config::Node,
     extras: &config::Extras,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    data_dir::claim(&config.data_dir, &config.cluster_id)?;
-    let is_new = data_dir::take_new(&config.data_dir);
-    tokio::pin!(shutdown);
-    let (fatal, mut storage_errors) = mpsc::channel(4);
+    let mut node = Running::start(env, config, extras).await?;
 
-    // Create the engine and the server, and load the data.
-    let engine = engine::start(env, config, extras)?;
-    let group_slot = GroupSlot::default();
-    let (server, cluster_view) = server::create(env, config, &engine, &group_slot)?;
-    server::open_metrics_port(config, &server).await?;
-    let (storage, pool) = storage::load_and_accept_clients(env, config, &server, fatal).await?;
-
-    // Start replication.
-    let peers = Peers::new(env.dial(config)?)?;
-    let group = cluster::start_raft(config, &engine, storage, peers, env.clock()).await?;
-    let _ = group_slot.set(group.clone());
-    if let Some(pool) = &pool {
-        tokio::spawn(bridge::run_proposer(group.clone(), pool.clone()));
-    }
-    let peer_port = PeerPort::open(env.listen(config).await?, &group, &server, pool)?;
-
-    // Start the background tasks, and report that the node is ready.
-    tokio::spawn(bridge::publish_cluster_view(group.clone(), cluster_view));
-    tokio::spawn(bridge::serve_wait_commands(group.clone(), server.clone()));
-    server::spawn_tasks(config, &server);
-    env.serving(&group, &server);
-    tracing::info!(
-        id = config.node_id,
-        clients = %config.client_addr,
-        peers = %config.peer_addr,
-        "node ready"
-    );
-
-    // Run until a shutdown request or a fatal error.
     let result = tokio::select! {
-        error = corruption::scrub_if_enabled(config, &group) => Err(error),
-        error = cluster::join(config, &group, is_new) => Err(error),
-        () = &mut shutdown => {
-            group.step_down(SWITCHOVER_TIMEOUT).await;
-            Ok(())
-        }
-        error = storage_errors.recv() => {
-            Err(error.unwrap_or_else(|| anyhow!("the log and the store are closed")))
-        }
-        reason = group.ended() => Err(anyhow!("Raft stopped: {reason}")),
+        error = node.failure(config) => Err(error),
+        () = shutdown => Ok(()),
     };
+    if result.is_ok() {
+        node.step_down().await;
+    }
 
-    peer_port.begin_shutdown();
-    group.stop().await;
-    server.replicas.stop().await;
-    peer_port.abort();
+    node.stop().await;
     result
 }

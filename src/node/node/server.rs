@@ -23,7 +23,7 @@ use crate::env::Env;
 
 /// Returns the server, and the channel that updates its view of the cluster. Opens no port.
 pub(crate) fn create(
-    env: &impl Env,
+    env: &dyn Env,
     config: &config::Node,
     engine: &Arc<Engine>,
     group: &GroupSlot,

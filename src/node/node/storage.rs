@@ -36,7 +36,7 @@ pub(crate) struct Storage {
 
 /// Returns the loaded storage and, except on a witness, the threads that serve the client port.
 pub(crate) async fn load_and_accept_clients(
-    env: &impl Env,
+    env: &dyn Env,
     config: &config::Node,
     server: &Arc<Server>,
     fatal: FatalSender,
@@ -86,7 +86,7 @@ async fn open_log(
 }
 
 async fn open_store(
-    env: &impl Env,
+    env: &dyn Env,
     config: &config::Node,
     server: &Server,
     backend: Arc<dyn Backend>,
@@ -122,7 +122,7 @@ fn write_buffer_bytes(config: &config::Node) -> usize {
 }
 
 async fn open_client_port(
-    env: &impl Env,
+    env: &dyn Env,
     config: &config::Node,
     server: &Arc<Server>,
     store: &Arc<Store>,
