@@ -31,7 +31,7 @@ STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=2s --timeout=3s --start-period=60s --retries=5 \
     CMD ["pontoon", "health"]
 ENV PONTOON_HEALTH_ADDR=localhost:6379 PONTOON_HEALTH_CA=/etc/pontoon/ca.pem
-# RocksDB allocates through glibc, which would keep freed blocks of up to 32 MiB (docs/memory.md).
+# RocksDB allocates through glibc, which would keep freed blocks of up to 32 MiB.
 ENV MALLOC_MMAP_THRESHOLD_=1048576
 ENTRYPOINT ["pontoon"]
 CMD ["--help"]
