@@ -1,11 +1,14 @@
-//! The style rules that every file follows, and the dependencies that some crates must not have.
+//! The style rules that every file follows, and the dependencies that crates must not have.
 //!
 //! A self-test checks that each style rule rejects an example that breaks it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
+/// The directories that group the crates, from the bottom up.
+const PLANES: [&str; 6] = ["base", "data", "node", "control", "console", "tools"];
 const SKIPPED_DIRECTORIES: [&str; 4] = ["target", ".git", "node_modules", "fixtures"];
 /// Generated files. In a linked worktree, `.git` is a file.
 const SKIPPED_FILES: [&str; 3] = [".git", "Cargo.lock", "package-lock.json"];
@@ -140,21 +143,26 @@ fn each_kind_of_violation_is_found() {
     assert!(violations("src/a.rs", clean).is_empty());
 }
 
-/// Every package that `package` depends on, directly or not, according to `Cargo.lock`.
+fn read_toml(path: &str) -> toml::Table {
+    let text = fs::read_to_string(repository().join(path)).unwrap();
+    text.parse().unwrap()
+}
+
+/// Every package that `package` or its tests depend on, directly or not, according to `Cargo.lock`.
+/// The crate that only aligns the features of test builds is left out.
 fn dependencies(package: &str) -> BTreeSet<String> {
-    let lock = fs::read_to_string(repository().join("Cargo.lock")).unwrap();
-    let lock: toml::Table = lock.parse().unwrap();
+    static LOCK: LazyLock<toml::Table> = LazyLock::new(|| read_toml("Cargo.lock"));
     let mut found = BTreeSet::new();
     let mut pending = vec![package.to_string()];
     while let Some(name) = pending.pop() {
-        let packages = lock["package"].as_array().unwrap().iter();
+        let packages = LOCK["package"].as_array().unwrap().iter();
         let versions = packages.filter(|p| p["name"].as_str() == Some(&name));
         for dependency in versions
             .filter_map(|p| p.get("dependencies")?.as_array())
             .flatten()
         {
             let name = dependency.as_str().unwrap().split(' ').next().unwrap();
-            if found.insert(name.to_string()) {
+            if name != "pontoon-test-features" && found.insert(name.to_string()) {
                 pending.push(name.to_string());
             }
         }
@@ -177,6 +185,49 @@ fn only_the_data_path_links_rocksdb_and_openraft() {
             let found = dependencies(&format!("pontoon-{package}"));
             assert!(found.contains("tokio"), "{package} is not in Cargo.lock");
             assert!(!found.contains(heavy), "{package} depends on {heavy}");
+        }
+    }
+}
+
+#[test]
+fn the_reduced_binary_leaves_out_what_is_slow_to_compile() {
+    let reduced = dependencies("pontoon-cli");
+    let full = dependencies("pontoon-cli-full");
+    for slow in ["kube", "openidconnect", "hickory-server", "pontoon-bench"] {
+        assert!(full.contains(slow), "the full binary lacks {slow}");
+        assert!(!reduced.contains(slow), "pontoon-cli depends on {slow}");
+    }
+}
+
+#[test]
+fn imports_do_not_depend_on_the_server() {
+    let found = dependencies("pontoon-migrate");
+    assert!(found.contains("pontoon-engine") && !found.contains("pontoon-server"));
+}
+
+#[test]
+fn a_plane_depends_only_on_the_planes_before_it() {
+    let manifest = read_toml("Cargo.toml");
+    let mut planes = BTreeMap::new();
+    for (name, source) in manifest["workspace"]["dependencies"].as_table().unwrap() {
+        let path = source.get("path").and_then(|path| path.as_str());
+        if let Some((plane, _)) = path.and_then(|p| p.strip_prefix("src/")?.split_once('/')) {
+            let rank = PLANES.iter().position(|known| *known == plane);
+            planes.insert(
+                name,
+                rank.unwrap_or_else(|| panic!("{name} is in no plane")),
+            );
+        }
+    }
+    assert!(planes.len() > 30, "{planes:?}");
+
+    for (name, rank) in &planes {
+        for dependency in dependencies(name) {
+            let is_later = planes.get(&dependency).is_some_and(|other| other > rank);
+            assert!(
+                !is_later,
+                "{name} depends on {dependency}, of a later plane"
+            );
         }
     }
 }
