@@ -1,4 +1,4 @@
-//! The binary's entry point: selects the allocator and the in-memory key layout, and runs the CLI.
+//! The binary's entry point: selects the allocator, and runs the CLI.
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -12,6 +12,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 static ALLOCATOR_OPTIONS: &[u8; 32] = b"narenas:1,cache_oblivious:false\0";
 
 fn main() -> std::process::ExitCode {
-    pontoon_keyspace::Layout::Compact.select();
     pontoon::cli::main()
 }

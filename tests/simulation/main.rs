@@ -83,7 +83,6 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    pontoon_keyspace::Layout::Compact.select();
     let args = Args::parse();
     let result = match args.world {
         Some(seed) => run_in_process(seed, &args),

@@ -1,9 +1,21 @@
 //! Items that exist only because a past release exported them.
 
-use pontoon_keyspace::{Entry, Keys};
+use pontoon_keyspace::{Entry, Keys, Layout};
 
 use crate::clock::ClockAnchor;
 use crate::command::Ctx;
+use crate::command::acl::Users;
+use crate::state::{self, EngineState};
+
+impl EngineState {
+    /// Like [`state::placeholder`], in the classic layout.
+    #[doc(hidden)]
+    pub fn without_data(users: Users) -> EngineState {
+        let mut state = state::placeholder(users);
+        state.ks = Layout::Classic.keyspace(state.ks.configured(), state.ks.seed);
+        state
+    }
+}
 
 impl Ctx<'_> {
     /// Like [`Ctx::lookup`], without recording an access.

@@ -20,7 +20,7 @@ use pontoon_common::memory;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence, evict};
+use pontoon_keyspace::{Effects, Freed, Keys, Keyspace, Sequence, evict};
 
 use super::budget::transactions::Allowance;
 use super::clock::{self, ClusterClock};
@@ -121,7 +121,7 @@ pub struct EngineState {
     reported_settings_version: u64,
     on_settings: Option<SettingsSink>,
     pub(super) on_latency: Option<LatencySink>,
-    /// Whether this is the empty stand-in that [`EngineState::without_data`] creates. If so, users
+    /// Whether this is the empty stand-in that [`placeholder`] creates. If so, users
     /// and settings are never reloaded from its keyspace.
     is_placeholder: bool,
     /// Events that can be delivered as soon as leadership is confirmed.
@@ -183,6 +183,18 @@ pub struct EngineState {
     /// Injected bug: fragments of transactions, each proposed as a separate batch.
     #[cfg(feature = "planted-bugs")]
     torn: VecDeque<Proposal>,
+}
+
+/// Creates a state without data, in the leader role. It is used to run connection commands
+/// while a script holds the engine's lock.
+pub fn placeholder(users: Users) -> EngineState {
+    let ks = pontoon_keyspace::new_keyspace(1, pontoon_keyspace::types::Seed::default());
+    EngineState {
+        role: Role::Leading { epoch: 0 },
+        users,
+        is_placeholder: true,
+        ..EngineState::new(ks, Settings::default(), Clock::system())
+    }
 }
 
 impl EngineState {
@@ -251,18 +263,6 @@ impl EngineState {
         }
     }
 
-    /// Creates a state without data, in the leader role. It is used to run connection commands
-    /// while a script holds the engine's lock.
-    pub fn without_data(users: Users) -> EngineState {
-        let ks = Keyspace::new(1, pontoon_keyspace::types::Seed::default());
-        EngineState {
-            role: Role::Leading { epoch: 0 },
-            users,
-            is_placeholder: true,
-            ..EngineState::new(ks, Settings::default(), Clock::system())
-        }
-    }
-
     /// Returns the number of bytes that count against maxmemory. Unlike INFO's used_memory, it
     /// excludes the memory of clients.
     pub fn memory(&self) -> u64 {
@@ -314,7 +314,8 @@ impl EngineState {
         let databases = self.ks.configured();
         let seed = self.ks.seed;
         let limits = self.ks.limits;
-        let old = std::mem::replace(&mut self.ks, Keyspace::new(databases, seed));
+        let empty = self.ks.layout().keyspace(databases, seed);
+        let old = std::mem::replace(&mut self.ks, empty);
         self.ks.limits = limits;
         evict::inherit(&mut self.ks, &old);
         self.rebuild_indexes();

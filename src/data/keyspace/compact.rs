@@ -1,4 +1,4 @@
-//! The compact in-memory layout of keys, which the `pontoon` binary uses.
+//! The compact in-memory layout of keys, which is the default.
 //!
 //! A small key is packed with its value into a byte string (a `record`), and stored in an array of
 //! equally sized slots (a `slab`). Any other key is an [`Entry`] in a slab of entries. A database's

@@ -8,10 +8,15 @@ use pontoon_common::write_batch::WriteBatch;
 use crate::rdb::input::Input;
 use crate::rdb::{Dialect, Error, ValueRef, encode, stream};
 use crate::rows::{element_row, put_element};
-use crate::types::{Limits, Place, Stream};
-use crate::{Db, Entry, Keys, Keyspace};
+use crate::types::{Limits, Place, Seed, Stream};
+use crate::{Db, Entry, Keys, Keyspace, Layout};
 
 impl Keyspace {
+    /// Creates an empty data set in the classic layout, whose keys [`Keyspace::db`] shows.
+    pub fn new(databases: u32, seed: Seed) -> Self {
+        Layout::Classic.keyspace(databases, seed)
+    }
+
     /// Returns a database, which is empty if it is not allocated yet.
     pub fn db(&self, db: u32) -> &Db {
         self.classic(db)

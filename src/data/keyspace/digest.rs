@@ -268,7 +268,7 @@ impl Keyspace {
 
     /// Recomputes the digest from all keys, to check [`Keyspace::digest`].
     pub fn digest_slow(&self) -> u128 {
-        let mut copy = Keyspace::new(self.databases(), self.seed);
+        let mut copy = crate::new_keyspace(self.databases(), self.seed);
         for (db, totals) in (0..).zip(&mut copy.dbs) {
             totals.digest = self.keys(db).fold(0u128, |sum, stored| {
                 let mut entry = stored.to_entry().into_owned();

@@ -1,14 +1,12 @@
 //! Read access to keys in both memory layouts, classic and compact. Keys that the compact layout
 //! stores as packed records are read without unpacking them.
 //!
-//! The classic layout keeps every key in the public fields [`Db::table`](crate::Db) and
-//! `Db::expires`, for programs that use the Rust API of an earlier release. The binary selects the
-//! compact layout, in which those fields stay empty. Code outside this crate therefore reads
-//! through [`Keys`].
+//! Pontoon uses the compact layout. The classic one keeps every key in the public fields
+//! [`Db::table`](crate::Db) and `Db::expires`, and only the constructors of the released Rust API
+//! choose it. Code outside this crate reads through [`Keys`], which hides the difference.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rand::RngCore;
 
@@ -20,8 +18,6 @@ use crate::types::{Place, Seed, Small, Str, View};
 use crate::value::{Entry, TABLE_SLOT_BYTES, Value};
 use crate::{Keyspace, field_expiry};
 
-static COMPACT_BY_DEFAULT: AtomicBool = AtomicBool::new(false);
-
 /// How keys are stored in memory. The store's rows, the digests and SCAN cursors are the same in
 /// both layouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,22 +27,8 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// Returns the layout that [`Keyspace::new`] uses in this process.
-    pub fn of_process() -> Layout {
-        if COMPACT_BY_DEFAULT.load(Relaxed) {
-            Layout::Compact
-        } else {
-            Layout::Classic
-        }
-    }
-
-    /// Makes this the layout of all new keyspaces in the process. A binary calls it once at
-    /// startup.
-    pub fn select(self) {
-        COMPACT_BY_DEFAULT.store(self == Layout::Compact, Relaxed);
-    }
-
-    /// An empty data set in this layout.
+    /// Creates an empty data set in this layout. Use it to replace a data set without changing its
+    /// layout, and [`crate::new_keyspace`] otherwise.
     pub fn keyspace(self, databases: u32, seed: Seed) -> Keyspace {
         Keyspace::with_layout(self, databases, seed)
     }

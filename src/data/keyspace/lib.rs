@@ -192,12 +192,12 @@ impl Keyed for Box<Entry> {
     }
 }
 
-impl Keyspace {
-    /// Creates an empty data set. The `databases` setting can override the number of databases.
-    pub fn new(databases: u32, seed: Seed) -> Self {
-        Keyspace::with_layout(Layout::of_process(), databases, seed)
-    }
+/// Creates an empty data set. The `databases` setting can override the number of databases.
+pub fn new_keyspace(databases: u32, seed: Seed) -> Keyspace {
+    Keyspace::with_layout(Layout::Compact, databases, seed)
+}
 
+impl Keyspace {
     fn with_layout(layout: Layout, databases: u32, seed: Seed) -> Self {
         let mut keyspace = Keyspace {
             seed,

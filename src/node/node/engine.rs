@@ -6,8 +6,8 @@ use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_engine::command::Settings;
 use pontoon_engine::durability::{self, Durability};
+use pontoon_keyspace::evict;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Keyspace, evict};
 
 use crate::clock_anchor;
 use crate::env::Env;
@@ -18,7 +18,7 @@ pub(crate) fn start(
     config: &config::Node,
     extras: &config::Extras,
 ) -> anyhow::Result<Arc<Engine>> {
-    let keyspace = Keyspace::new(config.databases as u32, Seed::default());
+    let keyspace = pontoon_keyspace::new_keyspace(config.databases as u32, Seed::default());
     let engine = Engine::with_clock(keyspace, settings(config), env.clock());
     apply_extras(&engine, extras);
     pontoon_engine::indexes::start(&engine)?;

@@ -77,6 +77,7 @@ pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
         extra.databases,
         1,
         pontoon_keyspace::types::Limits::default(),
+        pontoon_keyspace::Layout::Compact,
     );
     let ks = load_data(
         &store,

@@ -17,13 +17,13 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
 use pontoon_engine::{Engine, Role};
-use pontoon_keyspace::Layout;
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
 use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
+use pontoon_keyspace::{Keys, Layout};
 use pontoon_store::{Position, Store};
 use pontoon_wal::Log;
 
@@ -145,11 +145,8 @@ impl StateMachine {
         let Some(position) = position else {
             let mut core = self.engine.lock();
             let seed = core.ks.seed;
-            core.reset(
-                Keyspace::new(self.databases, seed),
-                Sequence::default(),
-                (0, 0),
-            );
+            let empty = core.ks.layout().keyspace(self.databases, seed);
+            core.reset(empty, Sequence::default(), (0, 0));
             return Ok(());
         };
 
@@ -168,11 +165,11 @@ impl StateMachine {
             );
         }
 
-        let (limits, eviction) = {
+        let (limits, layout, eviction) = {
             let core = self.engine.lock();
-            (core.ks.limits, core.settings.eviction)
+            (core.ks.limits, core.ks.layout(), core.settings.eviction)
         };
-        let load_options = (self.databases, threads, limits);
+        let load_options = (self.databases, threads, limits, layout);
         let ks = load_data(&self.store, &position, &extra, load_options, eviction)?;
 
         self.membership = if position.membership.is_empty() {
@@ -505,7 +502,12 @@ pub(crate) fn load_data(
     store: &Store,
     position: &Position,
     extra: &Extra,
-    (databases, threads, data_limits): (u32, usize, pontoon_keyspace::types::Limits),
+    (databases, threads, data_limits, layout): (
+        u32,
+        usize,
+        pontoon_keyspace::types::Limits,
+        Layout,
+    ),
     mut eviction: evict::Settings,
 ) -> anyhow::Result<Keyspace> {
     // Check the cluster version first, because this build may not understand a newer version's
@@ -535,7 +537,7 @@ pub(crate) fn load_data(
     let offset = ClockOffset::parse(&offset.unwrap_or_default());
     let access = evict::fresh(offset.to_internal(position.service_time_ms), &eviction);
 
-    if Layout::of_process() == Layout::Compact {
+    if layout == Layout::Compact {
         let load = Load {
             source: &StoredRows(store),
             cuts: &cuts,

@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pontoon_keyspace::Effects;
 use pontoon_keyspace::rules::Rules;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_net::allowlist::Allow;
 
 use super::Server;
@@ -19,7 +19,7 @@ impl Server {
     pub fn enforce_while_loading(&self, rules: &Rules) -> anyhow::Result<()> {
         let allow = Allow::parse(&rules.allow_list()).unwrap_or_default();
         self.live.allow.store(Arc::new(allow));
-        let mut tables = Keyspace::new(0, Seed::default());
+        let mut tables = pontoon_keyspace::new_keyspace(0, Seed::default());
         rules.write(&mut tables, &mut Effects::default())?;
         self.engine.lock().users.read(&tables.system);
         Ok(())

@@ -17,7 +17,6 @@ use tokio::sync::watch;
 use pontoon_engine::command::Settings;
 use pontoon_engine::command::testing::render;
 use pontoon_engine::{Engine, Outcome};
-use pontoon_keyspace::Layout;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
@@ -64,7 +63,7 @@ pub(crate) fn server_with_raft_stats(
     raft_stats: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
     let keyspace = || {
-        let mut keyspace = Layout::Compact.keyspace(16, Seed::new(1, 2));
+        let mut keyspace = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
         keyspace.set_cluster_version(version::known());
         keyspace
     };

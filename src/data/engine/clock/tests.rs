@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use pontoon_common::clock::Manual;
-use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::types::Seed;
 
 use super::*;
@@ -22,7 +21,7 @@ struct Node {
 impl Node {
     fn new(boot_ms: u64, skew_ms: i64) -> Node {
         let keyspace = || {
-            let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
+            let mut keyspace = pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
             keyspace.set_cluster_version(version::known());
             keyspace
         };

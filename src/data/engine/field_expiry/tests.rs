@@ -9,7 +9,6 @@ use expect_test::expect;
 use parking_lot::Mutex;
 
 use pontoon_common::clock::{Clock, Manual};
-use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::types::Seed;
 use pontoon_resp::{Proto, ReplyBuffer, parse_value};
@@ -34,7 +33,7 @@ struct Pair {
 impl Pair {
     fn new() -> Pair {
         let keyspace = || {
-            let mut ks = Keyspace::new(2, Seed::new(1, 2));
+            let mut ks = pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
             ks.set_cluster_version(version::known());
             ks
         };

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use pontoon_common::clock::{Clock, Manual};
 use pontoon_common::write_batch::RowOp;
 use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::load;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Layout, load};
 use pontoon_module::testing::{render, reply_of};
 use pontoon_resp::{Proto, Value};
 
@@ -38,7 +38,7 @@ impl Service {
 
     fn at_version(cluster_version: u32) -> Service {
         let clock = Manual::new(0, 1_000_000);
-        let keyspace = || Layout::Compact.keyspace(2, Seed::new(1, 2));
+        let keyspace = || pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
         let engine = || {
             let clock = Clock::new(clock.clone());
             let engine = Engine::with_clock(keyspace(), Settings::default(), clock);

@@ -18,9 +18,9 @@ use openraft::storage::RaftStateMachine;
 
 use pontoon_engine::command::Settings;
 use pontoon_engine::{Engine, unparks};
+use pontoon_keyspace::Effects;
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_store::{Position, Store};
 use pontoon_wal as wal;
 
@@ -43,7 +43,7 @@ pub(super) fn replay(
     check: DataCheck<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
     let store = Arc::new(store);
-    let empty = Keyspace::new(databases, Seed::default());
+    let empty = pontoon_keyspace::new_keyspace(databases, Seed::default());
     let engine = Engine::new(empty, Settings::default());
     let snapshots = data_dir.join("snapshots");
     let mut machine = StateMachine::open(

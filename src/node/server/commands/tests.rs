@@ -6,11 +6,11 @@ mod additions;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::table::SPECS;
+use pontoon_keyspace::Effects;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace};
 
 use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::testing::{Shell, server};
@@ -183,7 +183,7 @@ fn selecting_an_unknown_database_while_loading_replies_loading() {
 
 #[test]
 fn a_login_with_a_removed_password_is_revoked_after_loading() {
-    let mut loaded = Keyspace::new(16, Seed::new(1, 2));
+    let mut loaded = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
     for was_removed in [false, true] {
         let server = server(|o| o.password = b"old".to_vec());
         let mut early = Shell::of(&server);
@@ -211,7 +211,7 @@ fn a_login_with_a_removed_password_is_revoked_after_loading() {
         assert_eq!(early.session.client.killed(), was_removed);
         assert!(!admin.session.client.killed());
 
-        loaded = Keyspace::new(16, Seed::new(1, 2));
+        loaded = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
         let core = server.engine.lock();
         let users = Mutation::SystemPut {
             table: Table::Users as u8,

@@ -10,8 +10,6 @@ use std::time::Instant;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use pontoon_engine::EngineState;
-
 use super::Conn;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
@@ -61,7 +59,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
 
-        let mut core = EngineState::without_data(self.server.users.load().as_ref().clone());
+        let mut core =
+            pontoon_engine::state::placeholder(self.server.users.load().as_ref().clone());
         let mut consumed = 0;
         let mut ran = 0;
         while ran < COMMANDS_PER_TURN_MAX && !self.session.closing {

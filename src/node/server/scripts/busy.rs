@@ -129,7 +129,7 @@ mod tests {
         ]);
 
         server.scripts.begin("a script", &[], false);
-        let mut core = EngineState::without_data(server.engine.lock().users.clone());
+        let mut core = pontoon_engine::state::placeholder(server.engine.lock().users.clone());
         let mut out = ReplyBuffer::new(Proto::Resp2);
         let session = &mut early.session;
         let get: [&[u8]; 2] = [b"get", b"k"];
@@ -147,7 +147,7 @@ mod tests {
         guest.check(&[("auth guest x", "OK")]);
 
         server.scripts.begin("a script", &[], false);
-        let mut core = EngineState::without_data(server.engine.lock().users.clone());
+        let mut core = pontoon_engine::state::placeholder(server.engine.lock().users.clone());
         let mut ask = |shell: &mut Shell, words: &str| {
             let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
             let mut out = ReplyBuffer::new(Proto::Resp2);

@@ -14,7 +14,6 @@ use tokio::task::JoinHandle;
 
 use pontoon_engine::Engine;
 use pontoon_engine::command::Settings;
-use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
 
@@ -96,8 +95,11 @@ impl TestNode {
     ) -> TestNode {
         let clients = Clients::new(view.node_id.max(1));
         let seed = Seed::new(1, 2);
-        let engine = Engine::new(Keyspace::new(16, seed), Settings::default());
-        let empty = Keyspace::new(16, seed);
+        let engine = Engine::new(
+            pontoon_keyspace::new_keyspace(16, seed),
+            Settings::default(),
+        );
+        let empty = pontoon_keyspace::new_keyspace(16, seed);
         engine.lock().reset(empty, Default::default(), (0, 0));
 
         let lease = Arc::new(AtomicBool::new(true));

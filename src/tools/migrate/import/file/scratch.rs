@@ -147,7 +147,8 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(now: u64) -> anyhow::Result<Scratch> {
-        let mut keyspace = Keyspace::new(1, Seed::new(rand::random(), rand::random()));
+        let mut keyspace =
+            pontoon_keyspace::new_keyspace(1, Seed::new(rand::random(), rand::random()));
         keyspace.set_cluster_version(version::known());
 
         let count = DATABASES_MAX.to_string();
