@@ -2,57 +2,46 @@
 //!
 //! Polynomial 0xad93d23594c935a9, reflected, initial value 0, no final inversion.
 
-const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+use crc_fast::{CrcAlgorithm, Digest};
+use smallvec::SmallVec;
 
-/// `TABLES[k][b]` is the contribution to the checksum of byte `b` followed by `k` more bytes.
-static TABLES: [[u64; 256]; 8] = build_tables();
-
-const fn build_tables() -> [[u64; 256]; 8] {
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut sum = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            sum = (sum >> 1) ^ (POLYNOMIAL * (sum & 1));
-            bit += 1;
-        }
-        tables[0][byte] = sum;
-        byte += 1;
-    }
-
-    let mut k = 1;
-    while k < 8 {
-        let mut byte = 0;
-        while byte < 256 {
-            let before = tables[k - 1][byte];
-            tables[k][byte] = (before >> 8) ^ tables[0][(before & 0xff) as usize];
-            byte += 1;
-        }
-        k += 1;
-    }
-    tables
-}
+/// The most bytes that [`Checksum`] collects before it adds them to the sum.
+const PENDING_LEN_MAX: usize = 256;
 
 /// Extends the checksum `sum` with more bytes. The initial checksum is 0.
-pub fn extend(mut sum: u64, bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let mixed = (sum ^ u64::from_le_bytes(*word)).to_le_bytes();
-        sum = 0;
-        for (k, &byte) in mixed.iter().enumerate() {
-            sum ^= TABLES[7 - k][usize::from(byte)];
+pub fn extend(sum: u64, bytes: &[u8]) -> u64 {
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, sum);
+    digest.update(bytes);
+    digest.finalize()
+}
+
+/// The checksum of input that arrives a few bytes at a time. It collects short pieces, because each
+/// call of [`extend`] has a fixed cost.
+#[derive(Default)]
+pub(super) struct Checksum {
+    sum: u64,
+    pending: SmallVec<[u8; PENDING_LEN_MAX]>,
+}
+
+impl Checksum {
+    #[inline]
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        if self.pending.len() + bytes.len() <= PENDING_LEN_MAX {
+            return self.pending.extend_from_slice(bytes);
         }
+
+        self.sum = extend(self.value(), bytes);
+        self.pending.clear();
     }
-    for &byte in rest {
-        sum = (sum >> 8) ^ TABLES[0][usize::from(sum as u8 ^ byte)];
+
+    pub(super) fn value(&self) -> u64 {
+        extend(self.sum, &self.pending)
     }
-    sum
 }
 
 #[cfg(test)]
 mod tests {
-    use super::extend;
+    use super::{Checksum, extend};
 
     #[test]
     fn matches_the_standard_check_value() {
@@ -65,6 +54,26 @@ mod tests {
         for cut in 0..bytes.len() {
             let (a, b) = bytes.split_at(cut);
             assert_eq!(extend(extend(0, a), b), extend(0, &bytes));
+        }
+    }
+
+    #[test]
+    fn a_checksum_of_pieces_of_any_length_follows_the_definition() {
+        const REFLECTED_POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+        let mut checksum = Checksum::default();
+        let mut expected = 0u64;
+
+        for len in (0..600).chain([70_000, 1]) {
+            let piece: Vec<u8> = (0..len).map(|i| (i * 37 + len) as u8).collect();
+            for &byte in &piece {
+                expected ^= u64::from(byte);
+                for _ in 0..8 {
+                    expected = (expected >> 1) ^ (REFLECTED_POLYNOMIAL * (expected & 1));
+                }
+            }
+
+            checksum.add(&piece);
+            assert_eq!(checksum.value(), expected, "{len} bytes");
         }
     }
 }

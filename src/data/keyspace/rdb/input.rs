@@ -10,7 +10,8 @@ use std::io::Read;
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::STEP;
 
-use super::{Error, budget, crc64, lzf};
+use super::crc64::Checksum;
+use super::{Error, budget, lzf};
 use crate::types::View;
 
 /// Maximum bytes allocated for a declared length before its data has arrived. Data is also skipped
@@ -28,7 +29,7 @@ enum Length {
 /// A reader of RDB primitives from a payload, a file or a connection.
 pub struct Input<R> {
     inner: R,
-    checksum: u64,
+    checksum: Checksum,
     taken: u64,
     /// Number of bytes that decompression may still produce for the current value.
     decompression_budget: usize,
@@ -43,7 +44,7 @@ impl<R: Read> Input<R> {
     pub fn new(inner: R) -> Self {
         Input {
             inner,
-            checksum: 0,
+            checksum: Checksum::default(),
             taken: 0,
             decompression_budget: BATCH_LEN_MAX,
             expansion: 0,
@@ -69,7 +70,7 @@ impl<R: Read> Input<R> {
 
     /// The checksum of all bytes consumed so far.
     pub fn checksum(&self) -> u64 {
-        self.checksum
+        self.checksum.value()
     }
 
     /// The number of bytes consumed so far.
@@ -103,7 +104,7 @@ impl<R: Read> Input<R> {
     }
 
     fn record_consumed(&mut self, bytes: &[u8]) {
-        self.checksum = crc64::extend(self.checksum, bytes);
+        self.checksum.add(bytes);
         self.taken += bytes.len() as u64;
     }
 
