@@ -42,7 +42,8 @@ pub mod gate {
     pub use pontoon_engine::command::uncommitted::{UncommittedKeys as Gate, UncommittedKeys};
 }
 pub mod generic {
-    pub use pontoon_engine::command::generic::{COMMANDS, build, used, view};
+    pub use pontoon_engine::command::generic::{COMMANDS, used, view};
+    pub use pontoon_engine::compat::data::build;
 }
 pub mod geo {
     pub use pontoon_engine::command::geo::COMMANDS;
@@ -65,7 +66,8 @@ pub mod list {
     }
 }
 pub mod propagate {
-    pub use pontoon_engine::command::propagate::{Done, Op, Record, Unit};
+    pub use pontoon_engine::command::propagate::{Op, Record, Unit};
+    pub use pontoon_engine::compat::data::Done;
 }
 pub mod random {
     pub use pontoon_engine::command::random::{Count, distinct, repeated};

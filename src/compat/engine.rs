@@ -47,7 +47,8 @@ pub mod command {
         pub use pontoon_engine::command::error::{CommandError, REPLY_TOO_LONG, quoted};
     }
     pub mod generic {
-        pub use pontoon_engine::command::generic::{COMMANDS, build, used, view};
+        pub use pontoon_engine::command::generic::{COMMANDS, used, view};
+        pub use pontoon_engine::compat::data::build;
     }
     pub mod geo {
         pub use pontoon_engine::command::geo::COMMANDS;
@@ -70,7 +71,8 @@ pub mod command {
         }
     }
     pub mod propagate {
-        pub use pontoon_engine::command::propagate::{Done, Op, Record, Unit};
+        pub use pontoon_engine::command::propagate::{Op, Record, Unit};
+        pub use pontoon_engine::compat::data::Done;
     }
     pub mod random {
         pub use pontoon_engine::command::random::{Count, distinct, repeated};

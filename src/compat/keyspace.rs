@@ -1,8 +1,9 @@
 //! The released names under `pontoon::keyspace`.
 
+pub use pontoon_keyspace::compat::undo::Undo;
 pub use pontoon_keyspace::{
     Coll, Db, Diverged, Effects, Entry, Freed, Garbage, IMPORT, IMPORT_LEASE, Keyspace, Sequence,
-    System, Undo, Undos, Value,
+    System, Undos, Value,
 };
 pub mod apply {
     pub use pontoon_keyspace::apply::Diverged;
@@ -32,11 +33,13 @@ pub mod load {
     pub use pontoon_keyspace::load::{Error, Part, Recorded, build};
 }
 pub mod mutation {
-    pub use pontoon_keyspace::mutation::{Entry, Header, Mutation};
+    pub use pontoon_keyspace::compat::mutation::Mutation;
+    pub use pontoon_keyspace::mutation::{Entry, Header};
     pub mod codec {
+        pub use pontoon_keyspace::compat::mutation::Reader;
         pub use pontoon_keyspace::mutation::codec::{
-            Error, PIECE_LEN_MAX, Piece, Reader, Writer, get_bytes, get_id, get_option, get_u64,
-            put_bytes, put_id, put_option, put_u64,
+            Error, PIECE_LEN_MAX, Piece, Writer, get_bytes, get_id, get_option, get_u64, put_bytes,
+            put_id, put_option, put_u64,
         };
     }
     pub mod entry {
@@ -128,7 +131,8 @@ pub mod streams {
     pub use pontoon_keyspace::streams::{ENTRY, GROUP, Step, load_row};
 }
 pub mod system {
-    pub use pontoon_keyspace::system::{System, Table};
+    pub use pontoon_keyspace::compat::system::Table;
+    pub use pontoon_keyspace::system::System;
 }
 pub mod types {
     pub use pontoon_keyspace::types::{
@@ -185,7 +189,8 @@ pub mod types {
     }
 }
 pub mod undo {
-    pub use pontoon_keyspace::undo::{Key, Undo, Undos};
+    pub use pontoon_keyspace::compat::undo::Undo;
+    pub use pontoon_keyspace::undo::{Key, Undos};
 }
 pub mod value {
     pub use pontoon_keyspace::value::{Coll, Entry, STR_ROW_MAX, Value};

@@ -1,10 +1,12 @@
 //! The released names under `pontoon::mutation`.
 
-pub use pontoon_keyspace::mutation::{Entry, Header, Mutation};
+pub use pontoon_keyspace::compat::mutation::Mutation;
+pub use pontoon_keyspace::mutation::{Entry, Header};
 pub mod codec {
+    pub use pontoon_keyspace::compat::mutation::Reader;
     pub use pontoon_keyspace::mutation::codec::{
-        Error, PIECE_LEN_MAX, Piece, Reader, Writer, get_bytes, get_id, get_option, get_u64,
-        put_bytes, put_id, put_option, put_u64,
+        Error, PIECE_LEN_MAX, Piece, Writer, get_bytes, get_id, get_option, get_u64, put_bytes,
+        put_id, put_option, put_u64,
     };
 }
 pub mod entry {

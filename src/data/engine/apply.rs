@@ -12,13 +12,12 @@ use pontoon_common::write_batch::WriteBatch;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::hints::{GROUP_LEN, Hints};
 use pontoon_keyspace::indexing;
-use pontoon_keyspace::modules::WHOLE_VALUE;
 use pontoon_keyspace::mutation::codec::{Error as CodecError, Reader};
 use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, decode};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::undo::retained;
-use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, evict, lazyfree};
+use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Mutate, evict, lazyfree};
 
 use super::command::ctx::payload_len;
 use super::state::{EngineState, InFlight, Role};
@@ -350,7 +349,7 @@ impl EngineState {
             | Mutation::StreamConsumerDel { db, key, .. } => key_bytes(db, key),
             Mutation::StrRange {
                 db, key, offset, ..
-            } if offset != WHOLE_VALUE => offset.saturating_sub(key_bytes(db, key)),
+            } => offset.saturating_sub(key_bytes(db, key)),
             Mutation::Del { .. } => REMOVAL_COST_BYTES,
             Mutation::ListPop { count, .. } | Mutation::StreamTrim { count, .. } => {
                 count.saturating_mul(REMOVAL_COST_BYTES)
@@ -449,7 +448,7 @@ impl EngineState {
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
                 self.tracking.touch(to, 0, 0);
             }
-            Mutation::SystemPut { table, value, .. } if table == Table::Vocabulary as u8 => {
+            Mutation::SystemPut { table, value, .. } if table == Table::ClusterVersion as u8 => {
                 version::check(value)?;
             }
             _ => {}
@@ -458,7 +457,7 @@ impl EngineState {
             self.tracking.touch(key, 0, 0);
         }
 
-        let applied = self.ks.apply(mutation, effects);
+        let applied = self.ks.mutate(mutation, effects);
         // When a test has injected a bug, ignore failed mutations. Stopping the node would hide the
         // bug's effect on the data.
         if !pontoon_common::fault_injection::any() {

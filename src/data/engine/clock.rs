@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use pontoon_common::clock::Clock;
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::Table;
 
 pub use self::anchor::{ClockAnchor, Sample, estimate_ms};
 pub use self::wall_clocks::{SKEW_MAX_MS, WallClocks, WallReading, middle};
@@ -243,8 +244,8 @@ pub fn correct(state: &mut EngineState) -> Result<i64, CommandError> {
     }
 
     let offset_ms = ClockOffset::of(&state.ks).0.saturating_add(step_ms);
-    state.ctx(0).apply(Mutation::SystemPut {
-        table: clock_offset::TABLE,
+    state.ctx(0).mutate(Mutation::SystemPut {
+        table: Table::ClockOffset as u8,
         name: clock_offset::NAME,
         value: offset_ms.to_string().as_bytes(),
     })?;

@@ -1,7 +1,7 @@
 //! The data commands: the command table, and one module for each family of commands (strings,
 //! hashes, lists and so on).
 //!
-//! A command reads through [`Ctx`] and changes data only with [`Ctx::apply`], so everything it does
+//! A command reads through [`Ctx`] and changes data only with `Ctx::mutate`, so everything it does
 //! is in the log. It runs once, on the primary; reads can also run on a standby. Time, randomness
 //! and settings come from the context.
 //!

@@ -1,5 +1,7 @@
 //! Items that exist only because a past release exported them.
 
+pub mod data;
+
 use pontoon_keyspace::{Entry, Keys, Layout};
 
 use crate::clock::ClockAnchor;

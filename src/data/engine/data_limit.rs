@@ -9,8 +9,8 @@
 //! accounting has changed.
 
 use pontoon_common::memory::pressure;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::version::COMPACT_LAYOUT;
+use pontoon_keyspace::{Keys, SystemTables};
 
 use crate::EngineState;
 
@@ -31,7 +31,7 @@ impl EngineState {
         let used = self.memory();
         let used_by_old_count = used - self.ks.bytes() + self.ks.classic_bytes();
 
-        if self.ks.system.vocabulary() < COMPACT_LAYOUT {
+        if self.ks.system.cluster_version() < COMPACT_LAYOUT {
             let scaled = u128::from(maxmemory) * u128::from(used) / u128::from(used_by_old_count);
             return u64::try_from(scaled).unwrap_or(u64::MAX);
         }
@@ -53,7 +53,7 @@ mod tests {
     use pontoon_common::clock::Clock;
     use pontoon_keyspace::mutation::Mutation;
     use pontoon_keyspace::types::Seed;
-    use pontoon_keyspace::{Effects, Layout};
+    use pontoon_keyspace::{Effects, Layout, Mutate};
 
     use super::*;
     use crate::command::Settings;
@@ -77,7 +77,7 @@ mod tests {
                     expire_at: 1,
                 }
             };
-            state.ks.apply(&mutation, &mut Effects::default()).unwrap();
+            state.ks.mutate(&mutation, &mut Effects::default()).unwrap();
         }
         state.ks.len()
     }
@@ -116,12 +116,12 @@ mod tests {
                 db: 0,
                 key: &number.to_le_bytes(),
             };
-            state.ks.apply(&delete, &mut Effects::default()).unwrap();
+            state.ks.mutate(&delete, &mut Effects::default()).unwrap();
         }
         assert_eq!(fill(&mut state, true), keys + 1, "deletions make room");
 
         let flush = Mutation::FlushDb { db: 0 };
-        state.ks.apply(&flush, &mut Effects::default()).unwrap();
+        state.ks.mutate(&flush, &mut Effects::default()).unwrap();
         assert_eq!(state.data_limit(), state.settings.maxmemory);
     }
 }

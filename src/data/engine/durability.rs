@@ -20,6 +20,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pontoon_common::fault_injection;
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::{ASYNC_MARKER, Table};
 
@@ -196,13 +197,18 @@ pub fn set_lag_limit_ms(state: &mut EngineState, limit_ms: u64) {
 
 /// Whether every member of the cluster supports asynchronous writes.
 pub fn is_supported(state: &EngineState) -> bool {
-    state.ks.system.vocabulary() >= version::ASYNC_WRITES
+    state.ks.system.cluster_version() >= version::ASYNC_WRITES
 }
 
 /// Whether the `ASYNC_MARKER` row exists, which means that the primary may have acknowledged writes
 /// that are not committed.
 pub fn is_window_open(state: &EngineState) -> bool {
-    state.ks.system.get(Table::Source, ASYNC_MARKER).is_some()
+    state
+        .ks
+        .system
+        .table(Table::Source)
+        .get(ASYNC_MARKER)
+        .is_some()
 }
 
 /// Enables replies before the commit by writing the `ASYNC_MARKER` row. Returns the number of the
@@ -220,7 +226,7 @@ pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
         name: ASYNC_MARKER,
         value: b"1",
     };
-    state.ctx(0).apply(put).ok()?;
+    state.ctx(0).mutate(put).ok()?;
     state.async_writes.era.marker = Some(state.batch());
     Some(state.batch())
 }
@@ -240,7 +246,7 @@ pub fn close_window(state: &mut EngineState) -> Option<u64> {
     };
     // The deletion fails only if the batch is full. The row then stays, so the next primary warns
     // of lost writes even if none were lost.
-    let _ = state.ctx(0).apply(delete);
+    let _ = state.ctx(0).mutate(delete);
     Some(state.want_mark())
 }
 

@@ -117,7 +117,7 @@ impl EngineState {
             };
 
             let mut ctx = self.ctx(db);
-            if ctx.apply(Mutation::Del { db, key: &key }).is_err() {
+            if ctx.mutate(Mutation::Del { db, key: &key }).is_err() {
                 return false;
             }
             ctx.notify(notify::EVICTED, "evicted", &key);

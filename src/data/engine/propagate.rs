@@ -53,7 +53,7 @@ impl EngineState {
             stream_len,
             expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at)),
         };
-        self.record.add(&done);
+        self.record.add_command(&done);
     }
 
     /// Queues the commands recorded since the last call, to be sent to Redis replicas after the

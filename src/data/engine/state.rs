@@ -20,7 +20,7 @@ use pontoon_common::memory;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Effects, Freed, Keys, Keyspace, Sequence, evict};
+use pontoon_keyspace::{Effects, Freed, Keys, Keyspace, Sequence, SystemTables, evict};
 
 use super::budget::transactions::Allowance;
 use super::clock::{self, ClusterClock};
@@ -378,7 +378,7 @@ impl EngineState {
     /// Reloads the users if their table has changed. The old users remain while data is loading.
     #[inline]
     pub fn refresh_users(&mut self) {
-        if self.ks.system.version(Table::Users) != self.users.version()
+        if self.ks.system.table(Table::Users).version() != self.users.version()
             && self.role != Role::Loading
             && !self.is_placeholder
         {
@@ -409,7 +409,7 @@ impl EngineState {
     /// remain in effect while data is loading.
     #[inline]
     pub fn take_settings(&mut self) {
-        let version = self.ks.system.version(Table::Settings);
+        let version = self.ks.system.table(Table::Settings).version();
         if version == self.reported_settings_version
             || self.role == Role::Loading
             || self.is_placeholder

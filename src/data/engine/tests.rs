@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use pontoon_common::clock::{Manual, Source};
 use pontoon_common::limits::TURN_LEN_MAX;
+use pontoon_keyspace::Mutate;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::mutation::{Mutation, version};
@@ -49,7 +50,7 @@ fn leader(term: u64) -> (Arc<Engine>, Bytes) {
 fn set(engine: &Engine, key: &[u8], value: &[u8]) -> u64 {
     let mut state = engine.lock();
     let mut ctx = state.ctx(0);
-    ctx.apply(Mutation::StrSet {
+    ctx.mutate(Mutation::StrSet {
         db: 0,
         key,
         value,
@@ -289,7 +290,7 @@ fn a_follower_with_other_data_stops() {
     follower
         .lock()
         .ks
-        .apply(&stray, &mut effects)
+        .mutate(&stray, &mut effects)
         .expect("fits");
 
     set(&engine, b"k", b"v");
@@ -359,11 +360,11 @@ fn a_batch_emptied_by_rollback_is_still_proposed() {
 
 /// Writes the cluster version to the system table.
 fn set_cluster_version(engine: &Engine, entry: &[u8]) {
-    let table = Table::Vocabulary as u8;
+    let table = Table::ClusterVersion as u8;
     let name = version::NAME;
     let value = entry;
     let put = Mutation::SystemPut { table, name, value };
-    engine.lock().ctx(0).apply(put).expect("the engine leads");
+    engine.lock().ctx(0).mutate(put).expect("the engine leads");
 }
 
 #[test]
@@ -375,7 +376,7 @@ fn small_but_expensive_entries_are_detected() {
 
     let mut index = 1;
     let mut is_much = |m: Mutation<'_>| {
-        engine.lock().ctx(0).apply(m).expect("the engine leads");
+        engine.lock().ctx(0).mutate(m).expect("the engine leads");
         let proposal = propose(&engine);
         let payload = &proposal.payloads[0];
         let is_much = follower.lock().is_much(1000, payload);
@@ -454,7 +455,10 @@ fn a_mutation_newer_than_the_cluster_version_is_refused() {
         expire_at: 0,
     };
 
-    let refused = state.ctx(0).apply(set).expect_err("the version is too old");
+    let refused = state
+        .ctx(0)
+        .mutate(set)
+        .expect_err("the version is too old");
     assert!(refused.is_vocabulary());
     assert!(state.take_version_refused() && !state.take_version_refused());
     assert!(refused.as_str().contains("upgrade node 2,"), "{refused:?}");
@@ -465,7 +469,7 @@ fn a_mutation_newer_than_the_cluster_version_is_refused() {
     engine
         .lock()
         .ctx(0)
-        .apply(set)
+        .mutate(set)
         .expect("the version is supported");
 }
 
@@ -524,7 +528,7 @@ fn expiry_waits_while_the_pending_batch_is_full() {
         value: b"v",
         expire_at: 1,
     };
-    engine.lock().ctx(0).apply(set).expect("the engine leads");
+    engine.lock().ctx(0).mutate(set).expect("the engine leads");
     engine.lock().publish(Event::Publish {
         channel: Bytes::new(),
         payload: vec![0; TURN_LEN_MAX].into(),

@@ -6,7 +6,6 @@
 
 use pontoon_common::write_batch::{RowOp, WriteBatch};
 
-use crate::modules::WHOLE_VALUE;
 use crate::mutation::Mutation;
 use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
 
@@ -44,19 +43,22 @@ fn diverged(operation: &'static str, mutation: &Mutation<'_>) -> Diverged {
     }
 }
 
-impl Keyspace {
+/// Changes the data set. This is a trait to keep it out of the stable public API of [`Keyspace`].
+pub trait Mutate {
     /// Applies one mutation. An error means that this node's data has diverged; nothing was changed.
-    pub fn apply(
-        &mut self,
-        mutation: &Mutation<'_>,
-        effects: &mut Effects,
-    ) -> Result<(), Diverged> {
+    fn mutate(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged>;
+}
+
+impl Mutate for Keyspace {
+    fn mutate(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged> {
         if self.usage.observes_changes() {
             return self.apply_observed(mutation, effects);
         }
         self.apply_unobserved(mutation, effects)
     }
+}
 
+impl Keyspace {
     pub(crate) fn apply_unobserved(
         &mut self,
         mutation: &Mutation<'_>,
@@ -83,14 +85,9 @@ impl Keyspace {
                 value,
                 expire_at,
             } => self.set_string(db, key, value, expire_at, effects),
-            StrRange {
-                db,
-                key,
-                offset: WHOLE_VALUE,
-                bytes,
-            } => {
+            ModuleSet { db, key, value } => {
                 return self
-                    .set_module_value(db, key, bytes, effects)
+                    .set_module_value(db, key, value, effects)
                     .ok_or_else(|| diverged("module value", mutation));
             }
             StrRange {
@@ -319,7 +316,7 @@ impl Keyspace {
             for (at, key) in keys {
                 let key = key.as_bytes();
                 let at = at.saturating_add(by_ms);
-                self.apply(&Mutation::Expire { db, key, at }, effects)?;
+                self.mutate(&Mutation::Expire { db, key, at }, effects)?;
             }
 
             self.shift_field_expiry(db, by_ms, in_slice, effects)?;

@@ -14,9 +14,7 @@ use crate::mutation::Mutation;
 use crate::rdb::{Value, ValueRef};
 use crate::types::{Hash, Stream};
 
-/// The number of the system table whose only entry is the offset, in decimal milliseconds.
-pub const TABLE: u8 = 8;
-/// The name of that entry.
+/// The name of the only entry of `Table::ClockOffset`.
 pub const NAME: &[u8] = b"offset";
 
 /// Cluster time minus internal time, in milliseconds.
@@ -68,7 +66,35 @@ impl ClockOffset {
                 *seen = self.to_cluster(*seen);
                 *active = active.map(|at| self.to_cluster(at));
             }
-            _ => {}
+            Mutation::StrRange { .. }
+            | Mutation::Del { .. }
+            | Mutation::Rename { .. }
+            | Mutation::Copy { .. }
+            | Mutation::FlushDb { .. }
+            | Mutation::SwapDb { .. }
+            | Mutation::HashSet { .. }
+            | Mutation::HashDel { .. }
+            | Mutation::SetAdd { .. }
+            | Mutation::SetDel { .. }
+            | Mutation::ZSetAdd { .. }
+            | Mutation::ZSetDel { .. }
+            | Mutation::ListPush { .. }
+            | Mutation::ListPop { .. }
+            | Mutation::ListSet { .. }
+            | Mutation::ListInsert { .. }
+            | Mutation::ListRemove { .. }
+            | Mutation::StreamAdd { .. }
+            | Mutation::StreamDel { .. }
+            | Mutation::StreamTrim { .. }
+            | Mutation::StreamSet { .. }
+            | Mutation::StreamGroup { .. }
+            | Mutation::StreamGroupDel { .. }
+            | Mutation::StreamConsumerDel { .. }
+            | Mutation::StreamAck { .. }
+            | Mutation::StreamNack { .. }
+            | Mutation::ModuleSet { .. }
+            | Mutation::SystemPut { .. }
+            | Mutation::SystemDel { .. } => {}
         }
         mutation
     }

@@ -1,5 +1,12 @@
-//! Functions that are kept only because they are in the public Rust API of an earlier release.
+//! Items that are kept only because they are in the public Rust API of an earlier release.
 //! Pontoon itself never calls them.
+//!
+//! A released enum cannot gain a variant, so each has a frozen copy here, which is converted to and
+//! from the crate's own enum of the same name.
+
+pub mod mutation;
+pub mod system;
+pub mod undo;
 
 use std::io::Read;
 

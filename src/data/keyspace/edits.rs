@@ -1,4 +1,4 @@
-//! Undo steps for partial changes to a value, in addition to those of [`Undo`](super::Undo).
+//! Undo steps for partial changes to a value: the contents of [`Undo::Edit`].
 //!
 //! One command can change millions of elements. Consecutive changes to one key's short elements
 //! therefore share one undo step, and their old values are concatenated in an [`ElementLog`].
@@ -8,7 +8,7 @@
 
 use super::deltas::{Index, RowSet};
 use super::lazyfree::LAZYFREE_THRESHOLD_BYTES;
-use super::undo::{Key, Step};
+use super::undo::{Key, Undo};
 use super::value::Value;
 use super::{Effects, Keyspace, streams};
 use crate::types::List;
@@ -107,7 +107,7 @@ impl Effects {
     pub(super) fn record(&mut self, db: u32, key: &[u8], edit: Edit) {
         if let Some(undo) = &mut self.undo {
             let key = undo.key(key);
-            return undo.push_step(Step::Edit(KeyEdit { db, key, edit }));
+            return undo.push(Undo::Edit(KeyEdit { db, key, edit }));
         }
 
         let bytes = edit.retained();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::mutation::Mutation;
 use crate::types::Small;
-use crate::{Diverged, Effects, Keys, Keyspace, Value};
+use crate::{Diverged, Effects, Keys, Keyspace, Mutate, Value};
 
 /// The hashes of one database that have expiring fields, soonest first.
 pub(super) type Hashes = BTreeSet<(u64, Small)>;
@@ -99,7 +99,7 @@ impl Keyspace {
 
             for (at, field) in &fields {
                 let at = at.saturating_add(by_ms);
-                self.apply(&Mutation::HashExpire { db, key, field, at }, effects)?;
+                self.mutate(&Mutation::HashExpire { db, key, field, at }, effects)?;
             }
         }
         Ok(())

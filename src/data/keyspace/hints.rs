@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::mutation::Mutation;
     use crate::types::Seed;
-    use crate::{Effects, Keys, Layout};
+    use crate::{Effects, Keys, Layout, Mutate};
 
     const GROUP: [&[u8]; 4] = [b"a", b"absent", b"b", b"c"];
 
@@ -81,7 +81,7 @@ mod tests {
                 value: key,
                 expire_at: 0,
             };
-            keyspace.apply(&set, &mut Effects::default()).unwrap();
+            keyspace.mutate(&set, &mut Effects::default()).unwrap();
         }
 
         let mut hints = Hints::default();
@@ -109,7 +109,7 @@ mod tests {
         for layout in [Layout::Classic, Layout::Compact] {
             for change in &changes {
                 let (mut keyspace, mut hints) = prefetched(layout);
-                keyspace.apply(change, &mut Effects::default()).unwrap();
+                keyspace.mutate(change, &mut Effects::default()).unwrap();
 
                 for key in GROUP {
                     hints.use_next(&mut keyspace, key);

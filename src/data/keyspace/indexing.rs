@@ -10,13 +10,10 @@ use std::collections::BTreeMap;
 
 use crate::modules::AsModule;
 use crate::mutation::Mutation;
+use crate::system::Table;
 use crate::types::{Hash, Small};
 use crate::value::{Entry, Value};
-use crate::{Keys, Keyspace};
-
-/// The number of the system table of definitions. An entry's name starts with the slot, in four
-/// big-endian bytes. [`crate::system::Table`] is a released enum, and cannot list this table.
-pub const DEFINITIONS: u8 = 7;
+use crate::{Keys, Keyspace, SystemTables};
 
 /// Names without their slot, and values.
 pub type Definitions<'a> = Vec<(&'a [u8], &'a [u8])>;
@@ -73,7 +70,7 @@ impl ChangeLog {
     }
 
     pub(crate) fn record_system_change(&mut self, table: u8) {
-        self.definitions_changed |= table == DEFINITIONS;
+        self.definitions_changed |= table == Table::Indexes as u8;
     }
 }
 
@@ -121,7 +118,7 @@ pub fn take_definitions_changed(keyspace: &mut Keyspace) -> bool {
 /// Returns the definitions of each slot that has any.
 pub fn definitions(keyspace: &Keyspace) -> BTreeMap<u32, Definitions<'_>> {
     let mut by_slot: BTreeMap<u32, Definitions<'_>> = BTreeMap::new();
-    for (name, value) in keyspace.system.entries_of(DEFINITIONS) {
+    for (name, value) in keyspace.system.table(Table::Indexes).iter() {
         if let Some((slot, name)) = name.split_first_chunk() {
             let definitions = by_slot.entry(u32::from_be_bytes(*slot)).or_default();
             definitions.push((name, value));
@@ -140,7 +137,8 @@ pub fn entry_names(keyspace: &Keyspace, db: Option<u32>) -> Vec<Vec<u8>> {
     let prefix = db.map_or_else(Vec::new, |db| entry_name(slot_of(keyspace, db), b""));
     let names = keyspace
         .system
-        .entries_of(DEFINITIONS)
+        .table(Table::Indexes)
+        .iter()
         .map(|(name, _)| name);
     names
         .filter(|name| name.starts_with(&prefix))

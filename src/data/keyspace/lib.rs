@@ -1,7 +1,7 @@
 //! The data set in memory: databases of keys that only mutations can change. This crate also has
 //! the data structures (`types`), the mutations (`mutation`) and Redis's serialization (`rdb`).
 //!
-//! Invariant: every change goes through [`Keyspace::apply`]; commands only read. The primary and
+//! Invariant: every change goes through [`Mutate::mutate`]; commands only read. The primary and
 //! its standbys therefore run the same code, and equal mutations produce equal data, digests and
 //! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
 //! the cluster time ([`Entry::expired`]).
@@ -52,14 +52,15 @@ use pontoon_resp::number::parse_u64;
 
 use crate::compact::Compact;
 use crate::types::{Keyed, Limits, Seed, Small, Table};
+use crate::undo::Undo;
 
-pub use apply::Diverged;
+pub use apply::{Diverged, Mutate};
 pub use compact::defrag::DefragPass;
 pub use keys::{KeyRef, Keys, Layout, Position};
 pub use lazyfree::{Freed, Garbage};
 pub use sequence::Sequence;
-pub use system::System;
-pub use undo::{Undo, Undos};
+pub use system::{System, SystemTables};
+pub use undo::Undos;
 pub use value::{Coll, Entry, Value};
 
 /// The key in database 0 in which `pontoon import` saves its progress. The server treats it like
@@ -246,7 +247,10 @@ impl Keyspace {
 
     /// The number of databases that clients can use with SELECT, MOVE and similar commands.
     pub fn selectable(&self) -> u32 {
-        let setting = self.system.get(system::Table::Settings, DATABASES_SETTING);
+        let setting = self
+            .system
+            .table(system::Table::Settings)
+            .get(DATABASES_SETTING);
         let setting = setting.and_then(|v| std::str::from_utf8(v).ok()?.parse().ok());
         setting.unwrap_or(self.configured).min(DATABASES_MAX)
     }
@@ -275,7 +279,7 @@ impl Keyspace {
     /// Whether a running import has suspended key expiry. In that case a key is deleted only when
     /// it expires on the server that is being imported.
     pub fn imports(&self, now_ms: u64) -> bool {
-        let lease = self.system.get(system::Table::Source, IMPORT_LEASE);
+        let lease = self.system.table(system::Table::Source).get(IMPORT_LEASE);
         let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
         until.is_some_and(|until| until > now_ms)
     }

@@ -1,30 +1,15 @@
 //! The values of built-in modules: JSON documents and Bloom filters.
 //!
 //! Such a value is a byte string with a mark that hides it from the string commands. It is patched,
-//! stored and undone by the code for strings. [`Value`] and [`Mutation`] are released enums, so it
-//! also uses their variants for strings; the log and the store give it type numbers of its own.
+//! stored and undone by the code for strings. The log and the store give it type numbers of its own.
 //!
 //! Invariants: the first byte of a marked string is a [`ValueType`]. It is never packed as a record.
 
 use pontoon_module::ValueType;
 
-use crate::mutation::Mutation;
 use crate::types::{Small, Str};
 use crate::value::{Entry, STR_ROW_MAX, Value};
 use crate::{Effects, KeyRef, Keys, Keyspace};
-
-/// The offset with which [`Mutation::StrRange`] stands for [`set`]. No string can be that long.
-pub const WHOLE_VALUE: u64 = u64::MAX;
-
-/// Returns the mutation that creates or replaces a module's value, and keeps the key's expiry time.
-pub fn set<'a>(db: u32, key: &'a [u8], value: &'a [u8]) -> Mutation<'a> {
-    Mutation::StrRange {
-        db,
-        key,
-        offset: WHOLE_VALUE,
-        bytes: value,
-    }
-}
 
 /// Marks `value` as a module's value.
 pub fn wrap(value: Vec<u8>) -> Str {
@@ -63,7 +48,7 @@ impl<'a> AsModule<'a> for KeyRef<'a> {
 }
 
 impl Keyspace {
-    /// Applies [`set`]. Returns `None` if the value's type is unknown.
+    /// Applies `Mutation::ModuleSet`. Returns `None` if the value's type is unknown.
     pub(crate) fn set_module_value(
         &mut self,
         db: u32,

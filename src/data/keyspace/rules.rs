@@ -15,7 +15,7 @@ use crate::Keys;
 use crate::indexing;
 use crate::mutation::Mutation;
 use crate::system::{ASYNC_MARKER, Table};
-use crate::{Effects, Keyspace};
+use crate::{Effects, Keyspace, Mutate, SystemTables};
 
 const ALLOW_LIST: &[u8] = b"allow-list";
 const DATABASES: &[u8] = b"databases";
@@ -69,7 +69,7 @@ pub struct Installed {
 impl Rules {
     fn in_keyspace(keyspace: &Keyspace) -> Rules {
         let table = |table| {
-            let entries = keyspace.system.iter(table);
+            let entries = keyspace.system.table(table).iter();
             entries.map(|(k, v)| (k.to_vec(), v.to_vec())).collect()
         };
         Rules {
@@ -83,25 +83,6 @@ impl Rules {
     pub fn allow_list(&self) -> String {
         let list = self.settings.get(ALLOW_LIST);
         list.map_or_else(String::new, |list| String::from_utf8_lossy(list).into())
-    }
-
-    /// Applies a mutation, if it concerns users or settings.
-    pub fn apply(&mut self, mutation: &Mutation<'_>) {
-        let (table, name, value) = match *mutation {
-            Mutation::SystemPut { table, name, value } => (table, name, Some(value)),
-            Mutation::SystemDel { table, name } => (table, name, None),
-            _ => return,
-        };
-        let entries = match table {
-            _ if table == Table::Users as u8 => &mut self.users,
-            _ if table == Table::Settings as u8 => &mut self.settings,
-            _ => return,
-        };
-
-        match value {
-            Some(value) => entries.insert(name.to_vec(), value.to_vec()),
-            None => entries.remove(name),
-        };
     }
 
     /// Replaces the users and settings in `keyspace` with these.
@@ -121,6 +102,25 @@ impl Rules {
         rules.extend(row.split(|&b| b == b' ').filter(|rule| !is_password(rule)));
         *row = rules.join(&b' ');
     }
+}
+
+/// Applies a mutation to `rules`, if it concerns users or settings.
+pub fn follow(rules: &mut Rules, mutation: &Mutation<'_>) {
+    let (table, name, value) = match *mutation {
+        Mutation::SystemPut { table, name, value } => (table, name, Some(value)),
+        Mutation::SystemDel { table, name } => (table, name, None),
+        _ => return,
+    };
+    let entries = match table {
+        _ if table == Table::Users as u8 => &mut rules.users,
+        _ if table == Table::Settings as u8 => &mut rules.settings,
+        _ => return,
+    };
+
+    match value {
+        Some(value) => entries.insert(name.to_vec(), value.to_vec()),
+        None => entries.remove(name),
+    };
 }
 
 impl Replacement {
@@ -192,7 +192,7 @@ impl Replacement {
 /// was unfinished, also deletes its keys and function libraries, and returns a message that says
 /// so.
 fn forget_source(keyspace: &mut Keyspace, effects: &mut Effects) -> anyhow::Result<Option<String>> {
-    let was_copying = keyspace.system.get(Table::Source, COPYING).is_some();
+    let was_copying = keyspace.system.table(Table::Source).get(COPYING).is_some();
     write_table(keyspace, effects, Table::Source, &Entries::new())?;
     if !was_copying {
         return Ok(None);
@@ -200,11 +200,11 @@ fn forget_source(keyspace: &mut Keyspace, effects: &mut Effects) -> anyhow::Resu
 
     for db in 0..keyspace.databases() {
         if keyspace.db_size(db).keys > 0 {
-            keyspace.apply(&Mutation::FlushDb { db }, effects)?;
+            keyspace.mutate(&Mutation::FlushDb { db }, effects)?;
         }
     }
     for name in indexing::entry_names(keyspace, None) {
-        keyspace.update_system_entry(indexing::DEFINITIONS, &name, None, effects);
+        keyspace.update_system_entry(Table::Indexes as u8, &name, None, effects);
     }
     write_table(keyspace, effects, Table::Libraries, &Entries::new())?;
     let note = "the data is empty, because it was an unfinished copy of a Redis server";
@@ -217,14 +217,18 @@ fn write_table(
     table: Table,
     entries: &Entries,
 ) -> anyhow::Result<()> {
-    let names = keyspace.system.iter(table).map(|(name, _)| name.to_vec());
+    let names = keyspace
+        .system
+        .table(table)
+        .iter()
+        .map(|(name, _)| name.to_vec());
     let removed: Vec<_> = names.filter(|name| !entries.contains_key(name)).collect();
     let table = table as u8;
     for name in &removed {
-        keyspace.apply(&Mutation::SystemDel { table, name }, effects)?;
+        keyspace.mutate(&Mutation::SystemDel { table, name }, effects)?;
     }
     for (name, value) in entries {
-        keyspace.apply(&Mutation::SystemPut { table, name, value }, effects)?;
+        keyspace.mutate(&Mutation::SystemPut { table, name, value }, effects)?;
     }
     Ok(())
 }

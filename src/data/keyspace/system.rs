@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::clock_offset::{self, ClockOffset};
+use crate::clock_offset::ClockOffset;
 use crate::mutation::version;
 
 use super::rows;
@@ -20,7 +20,8 @@ use super::undo::Undo;
 use super::{Effects, Keyspace};
 
 /// Identifies a system table. The numbers are stored in the log and the store, so they must never
-/// be reassigned. Number 7 holds the definitions of search indexes, and 8 the clock offset.
+/// be reassigned. Mutations and rows hold the number, so a node also keeps tables that it does not
+/// know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
     /// SHA-1 in hexadecimal -> the body of a script (SCRIPT LOAD, EVAL).
@@ -35,7 +36,12 @@ pub enum Table {
     /// (REPLICAOF), an import's lease, and [`ASYNC_MARKER`].
     Source = 5,
     /// The cluster version; see [`crate::mutation::version`].
-    Vocabulary = 6,
+    ClusterVersion = 6,
+    /// A database's slot in four big-endian bytes, and a name -> the definition of a search index or
+    /// alias; see [`crate::indexing`].
+    Indexes = 7,
+    /// The offset of cluster time, in decimal milliseconds; see [`crate::clock_offset`].
+    ClockOffset = 8,
 }
 
 /// The name of the entry in [`Table::Source`] that exists while the primary may acknowledge writes
@@ -76,42 +82,70 @@ fn digest_of(table: u8, name: &[u8], value: &[u8]) -> u128 {
     xxh3_128(&buf)
 }
 
-impl System {
-    /// Returns the value of the entry `name` in a system table.
-    pub fn get(&self, table: Table, name: &[u8]) -> Option<&Bytes> {
-        self.entries.get(&(table as u8, name.into()))
+/// Read access to the system tables. This is a trait to keep it out of the stable public API of
+/// [`System`].
+pub trait SystemTables {
+    fn table(&self, table: Table) -> TableRef<'_>;
+
+    /// The current cluster version.
+    fn cluster_version(&self) -> u32;
+}
+
+impl SystemTables for System {
+    #[inline]
+    fn table(&self, table: Table) -> TableRef<'_> {
+        TableRef {
+            system: self,
+            number: table as u8,
+        }
     }
 
-    /// A table's names and values, in the order of the names.
-    pub fn iter(&self, table: Table) -> impl Iterator<Item = (&[u8], &Bytes)> {
-        self.entries_of(table as u8)
+    #[inline]
+    fn cluster_version(&self) -> u32 {
+        self.cluster_version.unwrap_or(1)
+    }
+}
+
+/// The entries of one system table.
+#[derive(Clone, Copy)]
+pub struct TableRef<'a> {
+    system: &'a System,
+    number: u8,
+}
+
+impl<'a> TableRef<'a> {
+    pub fn get(self, name: &[u8]) -> Option<&'a Bytes> {
+        self.system.entries.get(&(self.number, name.into()))
     }
 
-    pub(crate) fn entries_of(&self, table: u8) -> impl Iterator<Item = (&[u8], &Bytes)> {
-        self.entries
-            .range((table, Box::default())..)
-            .take_while(move |((t, _), _)| *t == table)
+    /// The names and values, in the order of the names.
+    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> {
+        self.system
+            .entries
+            .range((self.number, Box::default())..)
+            .take_while(move |((table, _), _)| *table == self.number)
             .map(|((_, name), value)| (&**name, value))
     }
 
     /// A number that changes whenever the table does, even if the whole data set is replaced. Use
     /// it to invalidate caches. It is 0 if the table has always been empty.
-    pub fn version(&self, table: Table) -> u64 {
-        self.tables.get(&(table as u8)).map_or(0, |t| t.version)
+    pub fn version(self) -> u64 {
+        self.summary().version
     }
 
-    /// The current cluster version.
-    #[inline]
-    pub fn vocabulary(&self) -> u32 {
-        self.cluster_version.unwrap_or(1)
+    /// Returns the number of entries, and the total length of their values in bytes.
+    pub fn size(self) -> (usize, usize) {
+        let summary = self.summary();
+        (summary.entries, summary.bytes)
     }
 
-    /// Returns the number of entries in a table, and the total length of their values in bytes.
-    pub fn size(&self, table: Table) -> (usize, usize) {
-        let summary = self.tables.get(&(table as u8));
-        summary.map_or((0, 0), |t| (t.entries, t.bytes))
+    fn summary(self) -> Summary {
+        let summary = self.system.tables.get(&self.number);
+        summary.copied().unwrap_or_default()
     }
+}
 
+impl System {
     pub(super) fn digest(&self) -> u128 {
         self.digest
     }
@@ -121,10 +155,10 @@ impl System {
     pub(super) fn digest_for_clients(&self) -> u128 {
         let mut digest = self.digest;
         for (table, name) in [
-            (Table::Vocabulary, version::NAME),
+            (Table::ClusterVersion, version::NAME),
             (Table::Source, ASYNC_MARKER),
         ] {
-            if let Some(value) = self.get(table, name) {
+            if let Some(value) = self.table(table).get(name) {
                 digest = digest.wrapping_sub(digest_of(table as u8, name, value));
             }
         }
@@ -144,9 +178,9 @@ impl System {
 
     /// Sets an entry, or removes it if `value` is `None`. Returns the old value.
     pub(super) fn set(&mut self, table: u8, name: &[u8], value: Option<Bytes>) -> Option<Bytes> {
-        if table == Table::Vocabulary as u8 {
+        if table == Table::ClusterVersion as u8 {
             self.cluster_version = value.as_deref().map(version::of_entry);
-        } else if table == clock_offset::TABLE {
+        } else if table == Table::ClockOffset as u8 {
             self.clock_offset = value.as_deref().map(ClockOffset::parse);
         }
 
@@ -178,12 +212,12 @@ impl Keyspace {
     pub fn set_cluster_version(&mut self, number: u32) {
         let entry = Bytes::from(version::entry(number));
         self.system
-            .set(Table::Vocabulary as u8, version::NAME, Some(entry));
+            .set(Table::ClusterVersion as u8, version::NAME, Some(entry));
     }
 
     /// Whether the cluster version is at least [`version::PARTIAL_WRITES`].
     pub(super) fn has_partial_writes(&self) -> bool {
-        self.system.vocabulary() >= version::PARTIAL_WRITES
+        self.system.cluster_version() >= version::PARTIAL_WRITES
     }
 
     /// Sets or removes an entry, and records its row and undo step. Returns `None` if the entry to

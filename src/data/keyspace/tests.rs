@@ -219,7 +219,7 @@ fn digests_undos_followers_and_loads_agree() {
             for i in 0..rng.random_range(1..12) {
                 let mutation = if i == 0 && batch == seed / 2 {
                     Mutation::SystemPut {
-                        table: system::Table::Vocabulary as u8,
+                        table: system::Table::ClusterVersion as u8,
                         name: mutation::version::NAME,
                         value: b"3 test",
                     }
@@ -228,8 +228,8 @@ fn digests_undos_followers_and_loads_agree() {
                 };
 
                 let before = leader.digest();
-                match leader.apply(&mutation, &mut effects) {
-                    Ok(()) => log.push(&mutation),
+                match leader.mutate(&mutation, &mut effects) {
+                    Ok(()) => mutation.append_to(&mut log),
                     Err(_) => {
                         assert_eq!(leader.digest(), before, "seed {seed}: refused {mutation:?}")
                     }
@@ -279,7 +279,7 @@ fn digests_undos_followers_and_loads_agree() {
             let mut effects = Effects::default();
             for mutation in Reader::new(log.bytes()) {
                 follower
-                    .apply(&mutation.expect("as written"), &mut effects)
+                    .mutate(&mutation.expect("as written"), &mut effects)
                     .expect("what the leader applied");
             }
             assert_eq!(
@@ -327,7 +327,7 @@ fn nested_savepoints_survive_the_freeing_of_temporaries() {
                 let flush = Mutation::FlushDb { db: turn % 2 };
                 let flush = rng.random_ratio(1, 60).then_some(flush);
                 let mutation = flush.unwrap_or_else(|| random_mutation(&mut rng, &long));
-                let _ = keyspace.apply(&mutation, &mut effects);
+                let _ = keyspace.mutate(&mutation, &mut effects);
                 continue;
             }
 
@@ -366,9 +366,9 @@ fn nested_savepoints_survive_the_freeing_of_temporaries() {
 fn an_undo_step_is_small() {
     // Every write records an undo step, so the size of a step affects the cost of all writes.
     assert!(
-        size_of::<undo::Step>() <= 96,
+        size_of::<undo::Undo>() <= 96,
         "{} bytes",
-        size_of::<undo::Step>()
+        size_of::<undo::Undo>()
     );
 }
 
@@ -387,7 +387,7 @@ fn a_flush_deletes_by_generation_only_if_other_databases_have_elements() {
                     member: b"m",
                 };
                 keyspace
-                    .apply(&add, &mut effects)
+                    .mutate(&add, &mut effects)
                     .expect("the mutation applies");
                 rows.write(effects.rows);
             }
@@ -396,7 +396,7 @@ fn a_flush_deletes_by_generation_only_if_other_databases_have_elements() {
         let mut effects = Effects::default();
         let flush = Mutation::FlushDb { db: 0 };
         keyspace
-            .apply(&flush, &mut effects)
+            .mutate(&flush, &mut effects)
             .expect("the mutation applies");
         let steps = effects.rows.iter().count();
         rows.write(effects.rows);
@@ -417,7 +417,7 @@ fn a_load_notices_a_lost_row() {
     let mut effects = Effects::default();
     for field in [&b"f"[..], b"g"] {
         keyspace
-            .apply(
+            .mutate(
                 &Mutation::HashSet {
                     db: 0,
                     key: b"h",
@@ -472,7 +472,7 @@ fn expiry_is_shifted_by_slices() {
             expire_at,
         };
         keyspace
-            .apply(&set, &mut effects)
+            .mutate(&set, &mut effects)
             .expect("the mutation applies");
     }
 

@@ -12,7 +12,7 @@ use super::compact::record::Record;
 use super::edits::{ElementLog, KeyEdit};
 use super::entries::Contents;
 use super::value::{Entry, Value};
-use super::{Db, Effects, Keyspace, lazyfree, streams, strings};
+use super::{Effects, Keyspace, lazyfree, streams, strings};
 
 /// Once the buffer of old values (`Undos::images`) holds this many bytes, further packed records
 /// are saved in separate allocations, because growing the buffer would double its capacity.
@@ -37,7 +37,21 @@ impl Key {
 /// The information needed to undo one change. Undoing a batch's steps in reverse order restores the
 /// data and the digest exactly. The caller restores the generation counter, with
 /// [`Keyspace::set_next_gen`].
-pub enum Undo {
+pub(crate) enum Undo {
+    /// A key was created. Its name is the last `len` bytes of `Undos::images`.
+    Created {
+        db: u32,
+        len: usize,
+    },
+    /// A packed record was replaced or deleted. The old record is the last `len` bytes of
+    /// `Undos::images`.
+    Record {
+        db: u32,
+        expire_at: u64,
+        len: usize,
+    },
+    /// A part of a value was changed; see `edits`.
+    Edit(KeyEdit),
     /// The key's previous entry, or `None` if the key did not exist.
     Entry {
         db: u32,
@@ -81,9 +95,10 @@ pub enum Undo {
         key: Small,
         at: u64,
     },
-    Db {
+    /// A database was flushed.
+    Flushed {
         db: u32,
-        was: Box<Db>,
+        was: Box<Contents>,
     },
     SwapDb {
         a: u32,
@@ -175,40 +190,8 @@ impl Undo {
                 replaced: Some(was),
                 ..
             } => lazyfree::count_lazy_objects(was),
-            _ => 0,
-        }
-    }
-}
-
-/// One step of the undo log. [`Undo`] is part of the stable public API and cannot gain variants, so
-/// new kinds of steps are added here.
-pub(super) enum Step {
-    Released(Undo),
-    Edit(KeyEdit),
-    /// A key was created. Its name is the last `len` bytes of `Undos::images`.
-    Created {
-        db: u32,
-        len: usize,
-    },
-    /// A packed record was replaced or deleted. The old record is the last `len` bytes of
-    /// `Undos::images`.
-    Record {
-        db: u32,
-        expire_at: u64,
-        len: usize,
-    },
-    Flushed {
-        db: u32,
-        was: Box<Contents>,
-    },
-}
-
-impl Step {
-    fn objects(&self) -> u64 {
-        match self {
-            Step::Released(step) => step.objects(),
             // As in Redis, every flushed key counts as a lazily freed object.
-            Step::Flushed { was, .. } => was.keys() as u64,
+            Undo::Flushed { was, .. } => was.keys() as u64,
             _ => 0,
         }
     }
@@ -217,7 +200,7 @@ impl Step {
 /// The undo log of a batch: its steps in the order of execution.
 #[derive(Default)]
 pub struct Undos {
-    steps: Vec<Step>,
+    steps: Vec<Undo>,
     /// The old values and key names that steps refer to, concatenated in step order, so that a step
     /// needs no allocation of its own.
     images: Vec<u8>,
@@ -251,12 +234,12 @@ impl Undos {
     /// Returns the size in bytes of the steps and the element log. It excludes `images` and the old
     /// values that steps own, which [`retained::retained_bytes`] counts.
     pub(super) fn weight(&self) -> usize {
-        self.steps.len() * size_of::<Step>() + self.elements.bytes() + self.names
+        self.steps.len() * size_of::<Undo>() + self.elements.bytes() + self.names
     }
 
     pub(super) fn last_edit(&mut self) -> Option<&mut KeyEdit> {
         match self.steps.last_mut()? {
-            Step::Edit(edit) => Some(edit),
+            Undo::Edit(edit) => Some(edit),
             _ => None,
         }
     }
@@ -282,12 +265,8 @@ impl Undos {
         Key::Long(key)
     }
 
-    pub(super) fn push(&mut self, step: Undo) {
-        self.push_step(Step::Released(step));
-    }
-
     #[inline]
-    pub(super) fn push_step(&mut self, step: Step) {
+    pub(super) fn push(&mut self, step: Undo) {
         self.objects += step.objects();
         self.retained += step.retained();
         self.names += step.name_bytes();
@@ -296,7 +275,7 @@ impl Undos {
 
     pub(super) fn push_created(&mut self, db: u32, key: &[u8]) {
         self.images.extend_from_slice(key);
-        self.push_step(Step::Created { db, len: key.len() });
+        self.push(Undo::Created { db, len: key.len() });
     }
 
     /// Saves a record that is about to be replaced or deleted.
@@ -311,7 +290,7 @@ impl Undos {
 
         pontoon_common::prefetch::prefetch_spare(&mut self.images);
         record.append_to(&mut self.images);
-        self.push_step(Step::Record {
+        self.push(Undo::Record {
             db,
             expire_at: record.expire_at,
             len: record.encoded_len(),
@@ -319,7 +298,7 @@ impl Undos {
     }
 
     pub(super) fn push_flushed(&mut self, db: u32, was: Box<Contents>) {
-        self.push_step(Step::Flushed { db, was });
+        self.push(Undo::Flushed { db, was });
     }
 
     /// Saves the bytes of a string that is about to be overwritten.
@@ -352,32 +331,26 @@ impl Keyspace {
         }
     }
 
-    fn undo_step(&mut self, step: Step, undos: &mut Undos) {
+    fn undo_step(&mut self, step: Undo, undos: &mut Undos) {
         let images = &mut undos.images;
         match step {
-            Step::Edit(edit) => {
+            Undo::Edit(edit) => {
                 let rest = self.undo_edit(edit, &mut undos.elements);
-                undos.steps.extend(rest.map(Step::Edit));
+                undos.steps.extend(rest.map(Undo::Edit));
             }
-            Step::Released(step) => self.undo_released_step(step, images),
-            Step::Created { db, len } => {
+            Undo::Created { db, len } => {
                 let start = images.len() - len;
                 self.take_entry(db, &images[start..]);
                 images.truncate(start);
             }
-            Step::Record { db, expire_at, len } => {
+            Undo::Record { db, expire_at, len } => {
                 let start = images.len() - len;
                 let record = Record::read(&images[start..], expire_at);
                 self.take_entry(db, record.key);
                 self.put_entry(db, Box::new(record.unpack()));
                 images.truncate(start);
             }
-            Step::Flushed { db, was } => drop(self.replace_database(db, *was)),
-        }
-    }
-
-    fn undo_released_step(&mut self, step: Undo, images: &mut Vec<u8>) {
-        match step {
+            Undo::Flushed { db, was } => drop(self.replace_database(db, *was)),
             Undo::StrBytes {
                 db,
                 key,
@@ -431,7 +404,6 @@ impl Keyspace {
                 });
             }
             Undo::Expire { db, key, at } => self.set_expiry(db, key.as_bytes(), at),
-            Undo::Db { .. } => unreachable!("a flush is recorded as Step::Flushed"),
             Undo::SwapDb { a, b } => self.swap_databases(a, b),
             Undo::System { table, name, was } => {
                 self.change_log.record_system_change(table);

@@ -19,6 +19,8 @@ use openraft::rt::WatchReceiver as _;
 use tokio::sync::OwnedMutexGuard;
 
 use pontoon_engine::EngineState;
+use pontoon_engine::command::ctx::DataAccess;
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_proto::ExtentReply;
@@ -41,7 +43,7 @@ pub(super) struct VersionPoll {
 
 /// Whether this build supports a newer version than the one in use.
 pub(super) fn can_raise_version(core: &EngineState) -> bool {
-    core.ks.system.vocabulary() < version::known()
+    core.ks.system.cluster_version() < version::known()
 }
 
 /// Raises the cluster version to the newest that all members in `core.settings.known` support. That
@@ -54,12 +56,12 @@ pub(super) fn raise(core: &mut EngineState) {
         .map(|(_, supported)| *supported)
         .min();
     let common = common.unwrap_or(0).min(version::known());
-    if common <= core.ks.system.vocabulary() {
+    if common <= core.ks.system.cluster_version() {
         return;
     }
 
-    let raised = core.ctx(0).apply(Mutation::SystemPut {
-        table: Table::Vocabulary as u8,
+    let raised = core.ctx(0).mutate(Mutation::SystemPut {
+        table: Table::ClusterVersion as u8,
         name: version::NAME,
         value: version::entry(common).as_bytes(),
     });
@@ -151,7 +153,7 @@ impl Group {
             ));
         }
 
-        let needed = self.engine.locked().await.ks.system.vocabulary();
+        let needed = self.engine.locked().await.ks.system.cluster_version();
         match supported_version(reply) {
             old if reply.is_some() && old < needed => Err(format!(
                 "node {id} supports cluster version {old}, but the cluster uses version {needed}; \

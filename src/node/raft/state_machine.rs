@@ -512,7 +512,7 @@ pub(crate) fn load_data(
 ) -> anyhow::Result<Keyspace> {
     // Check the cluster version first, because this build may not understand a newer version's
     // rows.
-    let version_row = rows::system_row(Table::Vocabulary as u8, version::NAME);
+    let version_row = rows::system_row(Table::ClusterVersion as u8, version::NAME);
     if let Some(entry) = store.row(&version_row)? {
         version::check(&entry)?;
     }
@@ -533,7 +533,10 @@ pub(crate) fn load_data(
         let policy = evict::Policy::parse(&String::from_utf8_lossy(&name));
         eviction.policy = policy.unwrap_or(eviction.policy);
     }
-    let offset = store.row(&rows::system_row(clock_offset::TABLE, clock_offset::NAME))?;
+    let offset = store.row(&rows::system_row(
+        Table::ClockOffset as u8,
+        clock_offset::NAME,
+    ))?;
     let offset = ClockOffset::parse(&offset.unwrap_or_default());
     let access = evict::fresh(offset.to_internal(position.service_time_ms), &eviction);
 

@@ -41,3 +41,13 @@ impl Stats {
         self.record_latencies(&[(id as usize, elapsed.as_nanos() as u64)]);
     }
 }
+
+impl crate::dispatch::Exec<'_> {
+    /// Changes a system table, and makes the reply wait for the commit.
+    pub fn change_system(
+        &mut self,
+        mutation: pontoon_keyspace::compat::mutation::Mutation<'_>,
+    ) -> Result<(), pontoon_engine::command::CommandError> {
+        self.mutate_system(pontoon_keyspace::compat::mutation::to_current(mutation))
+    }
+}

@@ -22,6 +22,7 @@ use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::blocking::ReplySlot;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{self, Args, CommandError};
@@ -93,7 +94,7 @@ const SMALL_ENTRY_LEN: usize = 4096;
 
 impl Exec<'_> {
     /// Changes a system table, and makes the reply wait for the commit.
-    pub fn change_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
+    pub(crate) fn mutate_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.server.disk.for_commands() == Space::Full {
             return Err(DISK_FULL);
         }
@@ -107,7 +108,7 @@ impl Exec<'_> {
         }
 
         let mut ctx = self.core.ctx(0);
-        ctx.apply(mutation)?;
+        ctx.mutate(mutation)?;
         self.wait = self.wait.max(ctx.wait);
         durability::require_commit(self.core);
         Ok(())

@@ -28,11 +28,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use pontoon_engine::EngineState;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Keys, SystemTables};
 
 use super::Server;
 use crate::limits::FOLLOWER_THREADS_MAX;
@@ -135,7 +136,7 @@ impl Unapplied {
             let last = last.into();
             Some(Unapplied { count, last })
         };
-        let row = core.ks.system.get(Table::Source, UNAPPLIED_ROW);
+        let row = core.ks.system.table(Table::Source).get(UNAPPLIED_ROW);
         row.and_then(|row| parse(row)).unwrap_or_default()
     }
 }
@@ -251,7 +252,11 @@ pub fn script_refusal(
 
 /// Whether the data is an incomplete copy of the source.
 fn is_partial_copy(core: &EngineState) -> bool {
-    core.ks.system.get(Table::Source, COPYING_ROW).is_some()
+    core.ks
+        .system
+        .table(Table::Source)
+        .get(COPYING_ROW)
+        .is_some()
 }
 
 /// Deletes all keys, search indexes and function libraries, and the replication state.
@@ -259,15 +264,15 @@ fn delete_data(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     pontoon_engine::indexes::drop_definitions(ctx, None)?;
     for db in 0..ctx.ks.databases() {
         if ctx.ks.db_size(db).keys > 0 {
-            ctx.apply(Mutation::FlushDb { db })?;
+            ctx.mutate(Mutation::FlushDb { db })?;
         }
     }
 
-    let libraries = ctx.ks.system.iter(Table::Libraries);
+    let libraries = ctx.ks.system.table(Table::Libraries).iter();
     let libraries: Vec<Vec<u8>> = libraries.map(|(name, _)| name.to_vec()).collect();
     for name in &libraries {
         let table = Table::Libraries as u8;
-        ctx.apply(Mutation::SystemDel { table, name })?;
+        ctx.mutate(Mutation::SystemDel { table, name })?;
     }
 
     remove_row(ctx, UNAPPLIED_ROW)?;
@@ -290,11 +295,11 @@ pub(crate) fn after_correction(ctx: &mut Ctx<'_>, step_ms: i64) -> Result<(), Co
 }
 
 fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
-    if ctx.ks.system.get(Table::Source, name).is_none() {
+    if ctx.ks.system.table(Table::Source).get(name).is_none() {
         return Ok(());
     }
     let table = Table::Source as u8;
-    ctx.apply(Mutation::SystemDel { table, name })
+    ctx.mutate(Mutation::SystemDel { table, name })
 }
 
 /// Cleans up after REPLICAOF NO ONE. The data is kept, unless it is an incomplete copy.

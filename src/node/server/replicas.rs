@@ -43,7 +43,7 @@ use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{KeyRef, Keys, indexing};
+use pontoon_keyspace::{KeyRef, Keys, SystemTables, indexing};
 use pontoon_resp::put_request;
 
 use self::full_sync::{CopySource, FullSync};
@@ -393,7 +393,7 @@ pub(crate) fn copy_for(
     let mut writer = Writer::with_dialect(Vec::new(), dialect, &dump::header_fields(&seconds))?;
 
     let mut functions = Vec::new();
-    let libraries = ks.system.iter(Table::Libraries);
+    let libraries = ks.system.table(Table::Libraries).iter();
     for (_, code) in libraries.filter(|_| only != Some(false)) {
         functions.push(rdb::kind::FUNCTION);
         rdb::output::put_string(&mut functions, code);

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
 use pontoon_script::ScriptFlags;
 
@@ -68,7 +69,9 @@ fn declared_flags(
     match spec.full_name {
         "eval" | "eval_ro" => shebang(args[1]).ok()?.0,
         "evalsha" | "evalsha_ro" => {
-            let body = system.get(Table::Scripts, &args[1].to_ascii_lowercase())?;
+            let body = system
+                .table(Table::Scripts)
+                .get(&args[1].to_ascii_lowercase())?;
             shebang(body).ok()?.0
         }
         "fcall" | "fcall_ro" => {

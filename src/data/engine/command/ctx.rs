@@ -5,6 +5,7 @@
 //! makes the reply wait for their commit. The `fields` module does the same for the fields of a
 //! hash.
 
+mod access;
 mod budget;
 mod fields;
 
@@ -17,7 +18,9 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
-use pontoon_keyspace::{Entry, KeyRef, Keys, Keyspace, Position, Value, evict};
+use pontoon_keyspace::{
+    Entry, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, Value, evict,
+};
 
 use super::acl::User;
 use super::batch::{Event, PendingBatch};
@@ -26,6 +29,7 @@ use super::settings::notify;
 use super::{Block, Blocking, CommandError, Settings, Tracking, UncommittedKeys};
 use crate::limits::{EFFECTS_LEN_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX};
 
+pub use self::access::DataAccess;
 pub(crate) use self::budget::payload_len;
 pub use super::watch::{State, Watches};
 
@@ -129,14 +133,14 @@ impl Audience {
 
 impl Ctx<'_> {
     /// Applies a mutation, which is the only way to change data. A failed mutation changes nothing.
-    pub fn apply(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
+    pub(crate) fn mutate(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.standby {
             return Err(CommandError::READONLY);
         }
-        if mutation.since() > self.ks.system.vocabulary() {
+        if mutation.min_version() > self.ks.system.cluster_version() {
             self.turn.mutations.version_refused = true;
             return Err(CommandError::vocabulary(
-                mutation.since(),
+                mutation.min_version(),
                 &self.settings.known,
             ));
         }
@@ -152,9 +156,9 @@ impl Ctx<'_> {
         let created = self.created_key(&mutation);
 
         self.ks
-            .apply(&mutation, &mut self.turn.effects)
+            .mutate(&mutation, &mut self.turn.effects)
             .map_err(|e| CommandError::text(format!("ERR internal error: {e}")))?;
-        self.turn.mutations.push(&mutation);
+        mutation.append_to(&mut self.turn.mutations);
         self.turn.count += 1;
         self.wait = self.turn.batch;
 
@@ -203,7 +207,7 @@ impl Ctx<'_> {
     /// Fails unless the cluster version is at least `version`. A command that needs a newer kind of
     /// mutation calls this before its first change.
     pub fn require_cluster_version(&mut self, version: u32) -> Result<(), CommandError> {
-        if version > self.ks.system.vocabulary() {
+        if version > self.ks.system.cluster_version() {
             return Err(CommandError::vocabulary(version, &self.settings.known));
         }
         Ok(())
@@ -382,7 +386,7 @@ impl Ctx<'_> {
     /// replicas.
     pub fn expire_now(&mut self, db: u32, key: &[u8]) {
         self.expires = true;
-        let deleted = self.apply(Mutation::Del { db, key }).is_ok();
+        let deleted = self.mutate(Mutation::Del { db, key }).is_ok();
         self.expires = false;
 
         if deleted {
@@ -564,7 +568,7 @@ impl Ctx<'_> {
         value: &[u8],
         expire_at: u64,
     ) -> Result<(), CommandError> {
-        self.apply(Mutation::StrSet {
+        self.mutate(Mutation::StrSet {
             db: self.db,
             key,
             value,
@@ -580,7 +584,7 @@ impl Ctx<'_> {
         offset: usize,
         bytes: &[u8],
     ) -> Result<(), CommandError> {
-        self.apply(Mutation::StrRange {
+        self.mutate(Mutation::StrRange {
             db: self.db,
             key,
             offset: offset as u64,
@@ -593,7 +597,7 @@ impl Ctx<'_> {
         if self.locate(key).is_none() {
             return Ok(false);
         }
-        self.apply(Mutation::Del { db: self.db, key })?;
+        self.mutate(Mutation::Del { db: self.db, key })?;
         Ok(true)
     }
 

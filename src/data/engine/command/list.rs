@@ -119,7 +119,7 @@ fn push(
 
 /// Pushes an element without raising a keyspace notification.
 fn push_element(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), CommandError> {
-    ctx.apply(Mutation::ListPush {
+    ctx.mutate(Mutation::ListPush {
         db: ctx.db,
         key,
         front: end.is_front(),
@@ -137,7 +137,7 @@ fn drop_elements(
     if count == 0 {
         return Ok(());
     }
-    ctx.apply(Mutation::ListPop {
+    ctx.mutate(Mutation::ListPop {
         db: ctx.db,
         key,
         front: end.is_front(),

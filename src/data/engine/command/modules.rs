@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use pontoon_common::memory;
 use pontoon_common::prefetch::prefetch;
 use pontoon_keyspace::KeyRef;
-use pontoon_keyspace::modules::{self, AsModule};
+use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_module::{Error, Handler, Host, ScratchCheck, ValueType};
 use pontoon_resp::ReplyBuffer;
@@ -85,8 +85,12 @@ impl Host for Values<'_, '_> {
     }
 
     fn set(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        let mutation = modules::set(self.0.db, key, value);
-        self.0.apply(mutation).map_err(to_module_error)
+        let mutation = Mutation::ModuleSet {
+            db: self.0.db,
+            key,
+            value,
+        };
+        self.0.mutate(mutation).map_err(to_module_error)
     }
 
     fn write(&mut self, key: &[u8], offset: usize, bytes: &[u8]) -> Result<(), Error> {
@@ -104,7 +108,7 @@ impl Host for Values<'_, '_> {
 
     fn delete(&mut self, key: &[u8]) -> Result<(), Error> {
         let mutation = Mutation::Del { db: self.0.db, key };
-        self.0.apply(mutation).map_err(to_module_error)
+        self.0.mutate(mutation).map_err(to_module_error)
     }
 
     fn notify(&mut self, event: &'static str, key: &[u8]) {

@@ -146,7 +146,7 @@ fn touch_consumer(
         return Ok(());
     }
 
-    ctx.apply(Mutation::StreamConsumer {
+    ctx.mutate(Mutation::StreamConsumer {
         db: ctx.db,
         key,
         group,

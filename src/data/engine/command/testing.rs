@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_keyspace::{Effects, Keyspace, Mutate};
 use pontoon_keyspace::{Keys, Layout};
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, Value, parse_value};
 
@@ -65,7 +65,7 @@ impl Shell {
             value: until.as_bytes(),
         };
         for ks in [&mut self.ks, &mut self.follower] {
-            ks.apply(&lease, &mut Default::default()).expect("applies");
+            ks.mutate(&lease, &mut Default::default()).expect("applies");
         }
     }
 
@@ -128,9 +128,9 @@ impl Shell {
     }
 
     /// Applies a mutation directly, without a command.
-    pub fn apply(&mut self, mutation: Mutation<'_>) {
+    pub(crate) fn mutate(&mut self, mutation: Mutation<'_>) {
         for ks in [&mut self.ks, &mut self.follower] {
-            ks.apply(&mutation, &mut Effects::default())
+            ks.mutate(&mutation, &mut Effects::default())
                 .expect("a mutation that fits");
         }
     }
@@ -313,7 +313,7 @@ impl Shell {
         for ks in [&mut self.ks, &mut self.follower] {
             let mut effects = Effects::default();
             for mutation in Reader::new(pending.mutations.bytes()) {
-                ks.apply(&mutation.expect("a mutation"), &mut effects)
+                ks.mutate(&mutation.expect("a mutation"), &mut effects)
                     .expect("applies");
             }
             assert_eq!(ks.digest(), after, "{name}: applied from its mutations");

@@ -147,7 +147,7 @@ pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(
     } else {
         score
     };
-    ctx.apply(Mutation::ZSetAdd {
+    ctx.mutate(Mutation::ZSetAdd {
         db: ctx.db,
         key,
         member,
@@ -195,7 +195,7 @@ pub fn replace(
         } else {
             *score
         };
-        ctx.apply(Mutation::ZSetAdd {
+        ctx.mutate(Mutation::ZSetAdd {
             db: ctx.db,
             key,
             member,

@@ -8,8 +8,9 @@ use std::time::Duration;
 use pontoon_common::fault_injection;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict::Policy;
-use pontoon_keyspace::indexing::{self, DEFINITIONS};
+use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::Table;
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::ReplyBuffer;
 use pontoon_search::{Document, Handler, Host, Source};
@@ -120,8 +121,8 @@ pub fn execute(
 pub fn drop_definitions(ctx: &mut Ctx<'_>, db: Option<u32>) -> Result<(), CommandError> {
     let names = indexing::entry_names(ctx.ks, db);
     names.iter().try_for_each(|name| {
-        let table = DEFINITIONS;
-        ctx.apply(Mutation::SystemDel { table, name })
+        let table = Table::Indexes as u8;
+        ctx.mutate(Mutation::SystemDel { table, name })
     })
 }
 
@@ -220,19 +221,19 @@ impl Host for Request<'_> {
 
     fn put_definition(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
         let mutation = Mutation::SystemPut {
-            table: DEFINITIONS,
+            table: Table::Indexes as u8,
             name: &indexing::entry_name(self.slot, name),
             value,
         };
-        self.ctx.apply(mutation).map_err(to_module_error)
+        self.ctx.mutate(mutation).map_err(to_module_error)
     }
 
     fn delete_definition(&mut self, name: &[u8]) -> Result<(), Error> {
         let mutation = Mutation::SystemDel {
-            table: DEFINITIONS,
+            table: Table::Indexes as u8,
             name: &indexing::entry_name(self.slot, name),
         };
-        self.ctx.apply(mutation).map_err(to_module_error)
+        self.ctx.mutate(mutation).map_err(to_module_error)
     }
 
     fn delete_key(&mut self, key: &[u8]) -> Result<(), Error> {

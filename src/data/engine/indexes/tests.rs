@@ -58,11 +58,11 @@ impl Service {
 
         let entry = version::entry(cluster_version);
         let raise = Mutation::SystemPut {
-            table: Table::Vocabulary as u8,
+            table: Table::ClusterVersion as u8,
             name: version::NAME,
             value: entry.as_bytes(),
         };
-        service.primary.lock().ctx(0).apply(raise).unwrap();
+        service.primary.lock().ctx(0).mutate(raise).unwrap();
         service.commit();
         service
     }

@@ -12,7 +12,7 @@ use crate::evict::{self, Policy};
 use crate::mutation::{Mutation, version};
 use crate::testing::Rows;
 use crate::types::Seed;
-use crate::{DefragPass, Effects, Keys, Keyspace, Layout};
+use crate::{DefragPass, Effects, Keys, Keyspace, Layout, Mutate};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -123,7 +123,7 @@ fn empty(layout: Layout) -> Keyspace {
 
 fn apply(keyspace: &mut Keyspace, mutation: Mutation<'_>) {
     keyspace
-        .apply(&mutation, &mut Effects::default())
+        .mutate(&mutation, &mut Effects::default())
         .expect("the mutation applies");
 }
 
@@ -227,7 +227,7 @@ fn a_load_counts_no_more_than_the_data_did_before() {
                 };
                 element.add(|m| {
                     keyspace
-                        .apply(&m, &mut effects)
+                        .mutate(&m, &mut effects)
                         .expect("the mutation applies")
                 });
             }
@@ -281,7 +281,7 @@ fn thousands_of_changing_keys_match_the_classic_layout() {
                     ..Effects::default()
                 };
                 keyspace
-                    .apply(&mutation, &mut effects)
+                    .mutate(&mutation, &mut effects)
                     .ok()
                     .map(|()| effects.rows)
             });

@@ -12,7 +12,7 @@ use crate::mutation::{Mutation, version};
 use crate::system::Table;
 use crate::testing::{Rows, empty_in};
 use crate::types::List;
-use crate::{Effects, Keyspace, Layout, Value};
+use crate::{Effects, Keyspace, Layout, Mutate, Value};
 
 const KEY: &[u8] = b"k";
 
@@ -39,7 +39,7 @@ impl Service {
 
     fn raise_version(&mut self, to: u32) {
         self.commit(&[Mutation::SystemPut {
-            table: Table::Vocabulary as u8,
+            table: Table::ClusterVersion as u8,
             name: version::NAME,
             value: version::entry(to).as_bytes(),
         }]);
@@ -51,8 +51,8 @@ impl Service {
         let mut effects = Effects::undoable();
         let mut standby = Effects::default();
         for mutation in batch {
-            self.primary.apply(mutation, &mut effects).unwrap();
-            self.standby.apply(mutation, &mut standby).unwrap();
+            self.primary.mutate(mutation, &mut effects).unwrap();
+            self.standby.mutate(mutation, &mut standby).unwrap();
         }
         assert_eq!(self.primary.digest(), self.standby.digest());
         assert!(effects.rows.iter().eq(standby.rows.iter()));
@@ -69,7 +69,7 @@ impl Service {
         let mut savepoints = Vec::new();
         for mutation in batch {
             savepoints.push((effects.undo.as_ref().unwrap().len(), self.primary.digest()));
-            self.primary.apply(mutation, &mut effects).unwrap();
+            self.primary.mutate(mutation, &mut effects).unwrap();
         }
 
         for (steps, digest) in savepoints.into_iter().rev() {
@@ -503,7 +503,7 @@ fn long_elements_keep_the_digest_of_earlier_releases() {
 
 #[test]
 fn a_module_value_keeps_its_bytes_and_type_through_edits_undo_and_reloads() {
-    use crate::modules::{self, AsModule};
+    use crate::modules::AsModule;
 
     let noise = noise();
     for seed in 0..20 {
@@ -523,7 +523,11 @@ fn a_module_value_keeps_its_bytes_and_type_through_edits_undo_and_reloads() {
 
             let mutation = if step % 8 == 0 {
                 model.clone_from(&whole);
-                modules::set(0, KEY, &whole)
+                Mutation::ModuleSet {
+                    db: 0,
+                    key: KEY,
+                    value: &whole,
+                }
             } else {
                 model.resize(model.len().max(offset + bytes.len()), 0);
                 model[offset..][..bytes.len()].copy_from_slice(bytes);

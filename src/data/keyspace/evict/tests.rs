@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use super::*;
 use crate::mutation::Mutation;
 use crate::types::Seed;
-use crate::{Effects, Keys as _};
+use crate::{Effects, Keys as _, Mutate};
 
 const NOW: u64 = 1_000_000_000_000;
 
@@ -24,7 +24,7 @@ fn put(keyspace: &mut Keyspace, db: u32, key: &str, expire_at: u64, access: u32)
         expire_at,
     };
     keyspace
-        .apply(&set, &mut effects)
+        .mutate(&set, &mut effects)
         .expect("the mutation applies");
 }
 
@@ -42,7 +42,7 @@ fn evict(keyspace: &mut Keyspace, policy: Policy, count: usize) -> Vec<String> {
     {
         let del = Mutation::Del { db, key: &key };
         keyspace
-            .apply(&del, &mut Effects::default())
+            .mutate(&del, &mut Effects::default())
             .expect("the key exists");
         evicted.push(String::from_utf8(key).expect("text"));
     }

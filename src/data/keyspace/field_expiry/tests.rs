@@ -1,6 +1,7 @@
 //! Tests of hash field expiry times under every mutation that moves, replaces or deletes a hash.
 
 use super::*;
+use crate::Mutate;
 use crate::digest;
 use crate::testing::{Rows, empty, lists_expiring_hashes};
 
@@ -25,7 +26,7 @@ fn with_hash() -> (Keyspace, Rows) {
         };
         for mutation in [set, Mutation::HashExpire { db, key, field, at }] {
             keyspace
-                .apply(&mutation, &mut effects)
+                .mutate(&mutation, &mut effects)
                 .expect("the mutation applies");
         }
     }
@@ -86,7 +87,7 @@ fn every_change_of_a_hash_is_stored_and_undone_with_its_times() {
         let digest = keyspace.digest();
         let mut effects = Effects::undoable();
         keyspace
-            .apply(&mutation, &mut effects)
+            .mutate(&mutation, &mut effects)
             .expect("the mutation applies");
         assert_ne!(keyspace.digest(), digest, "{mutation:?}");
 
@@ -114,7 +115,7 @@ fn a_missing_field_cannot_expire() {
         let db = 0;
         let at = 5;
         let mutation = Mutation::HashExpire { db, key, field, at };
-        assert!(keyspace.apply(&mutation, &mut Effects::default()).is_err());
+        assert!(keyspace.mutate(&mutation, &mut Effects::default()).is_err());
     }
     assert_eq!(keyspace.digest(), with_hash().0.digest());
 }
@@ -128,7 +129,7 @@ fn a_hash_without_times_has_the_digest_of_its_fields_and_values() {
         let at = 0;
         let persist = Mutation::HashExpire { db, key, field, at };
         keyspace
-            .apply(&persist, &mut Effects::default())
+            .mutate(&persist, &mut Effects::default())
             .expect("the mutation applies");
     }
 
@@ -165,7 +166,7 @@ fn a_hash_has_expired_once_all_its_fields_have() {
     let field = b"c";
     let delete = Mutation::HashDel { db, key, field };
     keyspace
-        .apply(&delete, &mut Effects::default())
+        .mutate(&delete, &mut Effects::default())
         .expect("the mutation applies");
     assert!(!keyspace.has_expired(0, KEY, 1) && keyspace.has_expired(0, KEY, 2));
 }

@@ -7,8 +7,7 @@
 
 use pontoon_common::limits::ENTRY_LEN_MAX;
 
-use super::{Mutation, kind};
-use crate::modules::{self, WHOLE_VALUE};
+use super::{Kind, Mutation};
 
 const SAME_KEY: u8 = 0x80;
 
@@ -154,8 +153,7 @@ impl Writer {
         self.has_key = false;
     }
 
-    /// Appends one mutation.
-    pub fn push(&mut self, mutation: &Mutation<'_>) {
+    fn append(&mut self, mutation: &Mutation<'_>) {
         pontoon_common::prefetch::prefetch_spare(&mut self.buf);
         let start = self.buf.len();
         self.encode(mutation);
@@ -172,202 +170,33 @@ impl Writer {
     }
 
     fn encode(&mut self, mutation: &Mutation<'_>) {
-        use Mutation::*;
-        let kind = kind_of(mutation);
+        let kind = mutation.kind() as u8;
         match mutation.key() {
+            Some((db, key)) if self.has_key && self.db == db && self.key == key => {
+                self.buf.push(kind | SAME_KEY);
+            }
             Some((db, key)) => {
-                if self.has_key && self.db == db && self.key == key {
-                    self.buf.push(kind | SAME_KEY);
-                } else {
-                    self.buf.push(kind);
-                    put_u64(&mut self.buf, db.into());
-                    put_bytes(&mut self.buf, key);
-                    self.db = db;
-                    self.key.clear();
-                    self.key.extend_from_slice(key);
-                    self.has_key = true;
-                }
+                self.buf.push(kind);
+                put_u64(&mut self.buf, db.into());
+                put_bytes(&mut self.buf, key);
+
+                self.db = db;
+                self.key.clear();
+                self.key.extend_from_slice(key);
+                self.has_key = true;
             }
             None => self.buf.push(kind),
         }
 
-        let buf = &mut self.buf;
-        match *mutation {
-            StrSet {
-                value, expire_at, ..
-            } => {
-                put_u64(buf, expire_at);
-                put_bytes(buf, value);
-            }
-            StrRange {
-                offset: WHOLE_VALUE,
-                bytes,
-                ..
-            } => put_bytes(buf, bytes),
-            StrRange { offset, bytes, .. } => {
-                put_u64(buf, offset);
-                put_bytes(buf, bytes);
-            }
-            Del { .. } => {}
-            Expire { at, .. } => put_u64(buf, at),
-            Rename { to_db, to, .. } | Copy { to_db, to, .. } => {
-                put_u64(buf, to_db.into());
-                put_bytes(buf, to);
-            }
-            FlushDb { db } => put_u64(buf, db.into()),
-            SwapDb { a, b } => {
-                put_u64(buf, a.into());
-                put_u64(buf, b.into());
-            }
-            HashSet { field, value, .. } => {
-                put_bytes(buf, field);
-                put_bytes(buf, value);
-            }
-            HashDel { field, .. } => put_bytes(buf, field),
-            HashExpire { field, at, .. } => {
-                put_bytes(buf, field);
-                put_u64(buf, at);
-            }
-            SetAdd { member, .. } | SetDel { member, .. } | ZSetDel { member, .. } => {
-                put_bytes(buf, member)
-            }
-            ZSetAdd { member, score, .. } => {
-                buf.extend_from_slice(&score.to_bits().to_be_bytes());
-                put_bytes(buf, member);
-            }
-            ListPush { front, value, .. } => {
-                buf.push(front.into());
-                put_bytes(buf, value);
-            }
-            ListPop { front, count, .. } => {
-                buf.push(front.into());
-                put_u64(buf, count);
-            }
-            ListSet { index, value, .. } | ListInsert { index, value, .. } => {
-                put_u64(buf, index);
-                put_bytes(buf, value);
-            }
-            ListRemove { index, .. } => put_u64(buf, index),
-            StreamAdd { id, fields, .. } => {
-                put_id(buf, id);
-                put_bytes(buf, fields);
-            }
-            StreamDel { id, .. } => put_id(buf, id),
-            StreamTrim { count, .. } => put_u64(buf, count),
-            StreamSet {
-                last,
-                max_deleted,
-                added,
-                ..
-            } => {
-                put_id(buf, last);
-                put_id(buf, max_deleted);
-                put_u64(buf, added);
-            }
-            StreamGroup {
-                group, last, read, ..
-            } => {
-                put_bytes(buf, group);
-                put_id(buf, last);
-                put_option(buf, read);
-            }
-            StreamGroupDel { group, .. } => put_bytes(buf, group),
-            StreamConsumer {
-                group,
-                consumer,
-                seen,
-                active,
-                ..
-            } => {
-                put_bytes(buf, group);
-                put_bytes(buf, consumer);
-                put_u64(buf, seen);
-                put_option(buf, active);
-            }
-            StreamConsumerDel {
-                group, consumer, ..
-            } => {
-                put_bytes(buf, group);
-                put_bytes(buf, consumer);
-            }
-            StreamPending {
-                group,
-                consumer,
-                id,
-                time,
-                count,
-                ..
-            } => {
-                put_bytes(buf, group);
-                put_bytes(buf, consumer);
-                put_id(buf, id);
-                put_u64(buf, time);
-                put_u64(buf, count);
-            }
-            StreamAck { group, id, .. } => {
-                put_bytes(buf, group);
-                put_id(buf, id);
-            }
-            StreamNack {
-                group, id, count, ..
-            } => {
-                put_bytes(buf, group);
-                put_id(buf, id);
-                put_u64(buf, count);
-            }
-            SystemPut { table, name, value } => {
-                buf.push(table);
-                put_bytes(buf, name);
-                put_bytes(buf, value);
-            }
-            SystemDel { table, name } => {
-                buf.push(table);
-                put_bytes(buf, name);
-            }
-        }
+        mutation.put_fields(&mut self.buf);
     }
 }
 
-pub(super) fn kind_of(mutation: &Mutation<'_>) -> u8 {
-    use Mutation::*;
-    match mutation {
-        StrSet { .. } => kind::STR_SET,
-        StrRange {
-            offset: WHOLE_VALUE,
-            ..
-        } => kind::MODULE_SET,
-        StrRange { .. } => kind::STR_RANGE,
-        Del { .. } => kind::DEL,
-        Expire { .. } => kind::EXPIRE,
-        Rename { .. } => kind::RENAME,
-        Copy { .. } => kind::COPY,
-        FlushDb { .. } => kind::FLUSH_DB,
-        SwapDb { .. } => kind::SWAP_DB,
-        HashSet { .. } => kind::HASH_SET,
-        HashDel { .. } => kind::HASH_DEL,
-        SetAdd { .. } => kind::SET_ADD,
-        SetDel { .. } => kind::SET_DEL,
-        ZSetAdd { .. } => kind::ZSET_ADD,
-        ZSetDel { .. } => kind::ZSET_DEL,
-        ListPush { .. } => kind::LIST_PUSH,
-        ListPop { .. } => kind::LIST_POP,
-        ListSet { .. } => kind::LIST_SET,
-        ListInsert { .. } => kind::LIST_INSERT,
-        ListRemove { .. } => kind::LIST_REMOVE,
-        StreamAdd { .. } => kind::STREAM_ADD,
-        StreamDel { .. } => kind::STREAM_DEL,
-        StreamTrim { .. } => kind::STREAM_TRIM,
-        StreamSet { .. } => kind::STREAM_SET,
-        StreamGroup { .. } => kind::STREAM_GROUP,
-        StreamGroupDel { .. } => kind::STREAM_GROUP_DEL,
-        StreamConsumer { .. } => kind::STREAM_CONSUMER,
-        StreamConsumerDel { .. } => kind::STREAM_CONSUMER_DEL,
-        StreamPending { .. } => kind::STREAM_PENDING,
-        StreamAck { .. } => kind::STREAM_ACK,
-        HashExpire { .. } => kind::HASH_EXPIRE,
-        StreamNack { .. } => kind::STREAM_NACK,
-        SystemPut { .. } => kind::SYSTEM_PUT,
-        SystemDel { .. } => kind::SYSTEM_DEL,
+impl Mutation<'_> {
+    /// Encodes the mutation at the end of a buffer.
+    #[inline]
+    pub fn append_to(&self, writer: &mut Writer) {
+        writer.append(self);
     }
 }
 
@@ -385,270 +214,18 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn read_byte(&mut self) -> Result<u8, Error> {
-        let (&first, rest) = self.rest.split_first().ok_or(Error::Short)?;
-        self.rest = rest;
-        Ok(first)
-    }
-
-    fn read_u64(&mut self) -> Result<u64, Error> {
-        get_u64(&mut self.rest)
-    }
-
-    fn read_db(&mut self) -> Result<u32, Error> {
-        u32::try_from(self.read_u64()?).map_err(|_| Error::Number)
-    }
-
-    fn read_bytes(&mut self) -> Result<&'a [u8], Error> {
-        get_bytes(&mut self.rest)
-    }
-
     fn next_mutation(&mut self) -> Result<Mutation<'a>, Error> {
-        let tag = self.read_byte()?;
-        let kind = tag & !SAME_KEY;
-
-        if kind == kind::FLUSH_DB {
-            return Ok(Mutation::FlushDb {
-                db: self.read_db()?,
-            });
-        }
-        if kind == kind::SWAP_DB {
-            return Ok(Mutation::SwapDb {
-                a: self.read_db()?,
-                b: self.read_db()?,
-            });
-        }
-        if kind == kind::SYSTEM_PUT {
-            return Ok(Mutation::SystemPut {
-                table: self.read_byte()?,
-                name: self.read_bytes()?,
-                value: self.read_bytes()?,
-            });
-        }
-        if kind == kind::SYSTEM_DEL {
-            return Ok(Mutation::SystemDel {
-                table: self.read_byte()?,
-                name: self.read_bytes()?,
-            });
-        }
-        if !(kind::STR_SET..=kind::MODULE_SET).contains(&kind) {
-            return Err(Error::UnknownKind(tag));
+        let rest = &mut self.rest;
+        let tag: u8 = Field::get(rest)?;
+        let kind = Kind::from_number(tag & !SAME_KEY).ok_or(Error::UnknownKind(tag))?;
+        if !kind.has_key() {
+            return Mutation::get_fields(kind, (0, b""), rest);
         }
 
-        let (db, key) = if tag & SAME_KEY != 0 {
-            self.key.ok_or(Error::NoKeyBefore)?
-        } else {
-            let named = (self.read_db()?, self.read_bytes()?);
-            self.key = Some(named);
-            named
-        };
-
-        Ok(match kind {
-            kind::STR_SET => {
-                let expire_at = self.read_u64()?;
-                Mutation::StrSet {
-                    db,
-                    key,
-                    value: self.read_bytes()?,
-                    expire_at,
-                }
-            }
-            kind::STR_RANGE => {
-                let offset = self.read_u64()?;
-                Mutation::StrRange {
-                    db,
-                    key,
-                    offset,
-                    bytes: self.read_bytes()?,
-                }
-            }
-            kind::MODULE_SET => modules::set(db, key, self.read_bytes()?),
-            kind::DEL => Mutation::Del { db, key },
-            kind::EXPIRE => Mutation::Expire {
-                db,
-                key,
-                at: self.read_u64()?,
-            },
-            kind::RENAME => Mutation::Rename {
-                db,
-                key,
-                to_db: self.read_db()?,
-                to: self.read_bytes()?,
-            },
-            kind::COPY => Mutation::Copy {
-                db,
-                key,
-                to_db: self.read_db()?,
-                to: self.read_bytes()?,
-            },
-            kind::HASH_SET => Mutation::HashSet {
-                db,
-                key,
-                field: self.read_bytes()?,
-                value: self.read_bytes()?,
-            },
-            kind::HASH_DEL => Mutation::HashDel {
-                db,
-                key,
-                field: self.read_bytes()?,
-            },
-            kind::SET_ADD => Mutation::SetAdd {
-                db,
-                key,
-                member: self.read_bytes()?,
-            },
-            kind::SET_DEL => Mutation::SetDel {
-                db,
-                key,
-                member: self.read_bytes()?,
-            },
-            kind::ZSET_ADD => {
-                let (bits, rest) = self.rest.split_first_chunk::<8>().ok_or(Error::Short)?;
-                self.rest = rest;
-                let score = f64::from_bits(u64::from_be_bytes(*bits));
-                Mutation::ZSetAdd {
-                    db,
-                    key,
-                    member: self.read_bytes()?,
-                    score,
-                }
-            }
-            kind::ZSET_DEL => Mutation::ZSetDel {
-                db,
-                key,
-                member: self.read_bytes()?,
-            },
-            kind::LIST_PUSH => {
-                let front = self.read_byte()? != 0;
-                Mutation::ListPush {
-                    db,
-                    key,
-                    front,
-                    value: self.read_bytes()?,
-                }
-            }
-            kind::LIST_POP => {
-                let front = self.read_byte()? != 0;
-                Mutation::ListPop {
-                    db,
-                    key,
-                    front,
-                    count: self.read_u64()?,
-                }
-            }
-            kind::LIST_SET => {
-                let index = self.read_u64()?;
-                Mutation::ListSet {
-                    db,
-                    key,
-                    index,
-                    value: self.read_bytes()?,
-                }
-            }
-            kind::LIST_INSERT => {
-                let index = self.read_u64()?;
-                Mutation::ListInsert {
-                    db,
-                    key,
-                    index,
-                    value: self.read_bytes()?,
-                }
-            }
-            kind::LIST_REMOVE => Mutation::ListRemove {
-                db,
-                key,
-                index: self.read_u64()?,
-            },
-            kind::HASH_EXPIRE => Mutation::HashExpire {
-                db,
-                key,
-                field: self.read_bytes()?,
-                at: self.read_u64()?,
-            },
-            _ => self.read_stream_mutation(kind, db, key)?,
-        })
-    }
-
-    /// Decodes the fields of a stream mutation.
-    fn read_stream_mutation(
-        &mut self,
-        kind: u8,
-        db: u32,
-        key: &'a [u8],
-    ) -> Result<Mutation<'a>, Error> {
-        Ok(match kind {
-            kind::STREAM_ADD => Mutation::StreamAdd {
-                db,
-                key,
-                id: get_id(&mut self.rest)?,
-                fields: self.read_bytes()?,
-            },
-            kind::STREAM_DEL => Mutation::StreamDel {
-                db,
-                key,
-                id: get_id(&mut self.rest)?,
-            },
-            kind::STREAM_TRIM => Mutation::StreamTrim {
-                db,
-                key,
-                count: self.read_u64()?,
-            },
-            kind::STREAM_SET => Mutation::StreamSet {
-                db,
-                key,
-                last: get_id(&mut self.rest)?,
-                max_deleted: get_id(&mut self.rest)?,
-                added: self.read_u64()?,
-            },
-            kind::STREAM_GROUP => Mutation::StreamGroup {
-                db,
-                key,
-                group: self.read_bytes()?,
-                last: get_id(&mut self.rest)?,
-                read: get_option(&mut self.rest)?,
-            },
-            kind::STREAM_GROUP_DEL => Mutation::StreamGroupDel {
-                db,
-                key,
-                group: self.read_bytes()?,
-            },
-            kind::STREAM_CONSUMER => Mutation::StreamConsumer {
-                db,
-                key,
-                group: self.read_bytes()?,
-                consumer: self.read_bytes()?,
-                seen: self.read_u64()?,
-                active: get_option(&mut self.rest)?,
-            },
-            kind::STREAM_CONSUMER_DEL => Mutation::StreamConsumerDel {
-                db,
-                key,
-                group: self.read_bytes()?,
-                consumer: self.read_bytes()?,
-            },
-            kind::STREAM_PENDING => Mutation::StreamPending {
-                db,
-                key,
-                group: self.read_bytes()?,
-                consumer: self.read_bytes()?,
-                id: get_id(&mut self.rest)?,
-                time: self.read_u64()?,
-                count: self.read_u64()?,
-            },
-            kind::STREAM_NACK => Mutation::StreamNack {
-                db,
-                key,
-                group: self.read_bytes()?,
-                id: get_id(&mut self.rest)?,
-                count: self.read_u64()?,
-            },
-            _ => Mutation::StreamAck {
-                db,
-                key,
-                group: self.read_bytes()?,
-                id: get_id(&mut self.rest)?,
-            },
-        })
+        if tag & SAME_KEY == 0 {
+            self.key = Some((Field::get(rest)?, Field::get(rest)?));
+        }
+        Mutation::get_fields(kind, self.key.ok_or(Error::NoKeyBefore)?, rest)
     }
 }
 
@@ -664,6 +241,97 @@ impl<'a> Iterator for Reader<'a> {
             self.rest = &[];
         }
         Some(next)
+    }
+}
+
+/// A type that the fields of a mutation can have.
+pub(super) trait Field<'a>: Sized {
+    fn put(self, out: &mut Vec<u8>);
+
+    /// Reads a value and advances `rest`.
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error>;
+}
+
+impl<'a> Field<'a> for u8 {
+    fn put(self, out: &mut Vec<u8>) {
+        out.push(self);
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        rest.split_off_first().copied().ok_or(Error::Short)
+    }
+}
+
+impl<'a> Field<'a> for bool {
+    fn put(self, out: &mut Vec<u8>) {
+        out.push(self.into());
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        Ok(u8::get(rest)? != 0)
+    }
+}
+
+impl<'a> Field<'a> for u32 {
+    fn put(self, out: &mut Vec<u8>) {
+        put_u64(out, self.into());
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        u32::try_from(get_u64(rest)?).map_err(|_| Error::Number)
+    }
+}
+
+impl<'a> Field<'a> for u64 {
+    fn put(self, out: &mut Vec<u8>) {
+        put_u64(out, self);
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        get_u64(rest)
+    }
+}
+
+/// A stream ID.
+impl<'a> Field<'a> for u128 {
+    fn put(self, out: &mut Vec<u8>) {
+        put_id(out, self);
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        get_id(rest)
+    }
+}
+
+impl<'a> Field<'a> for Option<u64> {
+    fn put(self, out: &mut Vec<u8>) {
+        put_option(out, self);
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        get_option(rest)
+    }
+}
+
+impl<'a> Field<'a> for f64 {
+    fn put(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.to_be_bytes());
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        let (bytes, tail) = rest.split_first_chunk().ok_or(Error::Short)?;
+        *rest = tail;
+        Ok(f64::from_be_bytes(*bytes))
+    }
+}
+
+impl<'a> Field<'a> for &'a [u8] {
+    fn put(self, out: &mut Vec<u8>) {
+        put_bytes(out, self);
+    }
+
+    fn get(rest: &mut &'a [u8]) -> Result<Self, Error> {
+        get_bytes(rest)
     }
 }
 
@@ -845,14 +513,96 @@ mod tests {
                 id: 7 << 64 | 1,
                 count: 2,
             },
+            StreamAdd {
+                db,
+                key,
+                id: 1 << 64 | 2,
+                fields: b"fv",
+            },
+            StreamDel { db, key, id: 3 },
+            StreamTrim { db, key, count: 4 },
+            StreamGroup {
+                db,
+                key,
+                group: b"g",
+                last: 5,
+                read: Some(6),
+            },
+            StreamConsumer {
+                db,
+                key,
+                group: b"g",
+                consumer: b"c",
+                seen: 7,
+                active: None,
+            },
+            StreamPending {
+                db,
+                key,
+                group: b"g",
+                consumer: b"c",
+                id: 8,
+                time: 9,
+                count: 10,
+            },
+            StreamAck {
+                db,
+                key,
+                group: b"g",
+                id: 11,
+            },
+            ModuleSet {
+                db,
+                key,
+                value: b"\x01j",
+            },
+            SystemPut {
+                table: 200,
+                name: b"n",
+                value: b"v",
+            },
         ]
     }
+
+    /// The encoding of each of `samples`.
+    const RECORDED: [&str; 30] = [
+        "0103036b6579808080808080010176",
+        "82070378797a",
+        "83",
+        "0404036b657900",
+        "0503036b657901056f74686572",
+        "860100",
+        "0709",
+        "0800ac02",
+        "89016600",
+        "8a0166",
+        "8b016d",
+        "0c03026b32016d",
+        "0d03036b6579fff0000000000000016d",
+        "8e016d",
+        "8f010165",
+        "9000ffffffffffffffffff01",
+        "91050165",
+        "92000165",
+        "9301",
+        "9e016680808080808001",
+        "9f0167070102",
+        "940102026676",
+        "950003",
+        "9604",
+        "98016700050106",
+        "9a016701630700",
+        "9c016701630008090a",
+        "9d0167000b",
+        "a002016a",
+        "64c8016e0176",
+    ];
 
     #[test]
     fn mutations_round_trip() {
         let mut writer = Writer::default();
         for mutation in samples() {
-            writer.push(&mutation);
+            mutation.append_to(&mut writer);
         }
         let read: Vec<_> = Reader::new(writer.bytes()).map(Result::unwrap).collect();
         assert_eq!(read, samples());
@@ -893,11 +643,25 @@ mod tests {
         assert_eq!(read, expected);
     }
 
+    /// The bytes follow the format of release 0.3.0. A round trip would miss reordered fields.
+    #[test]
+    fn the_other_kinds_keep_their_numbers_and_the_order_of_their_fields() {
+        let encoded = hex::decode(RECORDED.concat()).unwrap();
+        let read: Vec<_> = Reader::new(&encoded).map(Result::unwrap).collect();
+        assert_eq!(read, samples());
+
+        let mut writer = Writer::default();
+        for mutation in &read {
+            mutation.append_to(&mut writer);
+        }
+        assert_eq!(writer.bytes(), encoded);
+    }
+
     #[test]
     fn a_truncated_buffer_decodes_to_a_prefix() {
         let mut writer = Writer::default();
         for mutation in samples() {
-            writer.push(&mutation);
+            mutation.append_to(&mut writer);
         }
 
         for cut in 0..writer.len() {

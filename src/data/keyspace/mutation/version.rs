@@ -1,5 +1,5 @@
-//! Cluster versions: which version introduced each kind of mutation, and the system table entry
-//! that stores the current version.
+//! Cluster versions: what each version introduced, and the system table entry that stores the
+//! current version.
 //!
 //! Invariants: a mutation is written to the log only if the current cluster version includes its
 //! kind. The version is raised only when every member supports the new one
@@ -7,10 +7,13 @@
 
 use pontoon_common::fault_injection::staged;
 
-use super::kind;
+use super::{Kind, Mutation};
 
 /// The newest version that this build supports. Each version includes all earlier mutation kinds.
 const NEWEST: u32 = 4;
+/// The version of the mutations of system tables. They are always allowed, because they write the
+/// cluster version itself.
+pub(super) const ANY: u32 = 0;
 /// The version that introduced expiry times for hash fields.
 pub const FIELD_EXPIRY: u32 = 2;
 /// The version that introduced pending stream entries without a consumer.
@@ -43,19 +46,14 @@ pub fn known() -> u32 {
     NEWEST + u32::from(staged(NEXT_VERSION_FAILPOINT))
 }
 
-/// Returns the cluster version that introduced a kind of mutation. For an unlisted kind it returns
-/// `u32::MAX`, so that the kind is never written.
-#[inline]
-pub(super) fn since(kind: u8) -> u32 {
-    match kind {
-        kind::COPY if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
-        kind::STR_SET..=kind::STREAM_ACK => 1,
-        kind::HASH_EXPIRE => FIELD_EXPIRY,
-        kind::STREAM_NACK => UNOWNED_PENDING,
-        kind::MODULE_SET => MODULES,
-        // System table mutations are always allowed, because they write the cluster version itself.
-        kind::SYSTEM_PUT | kind::SYSTEM_DEL => 0,
-        _ => u32::MAX,
+impl Mutation<'_> {
+    /// The lowest cluster version at which this mutation may be written to the log.
+    #[inline]
+    pub fn min_version(&self) -> u32 {
+        match self.kind() {
+            Kind::Copy if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
+            kind => kind.since(),
+        }
     }
 }
 
@@ -114,6 +112,7 @@ mod tests {
 
     #[test]
     fn every_kind_has_a_version_and_old_versions_get_no_more() {
+        let since = |number| Kind::from_number(number).map_or(u32::MAX, Kind::since);
         for kind in 0..0x80 {
             let unknown = Some(Err(Error::UnknownKind(kind)));
             let read = Reader::new(&[kind]).next() != unknown;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::types::Seed;
+use crate::{Mutate, SystemTables};
 
 const END: LogId = LogId { term: 2, index: 50 };
 
@@ -29,7 +30,7 @@ fn keyspace_with(rules: &Rules, db: u32) -> Keyspace {
         value: b"value",
         expire_at: 0,
     };
-    keyspace.apply(&set, &mut effects).unwrap();
+    keyspace.mutate(&set, &mut effects).unwrap();
     keyspace
 }
 
@@ -97,7 +98,10 @@ fn a_service_that_stopped_replicating_forgets_its_source() {
         .unwrap();
         install(&mut keyspace, &Rules::default(), None);
         assert_eq!(
-            (keyspace.len(), keyspace.system.size(Table::Source).0),
+            (
+                keyspace.len(),
+                keyspace.system.table(Table::Source).size().0
+            ),
             (keys, 0)
         );
     }

@@ -6,10 +6,10 @@
 //! Generations are assigned in order, so a value's generation shows whether it is older than a
 //! savepoint.
 //!
-//! Invariant: `Undos::retained` and `Undos::names` are the sums of [`Step::retained`] and
-//! [`Step::name_bytes`] over all steps.
+//! Invariant: `Undos::retained` and `Undos::names` are the sums of [`Undo::retained`] and
+//! [`Undo::name_bytes`] over all steps.
 
-use super::{Step, Undo, Undos};
+use super::{Undo, Undos};
 use crate::edits::Edit;
 use crate::value::Entry;
 use crate::{Effects, Garbage};
@@ -60,11 +60,11 @@ impl Undos {
     }
 }
 
-impl Step {
+impl Undo {
     /// The number of changes that the step undoes; see [`Undos::len`].
     fn changes(&self) -> usize {
         match self {
-            Step::Edit(step) => match step.edit {
+            Undo::Edit(step) => match step.edit {
                 Edit::Elements { count } => count,
                 _ => 1,
             },
@@ -75,20 +75,9 @@ impl Step {
     /// The place of the whole entry that the step restores, if it is a step of that kind.
     fn image(&mut self) -> Option<&mut Option<Box<Entry>>> {
         match self {
-            Step::Released(Undo::Entry { entry, .. }) => Some(entry),
-            Step::Released(Undo::Rename { replaced, .. }) => Some(replaced),
+            Undo::Entry { entry, .. } => Some(entry),
+            Undo::Rename { replaced, .. } => Some(replaced),
             _ => None,
-        }
-    }
-
-    /// Estimates the bytes of the old data that the step owns.
-    #[inline]
-    pub(super) fn retained(&self) -> usize {
-        match self {
-            Step::Released(step) => step.retained(),
-            Step::Edit(step) => step.edit.retained(),
-            Step::Flushed { was, .. } => was.bytes(),
-            Step::Created { .. } | Step::Record { .. } => 0,
         }
     }
 
@@ -97,15 +86,17 @@ impl Step {
     #[inline]
     pub(super) fn name_bytes(&self) -> usize {
         match self {
-            Step::Released(Undo::LongRange { key, .. }) => key.heap_bytes(),
+            Undo::LongRange { key, .. } => key.heap_bytes(),
             _ => 0,
         }
     }
-}
 
-impl Undo {
-    fn retained(&self) -> usize {
+    /// Estimates the bytes of the old data that the step owns.
+    #[inline]
+    pub(super) fn retained(&self) -> usize {
         match self {
+            Undo::Edit(step) => step.edit.retained(),
+            Undo::Flushed { was, .. } => was.bytes(),
             Undo::Entry { entry, .. }
             | Undo::Rename {
                 replaced: entry, ..
@@ -123,9 +114,10 @@ impl Undo {
             Undo::ListPopped { values, .. } => values.iter().map(|value| value.len()).sum(),
             Undo::Stream { step, .. } => step.retained(),
             Undo::System { was, .. } => was.as_ref().map_or(0, |was| was.len()),
-            Undo::StrBytes { .. }
+            Undo::Created { .. }
+            | Undo::Record { .. }
+            | Undo::StrBytes { .. }
             | Undo::Expire { .. }
-            | Undo::Db { .. }
             | Undo::SwapDb { .. }
             | Undo::ListPushed { .. }
             | Undo::ListInserted { .. }

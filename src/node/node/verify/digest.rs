@@ -37,7 +37,7 @@ pub(super) fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Re
         "the checkpoint is from a witness and has no data"
     );
     // Check the cluster version first, because the rows of a newer version would look malformed.
-    let version_row = rows::system_row(Table::Vocabulary as u8, version::NAME);
+    let version_row = rows::system_row(Table::ClusterVersion as u8, version::NAME);
     if let Some(entry) = checkpoint.get(&version_row)? {
         version::check(&entry)?;
     }

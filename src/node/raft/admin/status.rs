@@ -8,6 +8,7 @@ use openraft::rt::WatchReceiver as _;
 
 use pontoon_common::disk_space::Space;
 use pontoon_engine::Role;
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
 use pontoon_proto::{Member as MemberInfo, StatusReply};
@@ -30,7 +31,7 @@ impl Service {
                 Policy::NoEviction => core.settings.maxmemory,
                 _ => 0,
             },
-            vocabulary: core.ks.system.vocabulary(),
+            vocabulary: core.ks.system.cluster_version(),
         });
 
         // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.

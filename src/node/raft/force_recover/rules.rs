@@ -55,7 +55,7 @@ pub(super) fn after(
                 }
                 sequence.advance(&header);
                 for mutation in Reader::new(&batch) {
-                    rules.apply(&mutation?);
+                    pontoon_keyspace::rules::follow(&mut rules, &mutation?);
                 }
             }
             Entry::Batch(..) | Entry::Shift { .. } => {}
@@ -78,11 +78,12 @@ mod tests {
     fn only_batches_that_take_effect_change_the_rules() {
         let add_user = |name: &str| {
             let mut writer = Writer::default();
-            writer.push(&Mutation::SystemPut {
+            let put = Mutation::SystemPut {
                 table: Table::Users as u8,
                 name: name.as_bytes(),
                 value: b"on",
-            });
+            };
+            put.append_to(&mut writer);
             writer.bytes().to_vec()
         };
         let batch = |epoch, sequence, part, more, mutations: &[u8]| {

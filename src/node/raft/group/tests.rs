@@ -14,6 +14,8 @@ mod flush;
 use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
+use pontoon_engine::command::ctx::DataAccess;
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
@@ -302,7 +304,7 @@ fn set(group: &Group, key: &str, value: &str) -> (u64, u64) {
     let mut core = group.engine.lock();
     let era = core.era();
     let mut ctx = core.ctx(0);
-    ctx.apply(Mutation::StrSet {
+    ctx.mutate(Mutation::StrSet {
         db: 0,
         key: key.as_bytes(),
         value: value.as_bytes(),
@@ -378,7 +380,7 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             name: b"maxmemory-policy",
             value: b"allkeys-lfu",
         };
-        group.engine.lock().ctx(0).apply(policy).unwrap();
+        group.engine.lock().ctx(0).mutate(policy).unwrap();
         wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
         group.store.flush().await.unwrap();
         group.stop().await;
@@ -840,12 +842,12 @@ fn a_survivor_continues_from_its_store_if_that_is_ahead_of_its_log() {
 fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
     let dir = TempDir::new().unwrap();
     let set_version = |group: &Group, value: &[u8]| {
-        let table = Table::Vocabulary as u8;
+        let table = Table::ClusterVersion as u8;
         let name = version::NAME;
         let put = Mutation::SystemPut { table, name, value };
-        group.engine.lock().ctx(0).apply(put).unwrap();
+        group.engine.lock().ctx(0).mutate(put).unwrap();
     };
-    let cluster_version = |group: &Group| group.engine.lock().ks.system.vocabulary();
+    let cluster_version = |group: &Group| group.engine.lock().ks.system.cluster_version();
 
     runtime().block_on(async {
         let group = start(dir.path(), "one").await;

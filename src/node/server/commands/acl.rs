@@ -10,6 +10,7 @@ use pontoon_engine::command::acl::{self, Denied, Selector, User};
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, Categories};
 use pontoon_engine::command::{Args, CommandError, args, quoted};
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::version::ASYNC_WRITES;
 use pontoon_keyspace::system::Table;
@@ -181,10 +182,11 @@ fn setuser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         .core
         .ks
         .system
-        .get(table, name)
+        .table(table)
+        .get(name)
         .is_none_or(|old| old[..] != row)
     {
-        exec.change_system(Mutation::SystemPut {
+        exec.mutate_system(Mutation::SystemPut {
             table: table as u8,
             name,
             value: &row,
@@ -205,11 +207,11 @@ fn deluser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
     let mut deleted = 0;
     for &name in names {
-        if exec.core.ks.system.get(Table::Users, name).is_none() {
+        if exec.core.ks.system.table(Table::Users).get(name).is_none() {
             continue;
         }
         let table = Table::Users as u8;
-        exec.change_system(Mutation::SystemDel { table, name })?;
+        exec.mutate_system(Mutation::SystemDel { table, name })?;
         deleted += 1;
 
         // Disconnect the user's clients now. If a user of the same name were created before the

@@ -19,6 +19,7 @@ use pontoon_common::rlimit::open_files_limit;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_engine::{EngineState, evictor};
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::Mutation;
@@ -83,7 +84,8 @@ pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
     let settings: BTreeMap<String, String> = core
         .ks
         .system
-        .iter(Table::Settings)
+        .table(Table::Settings)
+        .iter()
         .map(|(name, value)| {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             (text(name), text(value))
@@ -236,7 +238,7 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         return Err(CommandError::LOADING);
     }
     for (parameter, value) in parsed {
-        exec.change_system(Mutation::SystemPut {
+        exec.mutate_system(Mutation::SystemPut {
             table: Table::Settings as u8,
             name: parameter.name.as_bytes(),
             value: value.as_bytes(),

@@ -13,6 +13,7 @@ use pontoon_common::disk_space::Space;
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_engine::clock;
 use pontoon_engine::command::args::{self, is};
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::ctx::as_hash;
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::hash::LiveHash;
@@ -23,7 +24,7 @@ use pontoon_engine::durability;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Entry, Value, evict};
+use pontoon_keyspace::{Entry, SystemTables, Value, evict};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
@@ -233,7 +234,12 @@ fn rules(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError>
 
     let system = &exec.core.ks.system;
     let tables = [Table::Users, Table::Settings];
-    if tables.iter().map(|t| system.size(*t).1).sum::<usize>() > RULES_LEN_MAX {
+    if tables
+        .iter()
+        .map(|t| system.table(*t).size().1)
+        .sum::<usize>()
+        > RULES_LEN_MAX
+    {
         return Err(CommandError::text(format!(
             "ERR users and settings exceed {RULES_LEN_MAX} bytes; shorten the users' rules"
         )));
@@ -245,8 +251,8 @@ fn rules(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError>
     out.int(term.cast_signed());
     out.int(index.cast_signed());
     for table in tables {
-        out.array(2 * system.size(table).0);
-        for (name, value) in system.iter(table) {
+        out.array(2 * system.table(table).size().0);
+        for (name, value) in system.table(table).iter() {
             out.bulk(name);
             out.bulk(value);
         }
@@ -274,7 +280,8 @@ fn reload(
 
     let has = |option| options.iter().any(|o| is(o, option));
     // With NOFLUSH, Redis loads the dump over the existing data, which fails without MERGE.
-    let has_data = !exec.core.ks.is_empty() || exec.core.ks.system.size(Table::Libraries).0 > 0;
+    let has_data =
+        !exec.core.ks.is_empty() || exec.core.ks.system.table(Table::Libraries).size().0 > 0;
     if has("noflush") && !has("merge") && has_data {
         return Err(CommandError::new(
             "ERR Error trying to load the RDB dump, check server logs.",
@@ -447,7 +454,7 @@ fn populate(
         if size > 0 {
             value.resize(size, 0);
         }
-        ctx.apply(Mutation::StrSet {
+        ctx.mutate(Mutation::StrSet {
             db: ctx.db,
             key: &key,
             value: &value,

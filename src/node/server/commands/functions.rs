@@ -10,8 +10,10 @@ use smallvec::SmallVec;
 use pontoon_common::limits::LIBRARY_LOAD_MAX;
 use pontoon_common::memory;
 use pontoon_engine::command::args::is;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb;
 use pontoon_keyspace::system::Table;
@@ -94,9 +96,9 @@ fn store_libraries(
     exec: &mut Exec<'_>,
     libraries: Vec<(Vec<u8>, Library)>,
 ) -> Result<(), CommandError> {
-    let (mut count, mut bytes) = exec.core.ks.system.size(Table::Libraries);
+    let (mut count, mut bytes) = exec.core.ks.system.table(Table::Libraries).size();
     for (name, library) in &libraries {
-        let old = exec.core.ks.system.get(Table::Libraries, name);
+        let old = exec.core.ks.system.table(Table::Libraries).get(name);
         count += usize::from(old.is_none());
         bytes = bytes + library.code.len() - old.map_or(0, |old| old.len());
     }
@@ -115,7 +117,7 @@ fn store_libraries(
 
     let mut ctx = exec.core.ctx(0);
     for (name, library) in &libraries {
-        ctx.apply(Mutation::SystemPut {
+        ctx.mutate(Mutation::SystemPut {
             table: TABLE,
             name,
             value: &library.code,
@@ -176,7 +178,14 @@ fn collision_error(f: &Registered) -> CommandError {
 
 fn delete(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     exec.wait = exec.wait.max(exec.core.gate.system());
-    if exec.core.ks.system.get(Table::Libraries, args[2]).is_none() {
+    if exec
+        .core
+        .ks
+        .system
+        .table(Table::Libraries)
+        .get(args[2])
+        .is_none()
+    {
         return Err(NO_LIBRARY);
     }
     delete_libraries(exec, [args[2].to_vec()])?;
@@ -190,7 +199,7 @@ fn delete_libraries(
 ) -> Result<(), CommandError> {
     let mut ctx = exec.core.ctx(0);
     for name in names {
-        ctx.apply(Mutation::SystemDel {
+        ctx.mutate(Mutation::SystemDel {
             table: TABLE,
             name: &name,
         })?;
@@ -200,7 +209,7 @@ fn delete_libraries(
 }
 
 fn library_names(exec: &Exec<'_>) -> Vec<Vec<u8>> {
-    let libraries = exec.core.ks.system.iter(Table::Libraries);
+    let libraries = exec.core.ks.system.table(Table::Libraries).iter();
     libraries.map(|(name, _)| name.to_vec()).collect()
 }
 
@@ -276,7 +285,7 @@ fn list(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
 fn dump(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     exec.wait = exec.wait.max(exec.core.gate.system());
     let mut parts = Vec::new();
-    for (_, code) in exec.core.ks.system.iter(Table::Libraries) {
+    for (_, code) in exec.core.ks.system.table(Table::Libraries).iter() {
         parts.push(rdb::kind::FUNCTION);
         rdb::output::put_string(&mut parts, code);
     }

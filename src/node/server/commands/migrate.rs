@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_engine::command::args as arg;
 use pontoon_engine::command::blocking::{self, BlockedReply, Ran, ReplySlot};
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
@@ -467,7 +468,7 @@ impl Job {
 
             let db = self.db;
             let key = &item.key[..];
-            ctx.apply(Mutation::Del { db, key })?;
+            ctx.mutate(Mutation::Del { db, key })?;
             if ctx.record.on {
                 ctx.record.deleted(db, key, false, false);
             }

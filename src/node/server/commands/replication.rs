@@ -212,7 +212,7 @@ fn replicaof(
     let name = replicaof::SETTING.as_bytes();
     if args::is(args[1], "no") && args::is(args[2], "one") {
         if exec.core.settings.follows {
-            exec.change_system(Mutation::SystemDel { table, name })?;
+            exec.mutate_system(Mutation::SystemDel { table, name })?;
             replicaof::end(exec.core)?;
             exec.core.take_settings();
             tracing::info!("replication from the source turned off");
@@ -240,7 +240,7 @@ fn replicaof(
     }
 
     let value = format!("{host} {port}");
-    exec.change_system(Mutation::SystemPut {
+    exec.mutate_system(Mutation::SystemPut {
         table,
         name,
         value: value.as_bytes(),

@@ -11,12 +11,13 @@ use pontoon_common::disk_space::Space;
 use pontoon_common::limits::SCRIPT_CODE_MAX;
 use pontoon_common::memory;
 use pontoon_engine::command::args::{int, is};
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_keyspace::System;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp::ReplyBuffer;
 use pontoon_script::sha1_hex;
 
@@ -85,7 +86,12 @@ fn evalsha(
 
     let keys = number_of_keys(args, int)?;
     let sha = String::from_utf8_lossy(args[1]).to_ascii_lowercase();
-    let body = exec.core.ks.system.get(Table::Scripts, sha.as_bytes());
+    let body = exec
+        .core
+        .ks
+        .system
+        .table(Table::Scripts)
+        .get(sha.as_bytes());
     let body = body.cloned().ok_or(NO_SCRIPT)?;
     let plan = plan(exec, &sha, &body, args, keys, read_only)?;
     caller::run(exec, &plan, out)
@@ -118,7 +124,7 @@ fn plan<'a>(
 /// Stores a script for EVALSHA in the replicated system table.
 fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
     let system = &exec.core.ks.system;
-    if system.get(Table::Scripts, sha.as_bytes()).is_some() {
+    if system.table(Table::Scripts).get(sha.as_bytes()).is_some() {
         // Another client may have stored the script in a batch that is not committed yet. Wait for
         // that commit, or an EVALSHA after this reply could fail.
         exec.wait = exec.wait.max(exec.core.gate.system());
@@ -137,9 +143,9 @@ fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Comma
     let mut ctx = exec.core.ctx(0);
     let table = Table::Scripts as u8;
     for name in &evicted {
-        ctx.apply(Mutation::SystemDel { table, name })?;
+        ctx.mutate(Mutation::SystemDel { table, name })?;
     }
-    ctx.apply(Mutation::SystemPut {
+    ctx.mutate(Mutation::SystemPut {
         table,
         name: sha.as_bytes(),
         value: body,
@@ -150,7 +156,7 @@ fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Comma
 
 /// Returns the SHA-1s of the stored scripts to evict, to make room for a new script of `len` bytes.
 fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> {
-    let (mut count, mut bytes) = system.size(Table::Scripts);
+    let (mut count, mut bytes) = system.table(Table::Scripts).size();
     let bytes_max = if memory::recently_free() < 2 * script_share() {
         bytes.clamp(script_share(), SCRIPTS_BYTES_MAX)
     } else {
@@ -161,9 +167,10 @@ fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8
     // Always starting at the lowest SHA-1 would leave only high ones, and each new script would
     // then evict the script that was loaded just before it.
     let later = system
-        .iter(Table::Scripts)
+        .table(Table::Scripts)
+        .iter()
         .skip_while(|(name, _)| *name < sha);
-    let mut candidates = later.chain(system.iter(Table::Scripts)).take(count);
+    let mut candidates = later.chain(system.table(Table::Scripts).iter()).take(count);
 
     let mut names = SmallVec::new();
     while (count >= SCRIPTS_MAX || bytes + len > bytes_max)
@@ -195,7 +202,8 @@ fn exists(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
             .core
             .ks
             .system
-            .get(Table::Scripts, &sha.to_ascii_lowercase());
+            .table(Table::Scripts)
+            .get(&sha.to_ascii_lowercase());
         out.int(known.is_some().into());
     }
     Ok(())
@@ -204,7 +212,7 @@ fn exists(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 fn show(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     exec.wait = exec.wait.max(exec.core.gate.system());
     let sha = args[2].to_ascii_lowercase();
-    let body = exec.core.ks.system.get(Table::Scripts, &sha);
+    let body = exec.core.ks.system.table(Table::Scripts).get(&sha);
     out.bulk(body.ok_or(CommandError::new("NOSCRIPT No matching script."))?);
     Ok(())
 }
@@ -216,12 +224,12 @@ fn flush(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         ));
     }
 
-    let scripts = exec.core.ks.system.iter(Table::Scripts);
+    let scripts = exec.core.ks.system.table(Table::Scripts).iter();
     let names: Vec<Vec<u8>> = scripts.map(|(name, _)| name.to_vec()).collect();
     let mut ctx = exec.core.ctx(0);
     let table = Table::Scripts as u8;
     for name in &names {
-        ctx.apply(Mutation::SystemDel { table, name })?;
+        ctx.mutate(Mutation::SystemDel { table, name })?;
     }
     exec.wait = exec.wait.max(ctx.wait).max(exec.core.gate.system());
 
@@ -253,7 +261,7 @@ fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 /// Returns, in this order: the number of stored scripts, their total bytes, the Lua VM's memory in
 /// bytes, the number of libraries and the number of functions.
 pub fn stats(exec: &Exec<'_>) -> [u64; 5] {
-    let (count, bytes) = exec.core.ks.system.size(Table::Scripts);
+    let (count, bytes) = exec.core.ks.system.table(Table::Scripts).size();
     let scripts = &exec.server.scripts;
     let [memory, libraries, functions] =
         [&scripts.memory, &scripts.libraries, &scripts.functions].map(|n| n.load(Relaxed) as u64);

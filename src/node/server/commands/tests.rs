@@ -6,11 +6,11 @@ mod additions;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::table::SPECS;
-use pontoon_keyspace::Effects;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Effects, Mutate, SystemTables};
 
 use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::testing::{Shell, server};
@@ -216,9 +216,9 @@ fn a_login_with_a_removed_password_is_revoked_after_loading() {
         let users = Mutation::SystemPut {
             table: Table::Users as u8,
             name: b"default",
-            value: core.ks.system.get(Table::Users, b"default").unwrap(),
+            value: core.ks.system.table(Table::Users).get(b"default").unwrap(),
         };
-        loaded.apply(&users, &mut Effects::default()).unwrap();
+        loaded.mutate(&users, &mut Effects::default()).unwrap();
     }
 }
 

@@ -17,7 +17,9 @@ use pontoon_engine::EngineState;
 use pontoon_engine::budget::transactions;
 use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::CommandError;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_psync::{
@@ -186,7 +188,7 @@ impl Follower {
         };
 
         let ca = Some(setting("tls-ca-cert-file")).filter(|path| !path.is_empty());
-        let position = core.ks.system.get(Table::Source, OFFSET_ROW);
+        let position = core.ks.system.table(Table::Source).get(OFFSET_ROW);
         let position = position.and_then(|text| ReplOffset::parse(text).ok());
         let timeout = setting("repl-timeout").parse().unwrap_or(60);
         drop(core);
@@ -523,7 +525,7 @@ pub(super) fn mark_partial_copy(core: &mut EngineState) -> anyhow::Result<()> {
 fn put_row(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<()> {
     let table = Table::Source as u8;
     let row = Mutation::SystemPut { table, name, value };
-    core.ctx(0).apply(row).map_err(to_anyhow)
+    core.ctx(0).mutate(row).map_err(to_anyhow)
 }
 
 /// Looks up a change's command in the command table. Returns `None` if the command is unknown, has
@@ -574,7 +576,7 @@ mod tests {
 
         let saved_offset = || {
             let core = server.engine.lock();
-            core.ks.system.get(Table::Source, OFFSET_ROW).cloned()
+            core.ks.system.table(Table::Source).get(OFFSET_ROW).cloned()
         };
 
         let (_, count) = follower

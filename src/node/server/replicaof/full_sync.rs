@@ -14,6 +14,7 @@ use std::time::Instant;
 use anyhow::{Context, anyhow, ensure};
 
 use pontoon_engine::command::batch::Savepoint;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::generic;
 use pontoon_engine::{EngineState, Guard};
 use pontoon_keyspace::clock_offset::ClockOffset;
@@ -260,7 +261,7 @@ impl<'a> BatchWriter<'a> {
     fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
         let apply = |core: &mut EngineState| {
             let mutation = ClockOffset::of(&core.ks).mutation_to_internal(*mutation);
-            core.ctx(0).apply(mutation)
+            core.ctx(0).mutate(mutation)
         };
         self.core_with_room()?
             .within_budget(apply)

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::args::is;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_keyspace::IMPORT_LEASE;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{IMPORT_LEASE, SystemTables};
 use pontoon_resp::number::parse_u64;
 
 use crate::Server;
@@ -43,7 +44,7 @@ pub struct Lease {
 
 impl Lease {
     pub fn read(core: &EngineState) -> Lease {
-        let row = core.ks.system.get(Table::Source, IMPORT_LEASE);
+        let row = core.ks.system.table(Table::Source).get(IMPORT_LEASE);
         let words = row.into_iter().flat_map(|row| row.split(|b| *b == b' '));
         match words.filter_map(parse_u64).collect::<Vec<_>>()[..] {
             [suspended_until, until_ms, id, unapplied] => Lease {
@@ -117,7 +118,7 @@ pub fn command(exec: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> 
         return Err(CommandError::SYNTAX);
     }
 
-    exec.change_system(put(&lease.encode()))?;
+    exec.mutate_system(put(&lease.encode()))?;
     let holder = (lease.until_ms != 0).then_some(exec.session.client.id);
     exec.server.follow.importer.send_replace(holder);
     Ok(())
@@ -148,7 +149,7 @@ pub(super) async fn release_on_disconnect(server: Weak<Server>) {
         if core.leading_role() && lease.is_active(&core) {
             lease.until_ms = 0;
             // If this fails, the lease runs out by itself.
-            let _ = core.ctx(0).apply(put(&lease.encode()));
+            let _ = core.ctx(0).mutate(put(&lease.encode()));
             tracing::warn!("the importer disconnected; its lease is released");
         }
     }

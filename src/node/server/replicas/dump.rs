@@ -15,7 +15,6 @@ use std::io::{self, Write};
 
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::deltas::{self, DELTA, Overlay};
-use pontoon_keyspace::indexing::DEFINITIONS;
 use pontoon_keyspace::owners::{Owner, Owners, generation_of};
 use pontoon_keyspace::rdb::budget::Growth;
 use pontoon_keyspace::rdb::hash::ExpiringForm;
@@ -94,7 +93,7 @@ impl<'a> Dump<'a> {
         sort_limit: usize,
         out: &mut dyn Output,
     ) -> io::Result<Dump<'a>> {
-        let entry = Scan::of(checkpoint, &[rows::SYSTEM, clock_offset::TABLE])?;
+        let entry = Scan::of(checkpoint, &[rows::SYSTEM, Table::ClockOffset as u8])?;
         let offset = entry.row().map(|(_, value)| ClockOffset::parse(value));
         drop(entry);
 
@@ -226,13 +225,13 @@ impl<'a> Dump<'a> {
 
     /// Whether any database has a search index.
     pub(super) fn has_indexes(&self) -> io::Result<bool> {
-        let definitions = Scan::of(self.checkpoint, &[rows::SYSTEM, DEFINITIONS])?;
+        let definitions = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Indexes as u8])?;
         Ok(definitions.row().is_some())
     }
 
     /// Writes the definitions of indexes and aliases, for one database at a time.
     fn write_definitions(&self, file: &mut Encoder<'_, '_>) -> io::Result<()> {
-        let mut scan = Scan::of(self.checkpoint, &[rows::SYSTEM, DEFINITIONS])?;
+        let mut scan = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Indexes as u8])?;
         while let Some((name, _)) = scan.row() {
             let slot: [u8; 4] = *name.first_chunk().ok_or_else(corrupt)?;
             let mut owned = Vec::new();

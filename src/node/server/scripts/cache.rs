@@ -13,8 +13,8 @@ use bytes::Bytes;
 use pontoon_common::limits::SCRIPT_MEMORY_MAX;
 use pontoon_common::memory::{STEP, pressure};
 use pontoon_engine::command::CommandError;
-use pontoon_keyspace::System;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp as resp;
 use pontoon_script::{
     BAD_NAME, Registered, Script, ScriptFlags, Vm, collect_garbage, compiled_bytes, is_name,
@@ -227,13 +227,13 @@ impl CachedVm {
     /// Synchronizes the libraries with the system table. A library that fails to load is logged and
     /// skipped.
     fn sync(&mut self, system: &System) {
-        let version = system.version(Table::Libraries);
+        let version = system.table(Table::Libraries).version();
         if version == self.version {
             return;
         }
 
         let mut previous = std::mem::take(&mut self.libraries);
-        for (name, code) in system.iter(Table::Libraries) {
+        for (name, code) in system.table(Table::Libraries).iter() {
             // An unchanged library shares its buffer with the table, so comparing pointers is
             // enough.
             let same = |l: &Library| l.code.as_ptr() == code.as_ptr() && l.code.len() == code.len();
@@ -272,10 +272,10 @@ impl CachedVm {
     /// Makes the functions of a library from [`CachedVm::load`] callable, after the library has
     /// been stored in the system table.
     pub fn adopt(&mut self, name: Vec<u8>, library: Library, system: &System) {
-        if let Some(code) = system.get(Table::Libraries, &name) {
+        if let Some(code) = system.table(Table::Libraries).get(&name) {
             let code = code.clone();
             self.libraries.insert(name, Library { code, ..library });
-            self.rebuild_index(system.version(Table::Libraries));
+            self.rebuild_index(system.table(Table::Libraries).version());
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::{System, Table};
 
 use super::user::{Operator, User};
@@ -52,7 +53,7 @@ impl Users {
     /// Reloads the users from the table, reusing those whose rows are unchanged.
     pub fn read(&mut self, system: &System) {
         let mut by_name = BTreeMap::new();
-        for (name, row) in system.iter(Table::Users) {
+        for (name, row) in system.table(Table::Users).iter() {
             let cached = match self.by_name.get(name) {
                 Some(cached) if cached.row.as_ref() == Some(row) => cached.clone(),
                 _ => CachedUser {
@@ -74,7 +75,7 @@ impl Users {
         });
 
         self.by_name = Arc::new(by_name);
-        self.version = system.version(Table::Users);
+        self.version = system.table(Table::Users).version();
     }
 
     fn parse(&self, name: &[u8], row: &[u8]) -> User {

@@ -77,7 +77,7 @@ pub(crate) fn bitop(
         ctx.set_string(target, &result, 0)?;
         ctx.notify(notify::STRING, "set", target);
     } else if ctx.lookup_write(target).is_some() {
-        ctx.apply(Mutation::Del {
+        ctx.mutate(Mutation::Del {
             db: ctx.db,
             key: target,
         })?;

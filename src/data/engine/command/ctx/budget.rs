@@ -11,7 +11,6 @@ use std::sync::Arc;
 use rand::Rng;
 
 use pontoon_common::memory::{self, STEP};
-use pontoon_keyspace::modules::WHOLE_VALUE;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
 use pontoon_keyspace::{Entry, KeyRef, Keys};
@@ -30,6 +29,7 @@ pub(crate) fn payload_len(mutation: &Mutation<'_>) -> usize {
     use Mutation::*;
     match *mutation {
         StrSet { key, value, .. }
+        | ModuleSet { key, value, .. }
         | ListPush { key, value, .. }
         | ListSet { key, value, .. }
         | ListInsert { key, value, .. } => key.len() + value.len(),
@@ -42,7 +42,26 @@ pub(crate) fn payload_len(mutation: &Mutation<'_>) -> usize {
         StreamAdd { key, fields, .. } => key.len() + fields.len(),
         Rename { to, .. } | Copy { to, .. } => to.len(),
         SystemPut { value, .. } => value.len(),
-        _ => 0,
+        Del { .. }
+        | Expire { .. }
+        | FlushDb { .. }
+        | SwapDb { .. }
+        | HashDel { .. }
+        | SetDel { .. }
+        | ZSetDel { .. }
+        | ListPop { .. }
+        | ListRemove { .. }
+        | StreamDel { .. }
+        | StreamTrim { .. }
+        | StreamSet { .. }
+        | StreamGroup { .. }
+        | StreamGroupDel { .. }
+        | StreamConsumer { .. }
+        | StreamConsumerDel { .. }
+        | StreamPending { .. }
+        | StreamAck { .. }
+        | StreamNack { .. }
+        | SystemDel { .. } => 0,
     }
 }
 
@@ -73,10 +92,6 @@ impl Ctx<'_> {
             // Count only the copies in the keyspace and the log entry: the store's rows share a
             // large string's buffer.
             Mutation::StrSet { .. } => 2 * len,
-            Mutation::StrRange {
-                offset: WHOLE_VALUE,
-                ..
-            } => 3 * len,
             Mutation::StrRange {
                 db, key, offset, ..
             } => {

@@ -103,7 +103,7 @@ impl Ctx<'_> {
         let latest = watched.and_then(|hash| fields.iter().filter_map(|f| hash.expiry(f)).max());
 
         self.expires = true;
-        fields.retain(|field| self.apply(Mutation::HashDel { db, key, field }).is_ok());
+        fields.retain(|field| self.mutate(Mutation::HashDel { db, key, field }).is_ok());
         self.expires = false;
         if fields.is_empty() {
             return 0;
@@ -124,7 +124,7 @@ impl Ctx<'_> {
     /// Deletes a hash whose `len` fields have all expired. Returns the number of deleted fields.
     fn expire_hash(&mut self, db: u32, key: &[u8], len: usize) -> usize {
         self.expires = true;
-        let deleted = self.apply(Mutation::Del { db, key }).is_ok();
+        let deleted = self.mutate(Mutation::Del { db, key }).is_ok();
         self.expires = false;
         if !deleted {
             return 0;

@@ -32,7 +32,7 @@ fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
     if ctx.ks.db_size(db).keys == 0 {
         return Ok(());
     }
-    ctx.apply(Mutation::FlushDb { db })
+    ctx.mutate(Mutation::FlushDb { db })
 }
 
 pub(super) fn flushdb(
@@ -90,7 +90,7 @@ pub(super) fn swapdb(
 
     ctx.look_at_all();
     if a != b {
-        ctx.apply(Mutation::SwapDb { a, b })?;
+        ctx.mutate(Mutation::SwapDb { a, b })?;
     }
     out.ok();
     Ok(())

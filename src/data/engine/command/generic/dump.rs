@@ -6,7 +6,7 @@
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::modules::{self, AsModule};
+use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, kind, payload};
 use pontoon_keyspace::types::Stream;
@@ -177,7 +177,7 @@ pub(super) fn restore(
     }
 
     if exists {
-        ctx.apply(Mutation::Del { db, key })?;
+        ctx.mutate(Mutation::Del { db, key })?;
         // Redis raises a `new` notification for the replacement.
         ctx.deleted = None;
     }
@@ -190,7 +190,7 @@ pub(super) fn restore(
     }
 
     build((db, key), &value, expire_at, &mut |mutation| {
-        ctx.apply(offset.mutation_to_internal(mutation))
+        ctx.mutate(offset.mutation_to_internal(mutation))
     })?;
     used((db, key), options.idle_seconds, options.freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
@@ -238,7 +238,8 @@ pub fn build<E>(
 ) -> Result<(), E> {
     match value {
         rdb::Value::Str(string) if string.module_value().is_some() => {
-            apply(modules::set(db, key, &string.as_bytes()))?;
+            let value = &*string.as_bytes();
+            apply(Mutation::ModuleSet { db, key, value })?;
         }
         rdb::Value::Str(string) => {
             return apply(Mutation::StrSet {

@@ -97,7 +97,7 @@ fn set_expiry(
             if at == current {
                 ctx.touched(db, key);
             } else {
-                ctx.apply(Mutation::Expire { db, key, at })?;
+                ctx.mutate(Mutation::Expire { db, key, at })?;
             }
             ctx.notify(notify::GENERIC, "expire", key);
         }
@@ -207,7 +207,7 @@ pub(super) fn persist(
     let key = args[1];
     let expires = ctx.lookup_write(key).is_some_and(|e| e.expire_at != 0);
     if expires {
-        ctx.apply(Mutation::Expire { db, key, at: 0 })?;
+        ctx.mutate(Mutation::Expire { db, key, at: 0 })?;
         ctx.notify(notify::GENERIC, "persist", key);
     }
     out.int(expires.into());

@@ -44,7 +44,7 @@ fn rename_key(
         return Ok(false);
     }
 
-    ctx.apply(Mutation::Rename {
+    ctx.mutate(Mutation::Rename {
         db,
         key,
         to_db: db,
@@ -89,7 +89,7 @@ pub(super) fn copy(
         return Ok(());
     }
 
-    ctx.apply(Mutation::Copy { db, key, to_db, to })?;
+    ctx.mutate(Mutation::Copy { db, key, to_db, to })?;
     ctx.notify_in(notify::GENERIC, "copy_to", to_db, to);
     out.int(1);
     Ok(())
@@ -118,7 +118,7 @@ pub(super) fn move_key(
     }
 
     let to = key;
-    ctx.apply(Mutation::Rename { db, key, to_db, to })?;
+    ctx.mutate(Mutation::Rename { db, key, to_db, to })?;
     ctx.notify(notify::GENERIC, "move_from", key);
     ctx.notify_in(notify::GENERIC, "move_to", to_db, key);
     out.int(1);

@@ -402,7 +402,7 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<
     let db = ctx.db;
     let replaced = ctx.delete(key)?;
     for value in values {
-        ctx.apply(Mutation::ListPush {
+        ctx.mutate(Mutation::ListPush {
             db,
             key,
             front: false,

@@ -57,7 +57,7 @@ impl Change {
             Change::Persist => 0,
             Change::ExpireAt(at) => at,
             Change::Delete => {
-                ctx.apply(Mutation::HashDel { db, key, field })?;
+                ctx.mutate(Mutation::HashDel { db, key, field })?;
                 ctx.record.expired_fields += 1;
                 return Ok(DELETED);
             }
@@ -66,7 +66,7 @@ impl Change {
         if at == current {
             ctx.touched(db, key);
         } else {
-            ctx.apply(Mutation::HashExpire { db, key, field, at })?;
+            ctx.mutate(Mutation::HashExpire { db, key, field, at })?;
         }
         Ok(CHANGED)
     }

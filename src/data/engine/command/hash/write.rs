@@ -36,14 +36,14 @@ pub(super) fn set_field(
         return Ok(false);
     }
 
-    ctx.apply(Mutation::HashSet {
+    ctx.mutate(Mutation::HashSet {
         db,
         key,
         field,
         value,
     })?;
     if at != 0 {
-        ctx.apply(Mutation::HashExpire { db, key, field, at })?;
+        ctx.mutate(Mutation::HashExpire { db, key, field, at })?;
     }
     Ok(new)
 }
@@ -57,7 +57,7 @@ pub(super) fn delete_field(
     let db = ctx.db;
     let exists = ctx.field(key, field).is_some();
     if exists {
-        ctx.apply(Mutation::HashDel { db, key, field })?;
+        ctx.mutate(Mutation::HashDel { db, key, field })?;
     }
     Ok(exists)
 }

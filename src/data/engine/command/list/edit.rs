@@ -1,5 +1,6 @@
 //! LINSERT, LREM, LSET, LTRIM.
 
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;
@@ -28,7 +29,7 @@ pub(crate) fn linsert(
         return Ok(());
     };
 
-    ctx.apply(Mutation::ListInsert {
+    ctx.mutate(Mutation::ListInsert {
         db: ctx.db,
         key: args[1],
         index: pivot as u64 + u64::from(after),
@@ -48,7 +49,7 @@ pub(crate) fn lset(
         return Err(CommandError::NO_KEY);
     };
     let index = index(args::int(args[2])?, list.len()).ok_or(CommandError::INDEX)?;
-    ctx.apply(Mutation::ListSet {
+    ctx.mutate(Mutation::ListSet {
         db: ctx.db,
         key: args[1],
         index: index as u64,
@@ -169,10 +170,10 @@ fn remove(
         .map(|p| (p - head).min(len - (p - head)))
         .sum();
 
-    let leaves_holes = ctx.ks.system.vocabulary() >= version::PARTIAL_WRITES;
+    let leaves_holes = ctx.ks.system.cluster_version() >= version::PARTIAL_WRITES;
     if leaves_holes || moves <= MOVES_PER_REWRITE * 2 * front.min(back) {
         for position in indexes.iter().rev() {
-            ctx.apply(Mutation::ListRemove {
+            ctx.mutate(Mutation::ListRemove {
                 db: ctx.db,
                 key,
                 index: (position - head) as u64,

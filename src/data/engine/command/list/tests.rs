@@ -475,7 +475,7 @@ fn a_rotation_keeps_the_expiry() {
     let mut shell = Shell::new();
     for list in ["one", "one two"] {
         shell.run(&format!("RPUSH l {list}"));
-        shell.apply(Mutation::Expire {
+        shell.mutate(Mutation::Expire {
             db: 0,
             key: b"l",
             at: shell.now + 5000,

@@ -209,7 +209,7 @@ fn store(
 
     let replaced = ctx.delete(key)?;
     for member in &result {
-        ctx.apply(Mutation::SetAdd { db, key, member })?;
+        ctx.mutate(Mutation::SetAdd { db, key, member })?;
     }
 
     if !result.is_empty() {

@@ -18,7 +18,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandErro
         return Ok(false);
     }
     let db = ctx.db;
-    ctx.apply(Mutation::SetAdd { db, key, member })?;
+    ctx.mutate(Mutation::SetAdd { db, key, member })?;
     Ok(true)
 }
 
@@ -28,7 +28,7 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandE
         return Ok(false);
     }
     let db = ctx.db;
-    ctx.apply(Mutation::SetDel { db, key, member })?;
+    ctx.mutate(Mutation::SetDel { db, key, member })?;
     Ok(true)
 }
 

@@ -93,7 +93,7 @@ pub(super) fn spop(
             return Ok(());
         };
         let member = member.to_boxed();
-        ctx.apply(Mutation::SetDel {
+        ctx.mutate(Mutation::SetDel {
             db,
             key,
             member: &member,
@@ -110,7 +110,7 @@ pub(super) fn spop(
     out.set(count.min(set.len()));
     if count >= set.len() {
         set.iter().for_each(|member| out.bulk(&member));
-        ctx.apply(Mutation::Del { db, key })?;
+        ctx.mutate(Mutation::Del { db, key })?;
         ctx.notify(notify::SET, "spop", key);
         ctx.notify(notify::GENERIC, "del", key);
         return Ok(());
@@ -125,7 +125,7 @@ pub(super) fn spop(
             });
         }
         for member in &chosen {
-            ctx.apply(Mutation::SetDel { db, key, member })?;
+            ctx.mutate(Mutation::SetDel { db, key, member })?;
         }
         chosen.clear();
     }

@@ -202,14 +202,14 @@ fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError
         // deletes below. Delete the other IDs first, because Redis replicas receive that trim as an
         // XTRIM to the stream's final length.
         for &id in &ids[prefix_len..] {
-            ctx.apply(Mutation::StreamDel { db, key, id })?;
+            ctx.mutate(Mutation::StreamDel { db, key, id })?;
         }
         (prefix_len, ids.len())
     };
 
     if prefix_len > 0 {
         let count = prefix_len as u64;
-        ctx.apply(Mutation::StreamTrim { db, key, count })?;
+        ctx.mutate(Mutation::StreamTrim { db, key, count })?;
     }
     if deleted > 0 {
         ctx.notify(notify::STREAM, "xtrim", key);
@@ -268,7 +268,7 @@ pub(super) fn xadd(
         put_bytes(&mut packed, item);
     }
 
-    ctx.apply(Mutation::StreamAdd {
+    ctx.mutate(Mutation::StreamAdd {
         db: ctx.db,
         key,
         id,
@@ -305,7 +305,7 @@ pub(crate) fn set_header(
     key: &[u8],
     header: Header,
 ) -> Result<(), CommandError> {
-    ctx.apply(Mutation::StreamSet {
+    ctx.mutate(Mutation::StreamSet {
         db: ctx.db,
         key,
         last: header.last,

@@ -124,7 +124,7 @@ impl<'a> Deletion<'a> {
             return Ok(Outcome::NotFound);
         }
 
-        ctx.apply(Mutation::StreamDel { db, key, id })?;
+        ctx.mutate(Mutation::StreamDel { db, key, id })?;
         self.greatest = self.greatest.max(Some(id));
         Ok(Outcome::Deleted)
     }

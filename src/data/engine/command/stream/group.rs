@@ -73,7 +73,7 @@ pub(super) fn create(
     }
 
     if existing.is_none() {
-        ctx.apply(Mutation::StreamSet {
+        ctx.mutate(Mutation::StreamSet {
             db,
             key,
             last: 0,
@@ -82,7 +82,7 @@ pub(super) fn create(
         })?;
         ctx.touched(db, key);
     }
-    ctx.apply(Mutation::StreamGroup {
+    ctx.mutate(Mutation::StreamGroup {
         db,
         key,
         group,
@@ -113,7 +113,7 @@ pub(super) fn setid(
         arg => id::parse_bound(arg, 0)?,
     };
 
-    ctx.apply(Mutation::StreamGroup {
+    ctx.mutate(Mutation::StreamGroup {
         db: ctx.db,
         key,
         group,
@@ -136,7 +136,7 @@ pub(super) fn destroy(
     let stream = ctx.stream_write(key)?.ok_or(NO_STREAM)?;
     let present = stream.group(group).is_some();
     if present {
-        ctx.apply(Mutation::StreamGroupDel { db, key, group })?;
+        ctx.mutate(Mutation::StreamGroupDel { db, key, group })?;
         ctx.notify(notify::STREAM, "xgroup-destroy", key);
     }
     out.int(present.into());
@@ -174,7 +174,7 @@ pub(crate) fn delconsumer(
     let existing = peek_group(ctx, key, group)?.1.consumers.get(consumer);
     let pending = existing.map(|c| c.pending.len());
     if pending.is_some() {
-        ctx.apply(Mutation::StreamConsumerDel {
+        ctx.mutate(Mutation::StreamConsumerDel {
             db,
             key,
             group,

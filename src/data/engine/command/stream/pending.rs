@@ -34,7 +34,7 @@ pub(super) fn acknowledge(
     id: Id,
 ) -> Result<(), CommandError> {
     let db = ctx.db;
-    ctx.apply(Mutation::StreamAck { db, key, group, id })
+    ctx.mutate(Mutation::StreamAck { db, key, group, id })
 }
 
 pub(super) fn xack(
@@ -251,7 +251,7 @@ impl Claim<'_> {
             redelivered(delivered)
         };
 
-        ctx.apply(Mutation::StreamPending {
+        ctx.mutate(Mutation::StreamPending {
             db: ctx.db,
             key: self.key,
             group: self.group,
@@ -337,7 +337,7 @@ pub(crate) fn xclaim(
     let group_state = peek_group(ctx, key, group)?.1;
     if last_id > group_state.last {
         let read = group_state.read;
-        ctx.apply(Mutation::StreamGroup {
+        ctx.mutate(Mutation::StreamGroup {
             db: ctx.db,
             key,
             group,

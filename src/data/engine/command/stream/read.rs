@@ -312,7 +312,7 @@ fn read_for_group(
 
     touch_consumer(ctx, key, group, consumer, !deliveries.is_empty())?;
     if position != before {
-        ctx.apply(Mutation::StreamGroup {
+        ctx.mutate(Mutation::StreamGroup {
             db,
             key,
             group,
@@ -321,7 +321,7 @@ fn read_for_group(
         })?;
     }
     for (id, count) in deliveries {
-        ctx.apply(Mutation::StreamPending {
+        ctx.mutate(Mutation::StreamPending {
             db,
             key,
             group,
@@ -378,7 +378,7 @@ fn read_history(
     let db = ctx.db;
     let time = ctx.now;
     for (id, count) in redeliveries {
-        ctx.apply(Mutation::StreamPending {
+        ctx.mutate(Mutation::StreamPending {
             db,
             key,
             group,

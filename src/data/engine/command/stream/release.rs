@@ -106,7 +106,7 @@ pub(super) fn xnack(
             Count::Set(count) => count,
         };
 
-        ctx.apply(Mutation::StreamNack {
+        ctx.mutate(Mutation::StreamNack {
             db,
             key,
             group,

@@ -124,7 +124,7 @@ fn delete_if(
 ) -> Result<(), CommandError> {
     if deletes {
         ctx.propagate_changes();
-        ctx.apply(Mutation::Del { db: ctx.db, key })?;
+        ctx.mutate(Mutation::Del { db: ctx.db, key })?;
         ctx.notify(notify::GENERIC, "del", key);
     }
     out.int(i64::from(deletes));

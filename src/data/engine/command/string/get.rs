@@ -93,7 +93,7 @@ pub(super) fn getex(
 }
 
 fn remove(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), CommandError> {
-    ctx.apply(Mutation::Del { db: ctx.db, key })?;
+    ctx.mutate(Mutation::Del { db: ctx.db, key })?;
     ctx.notify(notify::GENERIC, "del", key);
     Ok(())
 }
@@ -104,7 +104,7 @@ fn set_expiry(
     at: u64,
     event: &'static str,
 ) -> Result<(), CommandError> {
-    ctx.apply(Mutation::Expire {
+    ctx.mutate(Mutation::Expire {
         db: ctx.db,
         key,
         at,

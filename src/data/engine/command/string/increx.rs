@@ -262,7 +262,7 @@ fn write<N: Number>(
     ctx.propagate_changes();
     if event.is_some() && ctx.is_past(expire_at) {
         if old_expiry.is_some() {
-            ctx.apply(Mutation::Del { db: ctx.db, key })?;
+            ctx.mutate(Mutation::Del { db: ctx.db, key })?;
             ctx.notify(notify::GENERIC, "del", key);
         }
         return Ok(());

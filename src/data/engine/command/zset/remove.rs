@@ -265,9 +265,9 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
     let at = ctx.peek(db, key).map_or(0, |entry| entry.expire_at);
     let changes = ctx.turn.count + span.len() as u64;
 
-    ctx.apply(Mutation::Del { db, key })?;
+    ctx.mutate(Mutation::Del { db, key })?;
     for &(ref member, score) in &kept {
-        ctx.apply(Mutation::ZSetAdd {
+        ctx.mutate(Mutation::ZSetAdd {
             db,
             key,
             member,
@@ -275,7 +275,7 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
         })?;
     }
     if at != 0 && !kept.is_empty() {
-        ctx.apply(Mutation::Expire { db, key, at })?;
+        ctx.mutate(Mutation::Expire { db, key, at })?;
     }
 
     // Redis counts one change for each removed member.
@@ -284,7 +284,7 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
 }
 
 fn remove_member(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandError> {
-    ctx.apply(Mutation::ZSetDel {
+    ctx.mutate(Mutation::ZSetDel {
         db: ctx.db,
         key,
         member,

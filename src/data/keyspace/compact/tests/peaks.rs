@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use super::{Element, SHAPES, Shape, allocated, apply, empty};
 use crate::mutation::Mutation;
 use crate::undo::retained::{free_temporaries, retained_bytes};
-use crate::{Effects, Keys, Keyspace, Layout, lazyfree};
+use crate::{Effects, Keys, Keyspace, Layout, Mutate, lazyfree};
 
 const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
 /// The largest value that a transaction creates.
@@ -47,7 +47,7 @@ fn run_command(rng: &mut SmallRng, shape: Shape, keyspace: &mut Keyspace, effect
     let key = KEYS[index];
     let to = KEYS[(index + 1) % KEYS.len()];
     let exists = keyspace.key(db, key).is_some();
-    let mut run = |mutation: Mutation<'_>| keyspace.apply(&mutation, effects).expect("applies");
+    let mut run = |mutation: Mutation<'_>| keyspace.mutate(&mutation, effects).expect("applies");
 
     match (exists, rng.random_range(0..9)) {
         (false, 0..3) => fill(shape, key, run),

@@ -10,7 +10,7 @@ use crate::evict::hints::{self, Cursor};
 use crate::evict::*;
 use crate::mutation::Mutation;
 use crate::types::Seed;
-use crate::{Effects, Keys as _};
+use crate::{Effects, Keys as _, Mutate};
 
 const MIB: u64 = 1 << 20;
 const RANKED_POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-s3fifo"];
@@ -54,7 +54,7 @@ impl Cache {
                 ..Effects::default()
             };
             set_time(keyspace, self.now_ms);
-            keyspace.apply(&mutation, &mut effects).unwrap();
+            keyspace.mutate(&mutation, &mut effects).unwrap();
         }
     }
 
@@ -134,7 +134,7 @@ impl Cache {
                 value: &vec![0; key.string().unwrap().len()],
                 expire_at: key.expire_at(),
             };
-            keyspace.apply(&set, &mut Effects::default()).unwrap();
+            keyspace.mutate(&set, &mut Effects::default()).unwrap();
         }
         inherit(&mut keyspace, &self.keyspace);
         self.standby = Some((keyspace, Cursor::default()));

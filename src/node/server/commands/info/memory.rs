@@ -4,6 +4,7 @@
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory::{pressure, sockets};
 use pontoon_engine::command::tracking;
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::system::Table;
 
@@ -86,7 +87,7 @@ fn logs_and_tables(exec: &Exec<'_>) -> usize {
         + stats.large_replies.bytes();
 
     let tables = [Table::Scripts, Table::Libraries, Table::Users].map(|table| {
-        let (entries, bytes) = exec.core.ks.system.size(table);
+        let (entries, bytes) = exec.core.ks.system.table(table).size();
         bytes + entries * SYSTEM_ENTRY_OVERHEAD
     });
     logs + tables.iter().sum::<usize>()

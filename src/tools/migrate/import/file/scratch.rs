@@ -27,7 +27,7 @@ use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::rdb::{Value, ValueRef};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_keyspace::{Effects, Keyspace, Mutate};
 use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -157,7 +157,7 @@ impl Scratch {
             name: b"databases",
             value: count.as_bytes(),
         };
-        let applied = keyspace.apply(&databases, &mut Effects::default());
+        let applied = keyspace.mutate(&databases, &mut Effects::default());
         applied.map_err(|error| anyhow!("cannot prepare the replay: {error}"))?;
 
         Ok(Scratch {
@@ -186,7 +186,7 @@ impl Scratch {
         if keyspace.entry(key.db, &key.key).is_some() {
             return Err("the source has this key twice".into());
         }
-        let mut apply = |m: Mutation<'_>| match keyspace.apply(&m, &mut Effects::default()) {
+        let mut apply = |m: Mutation<'_>| match keyspace.mutate(&m, &mut Effects::default()) {
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
