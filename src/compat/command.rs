@@ -29,9 +29,8 @@ pub mod blocking {
     };
 }
 pub mod ctx {
-    pub use pontoon_engine::command::ctx::{
-        Ctx, State, Stats, Watches, as_hash, as_list, as_set, as_stream, as_zset,
-    };
+    pub use pontoon_engine::command::ctx::{Ctx, State, Stats, Watches};
+    pub use pontoon_engine::compat::data::{as_hash, as_list, as_set, as_stream, as_zset};
 }
 pub mod error {
     pub use pontoon_engine::command::error::{
@@ -42,8 +41,9 @@ pub mod gate {
     pub use pontoon_engine::command::uncommitted::{UncommittedKeys as Gate, UncommittedKeys};
 }
 pub mod generic {
-    pub use pontoon_engine::command::generic::{COMMANDS, used, view};
+    pub use pontoon_engine::command::generic::{COMMANDS, used};
     pub use pontoon_engine::compat::data::build;
+    pub use pontoon_keyspace::compat::rdb::view;
 }
 pub mod geo {
     pub use pontoon_engine::command::geo::COMMANDS;

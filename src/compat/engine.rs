@@ -39,16 +39,16 @@ pub mod command {
         };
     }
     pub mod ctx {
-        pub use pontoon_engine::command::ctx::{
-            Ctx, State, Stats, Watches, as_hash, as_list, as_set, as_stream, as_zset,
-        };
+        pub use pontoon_engine::command::ctx::{Ctx, State, Stats, Watches};
+        pub use pontoon_engine::compat::data::{as_hash, as_list, as_set, as_stream, as_zset};
     }
     pub mod error {
         pub use pontoon_engine::command::error::{CommandError, REPLY_TOO_LONG, quoted};
     }
     pub mod generic {
-        pub use pontoon_engine::command::generic::{COMMANDS, used, view};
+        pub use pontoon_engine::command::generic::{COMMANDS, used};
         pub use pontoon_engine::compat::data::build;
+        pub use pontoon_keyspace::compat::rdb::view;
     }
     pub mod geo {
         pub use pontoon_engine::command::geo::COMMANDS;

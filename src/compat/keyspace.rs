@@ -1,17 +1,17 @@
 //! The released names under `pontoon::keyspace`.
 
 pub use pontoon_keyspace::compat::undo::Undo;
+pub use pontoon_keyspace::compat::value::{Entry, Value};
 pub use pontoon_keyspace::{
-    Coll, Db, Diverged, Effects, Entry, Freed, Garbage, IMPORT, IMPORT_LEASE, Keyspace, Sequence,
-    System, Undos, Value,
+    Coll, Db, Diverged, Effects, Freed, Garbage, IMPORT, IMPORT_LEASE, Keyspace, Sequence, System,
+    Undos,
 };
 pub mod apply {
     pub use pontoon_keyspace::apply::Diverged;
 }
 pub mod digest {
-    pub use pontoon_keyspace::digest::{
-        chunks, element, field_expiry, key, list_element, resum, sum, zset_element,
-    };
+    pub use pontoon_keyspace::compat::value::{digest as key, resum, sum};
+    pub use pontoon_keyspace::digest::{chunks, element, field_expiry, list_element, zset_element};
 }
 pub mod evict {
     pub use pontoon_keyspace::evict::{
@@ -54,24 +54,24 @@ pub mod mutation {
     }
 }
 pub mod rdb {
+    pub use pontoon_keyspace::compat::rdb::{Item, Reader, Record, Value, ValueRef};
     pub use pontoon_keyspace::rdb::{
-        Dialect, Error, Item, KEY_METADATA, PRODUCER_STATE, Reader, Record, Unsupported, VERSION,
-        Value, ValueRef, Writer, is_rdb,
+        Dialect, Error, KEY_METADATA, PRODUCER_STATE, Unsupported, VERSION, Writer, is_rdb,
     };
     pub mod crc64 {
         pub use pontoon_keyspace::rdb::crc64::extend;
     }
     pub mod decode {
-        pub use pontoon_keyspace::rdb::decode::{module, module_aux, value};
+        pub use pontoon_keyspace::compat::rdb::value;
+        pub use pontoon_keyspace::rdb::decode::{module, module_aux};
     }
     pub mod encode {
-        pub use pontoon_keyspace::compat::encode_body as body;
-        pub use pontoon_keyspace::rdb::encode::{body_as, kind, kind_as, put_list_nodes};
+        pub use pontoon_keyspace::compat::rdb::{body, body_as, kind, kind_as};
+        pub use pontoon_keyspace::rdb::encode::put_list_nodes;
     }
     pub mod file {
-        pub use pontoon_keyspace::rdb::file::{
-            Item, Key, Reader, Record, Unsupported, Writer, is_rdb,
-        };
+        pub use pontoon_keyspace::compat::rdb::{Item, Key, Reader, Record};
+        pub use pontoon_keyspace::rdb::file::{Unsupported, Writer, is_rdb};
     }
     pub mod hash {
         pub use pontoon_keyspace::rdb::hash::ExpiringForm;
@@ -103,22 +103,24 @@ pub mod rdb {
         pub use pontoon_keyspace::rdb::output::{put_int, put_len, put_plain, put_string};
     }
     pub mod payload {
-        pub use pontoon_keyspace::rdb::payload::{
-            Decoded, decode, encode, encode_as, is_known, open, open_any, read, read_opened, seal,
-            seal_as,
+        pub use pontoon_keyspace::compat::rdb::{
+            Decoded, decode, encode, encode_as, read, read_opened,
         };
+        pub use pontoon_keyspace::rdb::payload::{is_known, open, open_any, seal, seal_as};
     }
     pub mod stream {
-        pub use pontoon_keyspace::compat::{decode_stream as decode, encode_stream as encode};
+        pub use pontoon_keyspace::compat::rdb::{decode_stream as decode, encode_stream as encode};
         pub use pontoon_keyspace::rdb::stream::{encode_as, items, kind_as, put_nodes, put_tail};
     }
 }
 pub mod rows {
-    pub use pontoon_keyspace::compat::{list_row, put_item};
+    pub use pontoon_keyspace::compat::rows::{
+        Kind, list_row, put_all, put_item, put_key, read_key,
+    };
     pub use pontoon_keyspace::rows::{
-        ELEMENT, KEY, Kind, SLOT, SYSTEM, delete_generations, delete_generations_before,
-        delete_slot, element_row, expiry_generation, key_row, list_position, put_all, put_chunks,
-        put_element, put_field_expiry, put_key, put_slot, read_field_expiry, read_key, system_row,
+        ELEMENT, KEY, SLOT, SYSTEM, delete_generations, delete_generations_before, delete_slot,
+        element_row, expiry_generation, key_row, list_position, put_chunks, put_element,
+        put_field_expiry, put_slot, read_field_expiry, system_row,
     };
 }
 pub mod rules {
@@ -193,5 +195,6 @@ pub mod undo {
     pub use pontoon_keyspace::undo::{Key, Undos};
 }
 pub mod value {
-    pub use pontoon_keyspace::value::{Coll, Entry, STR_ROW_MAX, Value};
+    pub use pontoon_keyspace::compat::value::{Entry, Value};
+    pub use pontoon_keyspace::value::{Coll, STR_ROW_MAX};
 }

@@ -1,21 +1,23 @@
 //! The released names under `pontoon::rdb`.
 
+pub use pontoon_keyspace::compat::rdb::{Item, Reader, Record, Value, ValueRef};
 pub use pontoon_keyspace::rdb::{
-    Dialect, Error, Item, KEY_METADATA, PRODUCER_STATE, Reader, Record, Unsupported, VERSION,
-    Value, ValueRef, Writer, is_rdb,
+    Dialect, Error, KEY_METADATA, PRODUCER_STATE, Unsupported, VERSION, Writer, is_rdb,
 };
 pub mod crc64 {
     pub use pontoon_keyspace::rdb::crc64::extend;
 }
 pub mod decode {
-    pub use pontoon_keyspace::rdb::decode::{module, module_aux, value};
+    pub use pontoon_keyspace::compat::rdb::value;
+    pub use pontoon_keyspace::rdb::decode::{module, module_aux};
 }
 pub mod encode {
-    pub use pontoon_keyspace::compat::encode_body as body;
-    pub use pontoon_keyspace::rdb::encode::{body_as, kind, kind_as, put_list_nodes};
+    pub use pontoon_keyspace::compat::rdb::{body, body_as, kind, kind_as};
+    pub use pontoon_keyspace::rdb::encode::put_list_nodes;
 }
 pub mod file {
-    pub use pontoon_keyspace::rdb::file::{Item, Key, Reader, Record, Unsupported, Writer, is_rdb};
+    pub use pontoon_keyspace::compat::rdb::{Item, Key, Reader, Record};
+    pub use pontoon_keyspace::rdb::file::{Unsupported, Writer, is_rdb};
 }
 pub mod hash {
     pub use pontoon_keyspace::rdb::hash::ExpiringForm;
@@ -47,12 +49,12 @@ pub mod output {
     pub use pontoon_keyspace::rdb::output::{put_int, put_len, put_plain, put_string};
 }
 pub mod payload {
-    pub use pontoon_keyspace::rdb::payload::{
-        Decoded, decode, encode, encode_as, is_known, open, open_any, read, read_opened, seal,
-        seal_as,
+    pub use pontoon_keyspace::compat::rdb::{
+        Decoded, decode, encode, encode_as, read, read_opened,
     };
+    pub use pontoon_keyspace::rdb::payload::{is_known, open, open_any, seal, seal_as};
 }
 pub mod stream {
-    pub use pontoon_keyspace::compat::{decode_stream as decode, encode_stream as encode};
+    pub use pontoon_keyspace::compat::rdb::{decode_stream as decode, encode_stream as encode};
     pub use pontoon_keyspace::rdb::stream::{encode_as, items, kind_as, put_nodes, put_tail};
 }

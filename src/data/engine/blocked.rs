@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::pressure;
-use pontoon_keyspace::Entry;
+use pontoon_keyspace::{EntryRef, Keys};
 use pontoon_resp::ReplyBuffer;
 
 use super::state::EngineState;
@@ -58,11 +58,11 @@ impl EngineState {
 
     fn should_wake(&self, client: u64, db: u32, key: &[u8]) -> bool {
         let now = self.now_ms();
-        let present = |e: &&Entry| !e.expired(now) || self.ks.imports(now);
-        let entry = self.ks.entry(db, key).filter(present);
+        let present = |e: &EntryRef<'_>| !e.expired(now) || self.ks.imports(now);
+        let entry = self.ks.entry_ref(db, key).filter(present);
         self.blocking.get(client).is_some_and(|waiter| {
             let is_ready =
-                waiter.block.on_gone || entry.is_some_and(|e| waiter.block.kind.is(&e.value));
+                waiter.block.on_gone || entry.is_some_and(|e| waiter.block.kind.matches(e.value()));
             is_ready && !waiter.gone.load(Ordering::Acquire)
         })
     }

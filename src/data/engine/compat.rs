@@ -2,10 +2,9 @@
 
 pub mod data;
 
-use pontoon_keyspace::{Entry, Keys, Layout};
+use pontoon_keyspace::Layout;
 
 use crate::clock::ClockAnchor;
-use crate::command::Ctx;
 use crate::command::acl::Users;
 use crate::state::{self, EngineState};
 
@@ -16,15 +15,6 @@ impl EngineState {
         let mut state = state::placeholder(users);
         state.ks = Layout::Classic.keyspace(state.ks.configured(), state.ks.seed);
         state
-    }
-}
-
-impl Ctx<'_> {
-    /// Like [`Ctx::lookup`], without recording an access.
-    #[doc(hidden)]
-    pub fn lookup_untouched(&mut self, key: &[u8]) -> Option<&Entry> {
-        let position = self.locate_untouched(key)?;
-        Some(self.ks.unpack(self.db, position))
     }
 }
 

@@ -14,8 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use super::{Engine, EngineState, Outcome};
-use crate::command::ctx::{Stats, as_hash};
+use crate::command::ctx::Stats;
 use crate::limits::{EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_SLICES_PER_BATCH_MAX};
+use pontoon_keyspace::Keys;
 
 impl Engine {
     /// Deletes expired fields until none is left, expiry is suspended, or `has_space` reports that
@@ -132,7 +133,7 @@ impl EngineState {
             return !self.watches.counts_expired(db, key, dirty);
         }
 
-        let hash = self.ks.entry(db, key).and_then(|e| as_hash(&e.value));
+        let hash = self.ks.entry_ref(db, key).and_then(|e| e.value().as_hash());
         hash.is_some_and(|hash| {
             hash.earliest().is_some_and(|at| self.ks.is_past(at, now))
                 && hash.count_due(now) > hash.count_due(self.watches.since(db, key, dirty))

@@ -1,8 +1,8 @@
 //! Records executed commands for the replication stream: see [`crate::command::propagate`].
 
-use pontoon_keyspace::Value;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::Reader;
+use pontoon_keyspace::{Keys, ValueRef};
 
 use super::state::EngineState;
 use crate::command::Args;
@@ -34,9 +34,9 @@ impl EngineState {
     ) {
         let bytes = self.pending.mutations.bytes();
         let changes = bytes.get(mark.mutations..).unwrap_or_default();
-        let first = args.get(1).and_then(|key| self.ks.entry(db, key));
-        let stream_len = match first.map(|entry| &entry.value) {
-            Some(Value::Stream(stream)) => stream.data.len(),
+        let first = args.get(1).and_then(|key| self.ks.entry_ref(db, key));
+        let stream_len = match first.map(|entry| entry.value()) {
+            Some(ValueRef::Stream(stream)) => stream.len(),
             _ => 0,
         };
 
@@ -51,7 +51,7 @@ impl EngineState {
             unlink_expired: self.settings.is_on("lazyfree-lazy-expire"),
             unlink_replaced: self.settings.is_on("lazyfree-lazy-server-del"),
             stream_len,
-            expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at)),
+            expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at())),
         };
         self.record.add_command(&done);
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use pontoon_common::clock::{Manual, Source};
 use pontoon_common::limits::TURN_LEN_MAX;
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::Mutate;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
@@ -64,8 +65,8 @@ fn get(engine: &Engine, key: &[u8]) -> Option<Vec<u8>> {
     let state = engine.lock();
     state
         .ks
-        .entry(0, key)?
-        .value
+        .entry_ref(0, key)?
+        .value()
         .as_str()
         .map(|s| s.as_bytes().to_vec())
 }

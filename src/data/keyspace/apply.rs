@@ -11,6 +11,7 @@ use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
 
 use super::entries::Contents;
 use super::rows;
+use super::strings::ByteString;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
 use super::{Effects, Keys, Keyspace};
@@ -108,9 +109,9 @@ impl Keyspace {
             }
             Expire { db, key, at } => {
                 let old = self
-                    .entry(db, key)
+                    .key(db, key)
                     .ok_or_else(|| diverged("expiry", mutation))?
-                    .expire_at;
+                    .expire_at();
                 self.set_expiry(db, key, at);
                 self.put_expiry_row(db, key, effects);
                 effects.record_undo(|| Undo::Expire {
@@ -361,7 +362,7 @@ impl Keyspace {
             access: effects.access,
         });
 
-        rows::put_key(self.dbs[db as usize].slot, &entry, &mut effects.rows);
+        rows::put_key(self.dbs[db as usize].slot, entry.view(), &mut effects.rows);
         self.put_entry(db, entry);
         Self::retire_entry(db, key, None, effects);
     }
@@ -373,7 +374,9 @@ impl Keyspace {
     }
 
     fn drop_if_empty(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
-        if self.entry(db, key).is_some_and(|e| e.value.elements() == 0)
+        if self
+            .entry_ref(db, key)
+            .is_some_and(|e| e.value().elements() == 0)
             && let Some(entry) = self.take_entry(db, key)
         {
             effects
@@ -440,11 +443,7 @@ impl Keyspace {
             return;
         }
 
-        let value = if value.len() <= STR_ROW_MAX {
-            Value::Str(Str::new(value))
-        } else {
-            self.new_long_string(Str::new(value), 0)
-        };
+        let value = self.new_byte_string(Str::new(value), 0);
         let entry = Box::new(Entry {
             key: Small::new(key),
             value,
@@ -489,7 +488,7 @@ impl Keyspace {
                 });
             }
 
-            rows::put_key(slot, entry, &mut effects.rows);
+            rows::put_key(slot, entry.view(), &mut effects.rows);
             Some(())
         });
         replaced.flatten().is_some()
@@ -509,7 +508,7 @@ impl Keyspace {
             delete_element_rows(old, &mut effects.rows);
         }
 
-        rows::put_all(self.dbs[db as usize].slot, &entry, &mut effects.rows);
+        rows::put_all(self.dbs[db as usize].slot, entry.view(), &mut effects.rows);
         self.put_entry(db, entry);
         old
     }
@@ -523,7 +522,7 @@ impl Keyspace {
         bytes: &[u8],
         effects: &mut Effects,
     ) -> Option<()> {
-        let end = offset.checked_add(bytes.len())?;
+        offset.checked_add(bytes.len())?;
         if self
             .write_in_place(db, key, offset, bytes, effects)
             .is_some()
@@ -532,20 +531,14 @@ impl Keyspace {
         }
 
         let old = self.take_entry(db, key);
-        let mut string = match old.as_ref().map(|e| &e.value) {
-            None => Str::new(b""),
-            Some(Value::Str(s)) => s.clone(),
+        let value = match old.as_ref().map(|e| &e.value) {
+            None => self.new_byte_string(patched(Str::new(b""), offset, bytes), offset),
+            Some(Value::Str(s)) => self.new_byte_string(patched(s.clone(), offset, bytes), 0),
+            Some(Value::Module(m)) => self.new_byte_string(patched(m.clone(), offset, bytes), 0),
             Some(_) => {
                 old.into_iter().for_each(|e| self.put_entry(db, e));
                 return None;
             }
-        };
-        string.set_range(offset, bytes);
-
-        let value = if string.len().max(end) > STR_ROW_MAX {
-            self.new_long_string(string, if old.is_none() { offset } else { 0 })
-        } else {
-            Value::Str(string)
         };
         let entry = Box::new(Entry {
             key: Small::new(key),
@@ -554,7 +547,7 @@ impl Keyspace {
             access: old.as_ref().map_or(effects.access, |e| e.access),
         });
 
-        rows::put_all(self.dbs[db as usize].slot, &entry, &mut effects.rows);
+        rows::put_all(self.dbs[db as usize].slot, entry.view(), &mut effects.rows);
         self.put_entry(db, entry);
         Self::retire_entry(db, key, old, effects);
         self.delete_deltas(db, key, effects);
@@ -585,7 +578,7 @@ impl Keyspace {
         entry.key = Small::new(to);
         // As in Redis, eviction treats a renamed or moved key as new.
         entry.access = effects.access;
-        rows::put_key(slots.1, &entry, &mut effects.rows);
+        rows::put_key(slots.1, entry.view(), &mut effects.rows);
         self.put_entry(to_db, entry);
 
         match &mut effects.undo {
@@ -619,7 +612,7 @@ impl Keyspace {
             return None;
         }
 
-        let mut entry = Box::new(self.entry(db, key)?.clone());
+        let mut entry = Box::new(self.key(db, key)?.to_entry());
         entry.key = Small::new(to);
         entry.access = effects.access;
         if entry.value.generation().is_some() {
@@ -632,7 +625,8 @@ impl Keyspace {
             delete_element_rows(old, &mut effects.rows);
         }
 
-        rows::put_all(self.dbs[to_db as usize].slot, &entry, &mut effects.rows);
+        let slot = self.dbs[to_db as usize].slot;
+        rows::put_all(slot, entry.view(), &mut effects.rows);
         self.put_entry(to_db, entry);
         Self::retire_entry(to_db, to, old, effects);
         Some(())
@@ -700,19 +694,23 @@ impl Keyspace {
     }
 }
 
+fn patched<T: ByteString>(mut string: T, offset: usize, bytes: &[u8]) -> T {
+    string.set_range(offset, bytes);
+    string
+}
+
 fn delete_element_rows(entry: &Entry, batch: &mut WriteBatch) {
-    let value = &entry.value;
     let is_small = matches!(
-        value,
+        entry.value,
         Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)
-    ) && value.elements() <= ROW_DELETES_MAX
-        && value.heap_bytes() <= ROW_DELETE_BYTES_MAX;
+    ) && entry.value.view().elements() <= ROW_DELETES_MAX
+        && entry.view().value_bytes() <= ROW_DELETE_BYTES_MAX;
     if !is_small {
-        return rows::delete_generations(value.row_generations(), batch);
+        return rows::delete_generations(entry.view().row_generations(), batch);
     }
 
     let mut stored = WriteBatch::with_capacity(ROW_DELETE_BYTES_MAX);
-    rows::put_all(0, entry, &mut stored);
+    rows::put_all(0, entry.view(), &mut stored);
     for row in stored.iter() {
         if let RowOp::Put {
             key: key @ [rows::ELEMENT, ..],

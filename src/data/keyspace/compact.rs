@@ -24,9 +24,10 @@ use std::sync::OnceLock;
 use self::record::Record;
 use self::slab::Item;
 use self::table::{CompactTable, Handle};
+use crate::compat::value::Copies;
 use crate::keys::KeyRef;
 use crate::types::Seed;
-use crate::value::Entry;
+use crate::value::{Entry, EntryRef};
 
 /// The keys of all databases in the compact memory layout, with one table per database. It is empty
 /// if the keyspace uses `Layout::Classic`.
@@ -38,6 +39,8 @@ pub(crate) struct Compact {
     unpacked: OnceLock<Unpacked>,
     /// The other unpacked records, for a command that reads several keys at once.
     more_unpacked: OnceLock<Box<boxcar::Vec<Unpacked>>>,
+    /// The copies that the released lookups have returned since the last change.
+    pub(crate) released: OnceLock<Box<Copies>>,
     /// A reusable buffer for the payload of the record that is being packed.
     buffer: Vec<u8>,
     pool: eviction::Pool,
@@ -72,7 +75,8 @@ impl Compact {
 
     #[inline]
     pub(crate) fn drop_unpacked(&mut self) {
-        if self.unpacked.get().is_some() {
+        if self.unpacked.get().is_some() || self.released.get().is_some() {
+            self.released.take();
             self.unpacked.take();
             self.more_unpacked.take();
         }
@@ -80,7 +84,7 @@ impl Compact {
 
     /// Returns the key at `handle` as an [`Entry`]. A packed record is unpacked into a copy, which
     /// is kept until the next change.
-    pub(crate) fn entry(&self, db: u32, handle: Handle) -> &Entry {
+    pub(crate) fn entry(&self, db: u32, handle: Handle) -> EntryRef<'_> {
         let record = match self.tables[db as usize].at(handle) {
             KeyRef::Entry(entry) => return entry,
             KeyRef::Record(record) => record,
@@ -93,13 +97,13 @@ impl Compact {
 
         let first = self.unpacked.get_or_init(unpack);
         if first.source == source {
-            return &first.entry;
+            return first.entry.view();
         }
 
         let more = self.more_unpacked.get_or_init(Box::default);
         match more.count().checked_sub(1).and_then(|last| more.get(last)) {
-            Some(last) if last.source == source => &last.entry,
-            _ => &more[more.push(unpack())].entry,
+            Some(last) if last.source == source => last.entry.view(),
+            _ => more[more.push(unpack())].entry.view(),
         }
     }
 
@@ -156,6 +160,7 @@ impl Compact {
     /// Clears the cache of unpacked records. Returns an unpacked copy of the key at `handle`, or
     /// `None` if that key is not stored as a record.
     fn take_unpacked(&mut self, db: u32, handle: Handle) -> Option<Entry> {
+        self.released.take();
         self.more_unpacked.take();
         match (self.unpacked.take(), self.tables[db as usize].at(handle)) {
             (_, KeyRef::Entry(_)) => None,

@@ -1,22 +1,21 @@
 //! Items that are kept only because they are in the public Rust API of an earlier release.
-//! Pontoon itself never calls them.
+//! Pontoon itself never calls them, and never chooses the classic layout, which stores some.
 //!
 //! A released enum cannot gain a variant, so each has a frozen copy here, which is converted to and
 //! from the crate's own enum of the same name.
 
 pub mod mutation;
+pub mod rdb;
+pub mod rows;
 pub mod system;
+#[cfg(test)]
+mod tests;
 pub mod undo;
+pub mod value;
 
-use std::io::Read;
-
-use pontoon_common::write_batch::WriteBatch;
-
-use crate::rdb::input::Input;
-use crate::rdb::{Dialect, Error, ValueRef, encode, stream};
-use crate::rows::{element_row, put_element};
-use crate::types::{Limits, Place, Seed, Stream};
-use crate::{Db, Entry, Keys, Keyspace, Layout};
+use self::value::Entry;
+use crate::types::{Place, Seed};
+use crate::{Db, Keys, Keyspace, Layout};
 
 impl Keyspace {
     /// Creates an empty data set in the classic layout, whose keys [`Keyspace::db`] shows.
@@ -29,9 +28,14 @@ impl Keyspace {
         self.classic(db)
     }
 
+    /// Returns the entry of a key, even if it has expired.
+    pub fn entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
+        Some(value::lend(self, db, self.locate(db, key)?))
+    }
+
     /// The entry of a key whose hash is known.
     pub fn entry_at(&self, db: u32, hash: u64, key: &[u8]) -> Option<&Entry> {
-        Some(self.unpack(db, self.position(db, hash, key)?))
+        Some(value::lend(self, db, self.position(db, hash, key)?))
     }
 
     /// Returns the entry at `place` in the classic layout. The caller may modify only
@@ -48,35 +52,4 @@ impl Keyspace {
             .find_mut(self.seed.hash(key), key)
             .map(|e| &mut **e)
     }
-}
-
-/// The row key of a list element. Flipping the sign bit makes positions sort correctly as bytes.
-pub fn list_row(generation: u64, position: i64) -> Box<[u8]> {
-    element_row(generation, &((position as u64) ^ (1 << 63)).to_be_bytes())
-}
-
-/// Sets the row of a list's element.
-pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut WriteBatch) {
-    let position = ((position as u64) ^ (1 << 63)).to_be_bytes();
-    put_element(generation, &position, value, rows);
-}
-
-/// Appends a value in the RDB encoding whose type byte [`encode::kind`] returns.
-pub fn encode_body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
-    encode::body_as(Dialect::needed_by(value), value, limits, out);
-}
-
-/// Decodes an RDB-encoded stream whose type byte is `kind`.
-pub fn decode_stream<R: Read>(
-    input: &mut Input<R>,
-    kind: u8,
-    limits: &Limits,
-) -> Result<Stream, Error> {
-    let (stream, _) = stream::read(input, kind, limits)?;
-    input.take_fault().map_or(Ok(stream), Err)
-}
-
-/// Appends a stream in the RDB encoding of Redis 7.2.
-pub fn encode_stream(stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
-    stream::encode_as(Dialect::Redis72, stream, limits, out);
 }

@@ -20,7 +20,7 @@ use pontoon_common::write_batch::WriteBatch;
 
 use super::edits::Edit;
 use super::rows::{self, Kind};
-use super::strings::{PIECE_LEN, piece};
+use super::strings::{ByteString, PIECE_LEN, piece};
 use super::value::{STR_ROW_MAX, Value};
 use super::{Effects, Keys, Keyspace};
 use crate::mutation::Mutation;
@@ -92,7 +92,7 @@ impl Keyspace {
             return;
         };
         let Some(len) = stored.byte_len().filter(|len| *len <= STR_ROW_MAX) else {
-            return rows::put_key(slot, &stored.to_entry(), &mut effects.rows);
+            return stored.with_entry(|entry| rows::put_key(slot, entry, &mut effects.rows));
         };
 
         let is_delta = len > REWRITTEN_LEN_MAX || !self.deltas(db, key).is_empty();
@@ -100,7 +100,7 @@ impl Keyspace {
             let rows = &mut effects.rows;
             return match stored.string() {
                 Some(string) => rows::put_string(slot, key, &string, stored.expire_at(), rows),
-                None => rows::put_key(slot, &stored.to_entry(), rows),
+                None => stored.with_entry(|entry| rows::put_key(slot, entry, rows)),
             };
         }
 
@@ -398,7 +398,8 @@ impl KeyDeltas {
     /// Applies the deltas to `row_value`, the value of the key's row, and returns the result.
     /// Returns `None` if that row is malformed or does not hold a short string.
     pub(crate) fn merge(&self, row_value: &[u8]) -> Option<Vec<u8>> {
-        let (expire_at, Kind::Str(string)) = rows::read_key(row_value)? else {
+        let (expire_at, Kind::Str(string) | Kind::Module(string)) = rows::read_key(row_value)?
+        else {
             return None;
         };
 
@@ -419,6 +420,14 @@ impl KeyDeltas {
         }
     }
 
+    fn patch<T: ByteString>(&self, string: &mut T) {
+        if !self.pieces.is_empty() {
+            let mut patched = Vec::new();
+            self.append_patched(&string.bytes(), &mut patched);
+            *string = T::from_bytes(&patched);
+        }
+    }
+
     /// Applies the deltas to a key that was loaded from its row. Returns `None` if the key is
     /// absent or is not a string.
     pub(crate) fn load_into(&self, keyspace: &mut Keyspace) -> Option<()> {
@@ -427,13 +436,10 @@ impl KeyDeltas {
         let db = keyspace.dbs.iter().position(|db| db.slot == slot)? as u32;
 
         keyspace.change(db, key, |entry| {
-            let Value::Str(string) = &mut entry.value else {
-                return None;
-            };
-            if !self.pieces.is_empty() {
-                let mut patched = Vec::new();
-                self.append_patched(&string.as_bytes(), &mut patched);
-                *string = string.with_bytes(&patched);
+            match &mut entry.value {
+                Value::Str(string) => self.patch(string),
+                Value::Module(module) => self.patch(module),
+                _ => return None,
             }
             Some(())
         })??;

@@ -10,10 +10,9 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
-use super::strings::PIECE_LEN;
-use super::value::{Coll, Entry, STR_ROW_MAX, Value};
+use super::strings::{ByteString, PIECE_LEN};
+use super::value::{Coll, ElementRows, EntryRef, STR_ROW_MAX, ValueRef};
 use super::{Keys, Keyspace, lists, rows, streams};
-use crate::types::Str;
 use crate::types::list::Label;
 
 /// Maximum bytes of input whose parts are copied into one buffer before hashing, which is faster
@@ -80,8 +79,8 @@ pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
 /// Returns the part of a long string's digest sum that covers the bytes in `range`. The string is
 /// hashed in 128-byte pieces or 16 KiB chunks, and each one that overlaps the range is included.
 /// The range may extend past the end of the string.
-pub(crate) fn string_range(string: &Str, range: Range<usize>) -> u64 {
-    let bytes = string.as_bytes();
+pub(crate) fn string_range(string: &impl ByteString, range: Range<usize>) -> u64 {
+    let bytes = string.bytes();
     if !string.is_digested_by_piece() {
         return chunks(&bytes, range.start, range.end);
     }
@@ -136,71 +135,46 @@ pub(crate) fn string(key: &[u8], value: &[u8], expire_at: u64) -> u128 {
 }
 
 /// Digest of one key.
-pub fn key(entry: &Entry) -> u128 {
-    let mut stream_header = None;
-    let (kind, sum, len) = match &entry.value {
-        Value::Str(s) if s.is_module() => {
-            let value = [&[rows::TYPE_MODULE], &s.as_bytes()[..]];
-            return hash_key(&entry.key, entry.expire_at, value);
-        }
-        Value::Long(c) if c.data.is_module() => (rows::TYPE_LONG_MODULE, c.sum, c.data.len()),
-        Value::Str(s) => return string(&entry.key, &s.as_bytes(), entry.expire_at),
-        Value::Long(c) => (1u8, c.sum, c.data.len()),
-        Value::List(c) => (2, c.sum, c.data.len()),
-        Value::Set(c) => (3, c.sum, c.data.len()),
-        Value::Hash(c) => (4, c.sum, c.data.len()),
-        Value::ZSet(c) => (5, c.sum, c.data.len()),
-        Value::Stream(c) => {
-            let header = c.data.header;
-            let numbers = [header.last, header.max_deleted, header.added.into()];
-            stream_header = Some(numbers.map(u128::to_le_bytes));
-            (6, c.sum, c.data.len())
-        }
+pub fn key(entry: EntryRef<'_>) -> u128 {
+    let name = entry.key();
+    let value = entry.value();
+    let type_number = [rows::type_number(entry)];
+    let bytes = value.byte_string();
+
+    let Some(ElementRows { sum, .. }) = entry.element_rows() else {
+        let bytes = bytes.as_deref().unwrap_or_default();
+        return hash_key(name, entry.expire_at(), [&type_number, bytes]);
     };
 
+    let len = bytes.map_or(value.elements(), |bytes| bytes.len()) as u64;
+    let stream_header = value.as_stream().map(|stream| {
+        let header = stream.header;
+        [header.last, header.max_deleted, header.added.into()].map(u128::to_le_bytes)
+    });
     let header = stream_header.as_ref().map_or(&[][..], |h| h.as_flattened());
-    let value = [
-        header,
-        &[kind],
-        &sum.to_le_bytes(),
-        &(len as u64).to_le_bytes(),
-    ];
-    hash_key(&entry.key, entry.expire_at, value)
+
+    let parts = [header, &type_number, &sum.to_le_bytes(), &len.to_le_bytes()];
+    hash_key(name, entry.expire_at(), parts)
 }
 
-/// Computes the sum of the digests of a value's elements from scratch.
-pub fn sum(value: &Value) -> u64 {
+/// Computes the sum of the digests of a value's element rows from scratch. A byte string is assumed
+/// to be long.
+pub(crate) fn sum(value: ValueRef<'_>) -> u64 {
     match value {
-        Value::Str(_) => 0,
-        Value::Long(c) => string_range(&c.data, 0..c.data.len()),
-        Value::List(c) => lists::range_sum(&c.data, 0..c.data.len()),
-        Value::Set(c) => c
-            .data
+        ValueRef::Str(string) => string_range(string, 0..string.len()),
+        ValueRef::Module(module) => string_range(module, 0..module.as_bytes().len()),
+        ValueRef::List(list) => lists::range_sum(list, 0..list.len()),
+        ValueRef::Set(set) => set
             .iter()
             .fold(0u64, |sum, m| sum.wrapping_add(element(&[&m]))),
-        Value::Hash(c) => c.data.iter_with_expiry().fold(0u64, |sum, (f, v, at)| {
+        ValueRef::Hash(hash) => hash.iter_with_expiry().fold(0u64, |sum, (f, v, at)| {
             sum.wrapping_add(element(&[f, v]))
                 .wrapping_add(field_expiry(f, at))
         }),
-        Value::ZSet(c) => c
-            .data
+        ValueRef::ZSet(zset) => zset
             .iter()
             .fold(0u64, |sum, (m, s)| sum.wrapping_add(zset_element(m, s))),
-        Value::Stream(c) => streams::sum(&c.data),
-    }
-}
-
-/// Recomputes the sum of the digests of a value's elements, and stores it in the value.
-pub fn resum(value: &mut Value) {
-    let fresh = sum(value);
-    match value {
-        Value::Str(_) => {}
-        Value::Long(c) => c.sum = fresh,
-        Value::List(c) => c.sum = fresh,
-        Value::Set(c) => c.sum = fresh,
-        Value::Hash(c) => c.sum = fresh,
-        Value::ZSet(c) => c.sum = fresh,
-        Value::Stream(c) => c.sum = fresh,
+        ValueRef::Stream(stream) => streams::sum(stream),
     }
 }
 
@@ -271,9 +245,9 @@ impl Keyspace {
         let mut copy = crate::new_keyspace(self.databases(), self.seed);
         for (db, totals) in (0..).zip(&mut copy.dbs) {
             totals.digest = self.keys(db).fold(0u128, |sum, stored| {
-                let mut entry = stored.to_entry().into_owned();
-                resum(&mut entry.value);
-                sum.wrapping_add(key(&entry))
+                let mut entry = stored.to_entry();
+                entry.value.recompute_sum();
+                sum.wrapping_add(key(entry.view()))
             });
         }
         copy.system = self.system.with_recomputed_digest();

@@ -9,8 +9,8 @@
 use super::deltas::{Index, RowSet};
 use super::lazyfree::LAZYFREE_THRESHOLD_BYTES;
 use super::undo::{Key, Undo};
-use super::value::Value;
-use super::{Effects, Keyspace, streams};
+use super::value::{Value, ValueRef};
+use super::{Effects, Keys, Keyspace, streams};
 use crate::types::List;
 use crate::types::list::Label;
 use crate::types::stream::Trimmed;
@@ -225,22 +225,24 @@ impl Keyspace {
         let limits = self.limits;
         let mut unused = Effects::default();
 
-        match self.entry(db, key)?.value {
-            Value::Hash(_) => {
+        match self.entry_ref(db, key)?.value() {
+            ValueRef::Hash(_) => {
                 self.change_hash(db, key, |hash| Some(hash.set_field(name, old, &limits)))?;
                 Some(())
             }
-            Value::Set(_) => self.update_set_member(db, key, name, old.is_some(), &mut unused),
-            Value::ZSet(_) => {
+            ValueRef::Set(_) => self.update_set_member(db, key, name, old.is_some(), &mut unused),
+            ValueRef::ZSet(_) => {
                 let score = old.and_then(|score| score.try_into().ok());
                 self.update_zset_member(db, key, name, score.map(f64::from_le_bytes), &mut unused)
             }
-            _ => self.change_list(db, key, |list, limits| {
+            ValueRef::List(_) => self.change_list(db, key, |list, limits| {
                 let (index, label) = name.split_first_chunk()?;
                 let label = Label::from_le_bytes(label.try_into().ok()?);
                 list.insert(u64::from_le_bytes(*index) as usize, label, old?, limits);
                 Some(())
             }),
+            // These types have undo steps of their own.
+            ValueRef::Str(_) | ValueRef::Module(_) | ValueRef::Stream(_) => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::compact::table::CompactTable;
 use crate::keys::Layout;
 use crate::types::Small;
 use crate::value::Entry;
-use crate::{Db, Keyspace, digest};
+use crate::{ClassicEntry, Db, Keyspace, digest};
 
 /// All keys of one database, with their digest and memory usage.
 pub(crate) struct Contents {
@@ -37,10 +37,15 @@ impl Contents {
 impl Keyspace {
     /// Inserts an entry whose key is absent.
     pub(super) fn put_entry(&mut self, db: u32, entry: Box<Entry>) {
-        self.reindex_hash(db, &entry.key, None, entry.value.earliest_field_expiry());
+        self.reindex_hash(
+            db,
+            &entry.key,
+            None,
+            entry.value.view().earliest_field_expiry(),
+        );
         let totals = &mut self.dbs[db as usize];
         self.change_log.record_key(totals.slot, &entry);
-        totals.digest = totals.digest.wrapping_add(digest::key(&entry));
+        totals.digest = totals.digest.wrapping_add(digest::key(entry.view()));
         totals.generations += usize::from(entry.value.generation().is_some());
 
         let hash = self.seed.hash(&entry.key);
@@ -52,6 +57,7 @@ impl Keyspace {
             Layout::Classic => {
                 totals.bytes += entry.bytes();
                 totals.move_expiry(&entry.key, 0, entry.expire_at);
+                let entry = Box::new(ClassicEntry::from_current(*entry));
                 totals.table.insert_new(hash, entry, &self.seed);
             }
         }
@@ -71,14 +77,14 @@ impl Keyspace {
                 let entry = totals.table.remove(hash, key)?;
                 totals.bytes -= entry.bytes();
                 totals.move_expiry(key, entry.expire_at, 0);
-                entry
+                Box::new(entry.into_current())
             }
         };
 
         self.change_log.record_key(totals.slot, &entry);
-        totals.digest = totals.digest.wrapping_sub(digest::key(&entry));
+        totals.digest = totals.digest.wrapping_sub(digest::key(entry.view()));
         totals.generations -= usize::from(entry.value.generation().is_some());
-        self.reindex_hash(db, key, entry.value.earliest_field_expiry(), None);
+        self.reindex_hash(db, key, entry.value.view().earliest_field_expiry(), None);
         Some(entry)
     }
 
@@ -96,10 +102,10 @@ impl Keyspace {
         let edit = |entry: &mut Entry| {
             // SET and its undo step change a value's type, so either state may be indexed.
             self.change_log.record_key(totals.slot, entry);
-            *sum = sum.wrapping_sub(digest::key(entry));
+            *sum = sum.wrapping_sub(digest::key(entry.view()));
             let result = edit(entry);
             self.change_log.record_key(totals.slot, entry);
-            *sum = sum.wrapping_add(digest::key(entry));
+            *sum = sum.wrapping_add(digest::key(entry.view()));
             result
         };
 
@@ -113,7 +119,7 @@ impl Keyspace {
                 let entry = totals.table.find_mut(self.seed.hash(key), key)?;
                 let old_expiry = entry.expire_at;
                 totals.bytes -= entry.bytes();
-                let result = edit(entry);
+                let result = entry.edit(edit);
                 totals.bytes += entry.bytes();
 
                 let expire_at = entry.expire_at;

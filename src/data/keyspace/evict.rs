@@ -22,7 +22,7 @@ use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
 use crate::types::Small;
 
 use self::s3fifo::S3Fifo;
-use super::{Db, Entry, Keyspace, Layout};
+use super::{ClassicEntry, Db, Keys, Keyspace, Layout};
 
 pub use estimator::Estimate;
 pub use usage::*;
@@ -254,9 +254,12 @@ impl Keyspace {
         // Look every key up again, because it may have been used or deleted since it entered the
         // pool.
         let idle = |(db, key): &(u32, Small)| {
-            let entry = self.entry(*db, key.as_bytes())?;
-            let idle = self.usage.ranking(settings, now_ms).idleness(entry.access);
-            (!volatile || entry.expire_at != 0).then_some(idle)
+            let entry = self.key(*db, key.as_bytes())?;
+            let idle = self
+                .usage
+                .ranking(settings, now_ms)
+                .idleness(entry.access());
+            (!volatile || entry.expire_at() != 0).then_some(idle)
         };
         let mut keys: Vec<(u32, (u32, Small))> = keys
             .into_iter()
@@ -306,7 +309,7 @@ impl Keyspace {
     }
 
     /// Returns a random key of a database. If `volatile` is set, only keys with a TTL are eligible.
-    fn sample_entry(&self, db: u32, volatile: bool, rng: &mut impl Rng) -> Option<&Entry> {
+    fn sample_entry(&self, db: u32, volatile: bool, rng: &mut impl Rng) -> Option<&ClassicEntry> {
         let db = self.classic(db);
         if !volatile {
             return db.table.random(rng).map(|e| &**e);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::mutation::Mutation;
 use crate::types::Small;
-use crate::{Diverged, Effects, Keys, Keyspace, Mutate, Value};
+use crate::{Diverged, Effects, Keys, Keyspace, Mutate};
 
 /// The hashes of one database that have expiring fields, soonest first.
 pub(super) type Hashes = BTreeSet<(u64, Small)>;
@@ -88,10 +88,10 @@ impl Keyspace {
         let keys: Vec<Small> = keys.cloned().collect();
 
         for key in &keys {
-            let Some(Value::Hash(hash)) = self.entry(db, key).map(|entry| &entry.value) else {
+            let Some(hash) = self.entry_ref(db, key).and_then(|e| e.value().as_hash()) else {
                 continue;
             };
-            let fields = hash.data.iter_with_expiry().filter(|(_, _, at)| *at != 0);
+            let fields = hash.iter_with_expiry().filter(|(_, _, at)| *at != 0);
             let mut fields: Vec<(u64, Small)> = fields.map(|(f, _, at)| (at, f.into())).collect();
             // Shift the latest times first. Changing the earliest time in a hash bucket makes the
             // hash's expiry index rescan that bucket.

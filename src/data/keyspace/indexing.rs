@@ -8,11 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::modules::AsModule;
 use crate::mutation::Mutation;
 use crate::system::Table;
 use crate::types::{Hash, Small};
-use crate::value::{Entry, Value};
+use crate::value::{Entry, ValueRef};
 use crate::{Keys, Keyspace, SystemTables};
 
 /// Names without their slot, and values.
@@ -52,8 +51,7 @@ impl ChangeLog {
     }
 
     fn record_if_watched(&mut self, slot: u32, entry: &Entry) {
-        let is_document =
-            matches!(entry.value, Value::Hash(_)) || entry.value.module_value().is_some();
+        let is_document = matches!(entry.value.view(), ValueRef::Hash(_) | ValueRef::Module(_));
         let is_repeated = matches!(
             self.changes.last(),
             Some((last_slot, Change::Key(key))) if *last_slot == slot && *key == entry.key

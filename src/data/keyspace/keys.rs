@@ -5,17 +5,18 @@
 //! [`Db::table`](crate::Db) and `Db::expires`, and only the constructors of the released Rust API
 //! choose it. Code outside this crate reads through [`Keys`], which hides the difference.
 
-use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use rand::RngCore;
+
+use pontoon_module::ValueType;
 
 use crate::compact::record::Record;
 use crate::compact::slab;
 use crate::compact::table::Handle;
 use crate::compact::times::Times;
 use crate::types::{Place, Seed, Small, Str, View};
-use crate::value::{Entry, TABLE_SLOT_BYTES, Value};
+use crate::value::{Entry, EntryRef, TABLE_SLOT_BYTES, ValueRef};
 use crate::{Keyspace, field_expiry};
 
 /// How keys are stored in memory. The store's rows, the digests and SCAN cursors are the same in
@@ -44,7 +45,7 @@ pub enum Position {
 /// A reference to a stored key and its value: either a full entry or a packed record.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyRef<'a> {
-    Entry(&'a Entry),
+    Entry(EntryRef<'a>),
     Record(Record<'a>),
 }
 
@@ -52,7 +53,7 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn name(&self) -> &'a [u8] {
         match self {
-            KeyRef::Entry(entry) => &entry.key,
+            KeyRef::Entry(entry) => entry.key(),
             KeyRef::Record(record) => record.key,
         }
     }
@@ -61,7 +62,7 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn expire_at(&self) -> u64 {
         match self {
-            KeyRef::Entry(entry) => entry.expire_at,
+            KeyRef::Entry(entry) => entry.expire_at(),
             KeyRef::Record(record) => record.expire_at,
         }
     }
@@ -69,12 +70,12 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn access(&self) -> u32 {
         match self {
-            KeyRef::Entry(entry) => entry.access,
+            KeyRef::Entry(entry) => entry.access(),
             KeyRef::Record(record) => record.access,
         }
     }
 
-    /// See [`Entry::expired`].
+    /// See [`EntryRef::expired`].
     #[inline]
     pub fn expired(&self, now_ms: u64) -> bool {
         match self {
@@ -83,12 +84,12 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// See [`Value::earliest_field_expiry`]. Returns `None` for a packed record, because a hash
+    /// See [`ValueRef::earliest_field_expiry`]. Returns `None` for a packed record, because a hash
     /// with expiring fields is never packed.
     #[inline]
     pub fn earliest_field_expiry(&self) -> Option<u64> {
         match self {
-            KeyRef::Entry(entry) => entry.value.earliest_field_expiry(),
+            KeyRef::Entry(entry) => entry.value().earliest_field_expiry(),
             KeyRef::Record(_) => None,
         }
     }
@@ -96,7 +97,7 @@ impl<'a> KeyRef<'a> {
     /// Returns the type name that the TYPE command reports.
     pub fn type_name(&self) -> &'static str {
         match self {
-            KeyRef::Entry(entry) => entry.value.type_name(),
+            KeyRef::Entry(entry) => entry.value().type_name(),
             KeyRef::Record(record) => record.type_name(),
         }
     }
@@ -105,7 +106,7 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn string(&self) -> Option<View<'a>> {
         match self {
-            KeyRef::Entry(entry) => entry.value.as_str().map(Str::as_bytes),
+            KeyRef::Entry(entry) => entry.value().as_str().map(Str::as_bytes),
             KeyRef::Record(record) => record.string().map(View::Bytes),
         }
     }
@@ -113,22 +114,40 @@ impl<'a> KeyRef<'a> {
     /// The length of a string or of a module's value.
     pub(crate) fn byte_len(&self) -> Option<usize> {
         match self {
-            KeyRef::Entry(entry) => entry.value.byte_string().map(Str::len),
+            KeyRef::Entry(entry) => entry.value().byte_string().map(|bytes| bytes.len()),
             KeyRef::Record(record) => record.string().map(<[u8]>::len),
         }
     }
 
-    pub fn to_entry(self) -> Cow<'a, Entry> {
+    /// Returns the type and all bytes of a module's value, or `None` for one of Redis's own types.
+    #[inline]
+    pub fn module_value(self) -> Option<(ValueType, &'a [u8])> {
         match self {
-            KeyRef::Entry(entry) => Cow::Borrowed(entry),
-            KeyRef::Record(record) => Cow::Owned(record.unpack()),
+            KeyRef::Entry(entry) => entry.value().module_value(),
+            KeyRef::Record(_) => None,
         }
     }
 
-    /// See [`Value::row_generations`].
+    /// Calls `read` with the key's entry. A packed record is unpacked for the duration of the call.
+    pub fn with_entry<R>(self, read: impl FnOnce(EntryRef<'_>) -> R) -> R {
+        match self {
+            KeyRef::Entry(entry) => read(entry),
+            KeyRef::Record(record) => read(record.unpack().view()),
+        }
+    }
+
+    /// Copies the key with all its elements.
+    pub fn to_entry(self) -> Entry {
+        match self {
+            KeyRef::Entry(entry) => entry.to_entry(),
+            KeyRef::Record(record) => record.unpack(),
+        }
+    }
+
+    /// See [`EntryRef::row_generations`].
     pub(crate) fn row_generations(self) -> impl Iterator<Item = u64> + use<> {
         let (of_entry, of_record) = match self {
-            KeyRef::Entry(entry) => (Some(entry.value.row_generations()), None),
+            KeyRef::Entry(entry) => (Some(entry.row_generations()), None),
             KeyRef::Record(record) => (None, record.generation()),
         };
         of_entry.into_iter().flatten().chain(of_record)
@@ -147,7 +166,7 @@ impl<'a> KeyRef<'a> {
         let expiry = usize::from(self.expire_at() != 0) * Times::BYTES_PER_KEY;
         let stored = match self {
             KeyRef::Record(record) => slab::slot_len(record.encoded_len()),
-            KeyRef::Entry(entry) => entry.bytes() as usize - TABLE_SLOT_BYTES + index_bytes(entry),
+            KeyRef::Entry(entry) => entry.bytes() as usize - TABLE_SLOT_BYTES + index_bytes(*entry),
         };
         (stored + expiry) as u64
     }
@@ -164,12 +183,10 @@ impl<'a> KeyRef<'a> {
 
 /// Returns the bytes of memory that [`Entry::bytes`] omits: a hash's item in the field expiry
 /// index, or the overhead of a stream's B-trees.
-fn index_bytes(entry: &Entry) -> usize {
-    match &entry.value {
-        Value::Hash(hash) if hash.data.expiring() > 0 => {
-            field_expiry::index_entry_bytes(&entry.key)
-        }
-        Value::Stream(stream) => stream.data.index_bytes(),
+fn index_bytes(entry: EntryRef<'_>) -> usize {
+    match entry.value() {
+        ValueRef::Hash(hash) if hash.expiring() > 0 => field_expiry::index_entry_bytes(entry.key()),
+        ValueRef::Stream(stream) => stream.index_bytes(),
         _ => 0,
     }
 }
@@ -205,10 +222,13 @@ pub trait Keys {
     /// Looks up a key, even if it has expired.
     fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>>;
 
-    /// Returns the key at `position` as an [`Entry`]. A packed record is unpacked into a copy that
+    /// Returns the key at `position` as an entry. A packed record is unpacked into a copy that
     /// is kept until the next change or [`Keys::drop_unpacked`], so a loop over many keys should
-    /// use [`KeyRef::to_entry`] instead.
-    fn unpack(&self, db: u32, position: Position) -> &Entry;
+    /// use [`KeyRef::with_entry`] instead.
+    fn unpack(&self, db: u32, position: Position) -> EntryRef<'_>;
+
+    /// Looks up a key, even if it has expired, and unpacks it as [`Keys::unpack`] does.
+    fn entry_ref(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>>;
 
     fn drop_unpacked(&mut self);
 
@@ -282,7 +302,7 @@ impl Keys for Keyspace {
     fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
         match position {
             Position::Compact(handle) => self.compact.tables()[db as usize].at(handle),
-            Position::Classic(place) => KeyRef::Entry(self.classic(db).table.at(place)),
+            Position::Classic(place) => KeyRef::Entry(self.classic(db).table.at(place).view()),
         }
     }
 
@@ -292,11 +312,15 @@ impl Keys for Keyspace {
     }
 
     #[inline]
-    fn unpack(&self, db: u32, position: Position) -> &Entry {
+    fn unpack(&self, db: u32, position: Position) -> EntryRef<'_> {
         match position {
             Position::Compact(handle) => self.compact.entry(db, handle),
-            Position::Classic(place) => self.classic(db).table.at(place),
+            Position::Classic(place) => self.classic(db).table.at(place).view(),
         }
+    }
+
+    fn entry_ref(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+        Some(self.unpack(db, self.locate(db, key)?))
     }
 
     #[inline]
@@ -343,21 +367,27 @@ impl Keys for Keyspace {
     fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>> {
         let compact = self.compact.table(db).into_iter().flat_map(|t| t.iter());
         let classic = self.classic(db).table.iter();
-        compact.chain(classic.map(|entry| KeyRef::Entry(entry)))
+        compact.chain(classic.map(|entry| KeyRef::Entry(entry.view())))
     }
 
     fn scan(&self, db: u32, cursor: u64, count: usize, mut visit: impl FnMut(KeyRef<'_>)) -> u64 {
         let classic = &self.classic(db).table;
         match self.compact.table(db) {
             Some(table) => table.scan(&self.seed, cursor, count, visit),
-            None => classic.scan(&self.seed, cursor, count, |e| visit(KeyRef::Entry(e))),
+            None => classic.scan(&self.seed, cursor, count, |e| {
+                visit(KeyRef::Entry(e.view()))
+            }),
         }
     }
 
     fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
         match self.compact.table(db) {
             Some(table) => table.random(rng),
-            None => self.classic(db).table.random(rng).map(|e| KeyRef::Entry(e)),
+            None => self
+                .classic(db)
+                .table
+                .random(rng)
+                .map(|e| KeyRef::Entry(e.view())),
         }
     }
 

@@ -90,7 +90,7 @@ impl Garbage {
 
 /// Returns 1 if the value is large enough to count as a lazily freed object, and otherwise 0.
 pub(super) fn count_lazy_objects(entry: &Entry) -> u64 {
-    u64::from(entry.value.elements() > LAZYFREE_THRESHOLD)
+    u64::from(entry.value.view().elements() > LAZYFREE_THRESHOLD)
 }
 
 /// The counters `lazyfree_pending_objects` and `lazyfreed_objects` of INFO.

@@ -4,7 +4,7 @@
 //! Invariant: every change goes through [`Mutate::mutate`]; commands only read. The primary and
 //! its standbys therefore run the same code, and equal mutations produce equal data, digests and
 //! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
-//! the cluster time ([`Entry::expired`]).
+//! the cluster time ([`EntryRef::expired`]).
 
 pub mod apply;
 pub mod clock_offset;
@@ -51,7 +51,8 @@ use pontoon_common::write_batch::WriteBatch;
 use pontoon_resp::number::parse_u64;
 
 use crate::compact::Compact;
-use crate::types::{Keyed, Limits, Seed, Small, Table};
+use crate::compat::value::Entry as ClassicEntry;
+use crate::types::{Limits, Seed, Small, Table};
 use crate::undo::Undo;
 
 pub use apply::{Diverged, Mutate};
@@ -61,7 +62,7 @@ pub use lazyfree::{Freed, Garbage};
 pub use sequence::Sequence;
 pub use system::{System, SystemTables};
 pub use undo::Undos;
-pub use value::{Coll, Entry, Value};
+pub use value::{Coll, Entry, EntryRef, Value, ValueRef};
 
 /// The key in database 0 in which `pontoon import` saves its progress. The server treats it like
 /// any other key.
@@ -116,8 +117,8 @@ impl Effects {
 
 /// One database. In the compact layout `table` and `expires` stay empty; see [`keys`].
 pub struct Db {
-    /// Keys in hash order.
-    pub table: Table<Box<Entry>>,
+    /// Keys in hash order. This field is released, so it holds the released form of an entry.
+    pub table: Table<Box<ClassicEntry>>,
     /// The keys that expire, soonest first.
     pub expires: BTreeSet<(u64, Small)>,
     /// Sum of the keys' digests, wrapping.
@@ -185,12 +186,6 @@ pub struct Keyspace {
     /// In the compact layout, one table for each of `dbs`.
     compact: Compact,
     change_log: indexing::ChangeLog,
-}
-
-impl Keyed for Box<Entry> {
-    fn key(&self) -> &[u8] {
-        self.key.as_bytes()
-    }
 }
 
 /// Creates an empty data set. The `databases` setting can override the number of databases.
@@ -271,11 +266,6 @@ impl Keyspace {
         self.dbs.get(db as usize).unwrap_or(&self.empty_db)
     }
 
-    /// Returns the entry of a key, even if it has expired.
-    pub fn entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
-        Some(self.unpack(db, self.locate(db, key)?))
-    }
-
     /// Whether a running import has suspended key expiry. In that case a key is deleted only when
     /// it expires on the server that is being imported.
     pub fn imports(&self, now_ms: u64) -> bool {
@@ -306,10 +296,10 @@ impl Keyspace {
         let table = &self.classic(db).table;
         let places = table.guess(hashes);
         for place in &places {
-            pontoon_common::prefetch::prefetch::<Entry>(table.at(*place));
+            pontoon_common::prefetch::prefetch::<ClassicEntry>(table.at(*place));
         }
         for place in &places {
-            if let Value::Str(value) = &table.at(*place).value {
+            if let Some(value) = table.at(*place).value.as_str() {
                 value.prefetch();
             }
         }

@@ -337,10 +337,8 @@ impl Coll<List> {
         Edit::ListRelabelled { from, old }
     }
 
-    pub(super) fn put_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
-        for (label, value) in self.data.labelled_from(range.start).take(range.len()) {
-            rows::put_labelled(self.generation, label, value, rows);
-        }
+    fn put_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
+        put_range(self.generation, &self.data, range, rows);
     }
 
     fn delete_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
@@ -352,6 +350,13 @@ impl Coll<List> {
         for label in self.data.labels_from(range.start).take(range.len()) {
             rows::delete_labelled(self.generation, label, rows);
         }
+    }
+}
+
+/// Writes the rows of a range of elements.
+pub(super) fn put_range(generation: u64, list: &List, range: Range<usize>, rows: &mut WriteBatch) {
+    for (label, value) in list.labelled_from(range.start).take(range.len()) {
+        rows::put_labelled(generation, label, value, rows);
     }
 }
 

@@ -17,7 +17,8 @@ use pontoon_common::limits::DATABASES_MAX;
 use super::deltas::{DELTA, KeyDeltas};
 use super::rows::{self, Kind};
 use super::value::{Coll, Entry, Value};
-use super::{Keyspace, Layout, digest, lists, streams, strings};
+use super::{ClassicEntry, Keyspace, Layout, digest, lists, streams, strings};
+use crate::modules::ModuleValue;
 use crate::types::hash_table::{self, Table};
 use crate::types::{Hash, Limits, List, Seed, Set, Small, Str, Stream, ZSet};
 
@@ -53,7 +54,7 @@ pub struct Part {
 /// element rows, so they are complete as soon as they are read.
 struct Strings {
     /// The entries and their hashes, partitioned by [`Table::part`].
-    items: Vec<Vec<(u64, Box<Entry>)>>,
+    items: Vec<Vec<(u64, Box<ClassicEntry>)>>,
     expires: Vec<(u64, Small)>,
     digest: u128,
     bytes: u64,
@@ -71,13 +72,15 @@ impl Default for Strings {
 }
 
 impl Strings {
-    fn add(&mut self, hash: u64, entry: Box<Entry>) {
-        self.digest = self.digest.wrapping_add(digest::key(&entry));
+    fn add(&mut self, hash: u64, entry: Entry) {
+        self.digest = self.digest.wrapping_add(digest::key(entry.view()));
         self.bytes += entry.bytes();
         if entry.expire_at != 0 {
             self.expires.push((entry.expire_at, entry.key.clone()));
         }
-        self.items[Table::<Box<Entry>>::part(hash)].push((hash, entry));
+
+        let entry = Box::new(ClassicEntry::from_current(entry));
+        self.items[Table::<Box<ClassicEntry>>::part(hash)].push((hash, entry));
     }
 
     fn append(&mut self, other: Strings) {
@@ -131,9 +134,9 @@ impl Part {
             }
             Some(&rows::KEY) if key.len() >= 5 => {
                 let slot = u32::from_be_bytes([key[1], key[2], key[3], key[4]]);
-                let entry = Box::new(empty_entry(key, value, access)?);
+                let entry = empty_entry(key, value, access)?;
                 match entry.value.generation() {
-                    Some(_) => self.collections.push((slot, entry)),
+                    Some(_) => self.collections.push((slot, Box::new(entry))),
                     None => {
                         let hash = self.seed.hash(entry.key.as_bytes());
                         self.strings.entry(slot).or_default().add(hash, entry);
@@ -289,7 +292,7 @@ pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Resul
 
     for (_, (db, mut entry)) in collections {
         background::step();
-        digest::resum(&mut entry.value);
+        entry.value.recompute_sum();
         keyspace.put_entry(db, entry);
     }
 
@@ -316,19 +319,19 @@ fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
         .zip(rows::read_key(value))
         .ok_or_else(|| malformed(key))?;
 
-    let is_module = rows::holds_module_value(value);
+    let zeros = |len: u64| match u32::try_from(len) {
+        Ok(len) => Ok(vec![0; len as usize]),
+        Err(_) => Err(malformed(key)),
+    };
     let value = match kind {
-        Kind::Str(s) if is_module => Value::Str(Str::module(s.to_vec())),
-        Kind::Str(s) => Value::Str(Str::new(s)),
+        Kind::Str(bytes) => Value::Str(Str::new(bytes)),
         Kind::Long { generation, len } => {
-            let len = u32::try_from(len).map_err(|_| malformed(key))?;
-            let zeros = vec![0; len as usize];
-            let string = if is_module {
-                Str::module(zeros)
-            } else {
-                Str::buffer(zeros)
-            };
-            Value::Long(Box::new(Coll::new(generation, string)))
+            Value::Long(Box::new(Coll::new(generation, Str::buffer(zeros(len)?))))
+        }
+        Kind::Module(bytes) => Value::Module(ModuleValue::new(bytes.to_vec())),
+        Kind::LongModule { generation, len } => {
+            let module = ModuleValue::new(zeros(len)?);
+            Value::LongModule(Box::new(Coll::new(generation, module)))
         }
         Kind::List(generation) => Value::List(Box::new(Coll::new(generation, List::new()))),
         Kind::Set(generation) => Value::Set(Box::new(Coll::new(generation, Set::new()))),
@@ -366,8 +369,9 @@ fn add_element_row(
             c.data.set_expiry(name, rows::read_field_expiry(value)?)?;
         }
         _ if generation & rows::EXPIRY_BIT != 0 => return None,
-        Value::Str(_) => {}
+        Value::Str(_) | Value::Module(_) => {}
         Value::Long(c) => strings::load_row(&mut c.data, name, value)?,
+        Value::LongModule(c) => strings::load_row(&mut c.data, name, value)?,
         Value::List(c) => lists::load_row(&mut c.data, name, value, limits)?,
         Value::Set(c) => {
             c.data.insert(name, limits);

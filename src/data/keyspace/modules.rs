@@ -1,50 +1,92 @@
 //! The values of built-in modules: JSON documents and Bloom filters.
 //!
-//! Such a value is a byte string with a mark that hides it from the string commands. It is patched,
-//! stored and undone by the code for strings. The log and the store give it type numbers of its own.
+//! Such a value is a byte string whose format belongs to its module. The code for strings patches,
+//! stores and undoes it, through [`ByteString`].
 //!
-//! Invariants: the first byte of a marked string is a [`ValueType`]. It is never packed as a record.
+//! Invariants: the first byte of a stored value is a [`ValueType`]. It is never packed as a record.
 
 use pontoon_module::ValueType;
 
-use crate::types::{Small, Str};
-use crate::value::{Entry, STR_ROW_MAX, Value};
-use crate::{Effects, KeyRef, Keys, Keyspace};
+use crate::strings::ByteString;
+use crate::types::{Small, View, alloc_size};
+use crate::value::{Coll, Entry, Value};
+use crate::{Effects, Keys, Keyspace};
 
-/// Marks `value` as a module's value.
-pub fn wrap(value: Vec<u8>) -> Str {
-    Str::module(value)
-}
+/// A JSON document or a Bloom filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ModuleValue(Box<[u8]>);
 
-/// Something that may hold a module's value.
-pub trait AsModule<'a> {
-    /// Returns the value's type and all its bytes, or `None` for one of Redis's own types.
-    fn module_value(self) -> Option<(ValueType, &'a [u8])>;
-}
+impl ModuleValue {
+    pub fn new(bytes: Vec<u8>) -> Self {
+        ModuleValue(bytes.into())
+    }
 
-impl<'a> AsModule<'a> for &'a Str {
     #[inline]
-    fn module_value(self) -> Option<(ValueType, &'a [u8])> {
-        let bytes = self.module_bytes()?;
-        Some((ValueType::of(bytes)?, bytes))
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Returns the value's type and all its bytes, or `None` if the type is unknown.
+    #[inline]
+    pub fn typed(&self) -> Option<(ValueType, &[u8])> {
+        Some((ValueType::of(&self.0)?, &self.0))
+    }
+
+    pub(crate) fn type_name(&self) -> &'static str {
+        ValueType::of(&self.0).map_or("string", ValueType::name)
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        alloc_size(self.0.len())
+    }
+
+    /// Pads the value with zeros, or shortens it. It keeps no spare capacity: the allocator moves a
+    /// block only when its size class changes, and those grow geometrically.
+    fn resize(&mut self, len: usize) {
+        let mut bytes = std::mem::take(&mut self.0).into_vec();
+        bytes.reserve_exact(len.saturating_sub(bytes.len()));
+        bytes.resize(len, 0);
+        self.0 = bytes.into();
     }
 }
 
-impl<'a> AsModule<'a> for &'a Value {
-    #[inline]
-    fn module_value(self) -> Option<(ValueType, &'a [u8])> {
-        self.byte_string()?.module_value()
+impl ByteString for ModuleValue {
+    fn from_bytes(bytes: &[u8]) -> Self {
+        ModuleValue(bytes.into())
     }
-}
 
-impl<'a> AsModule<'a> for KeyRef<'a> {
-    #[inline]
-    fn module_value(self) -> Option<(ValueType, &'a [u8])> {
-        match self {
-            KeyRef::Entry(entry) => entry.value.module_value(),
-            KeyRef::Record(_) => None,
+    fn into_short(self) -> Value {
+        Value::Module(self)
+    }
+
+    fn into_long(long: Box<Coll<Self>>) -> Value {
+        Value::LongModule(long)
+    }
+
+    fn bytes(&self) -> View<'_> {
+        View::Bytes(&self.0)
+    }
+
+    fn set_range(&mut self, offset: usize, bytes: &[u8]) {
+        let end = offset + bytes.len();
+        if end > self.0.len() {
+            self.resize(end);
+        }
+        self.0[offset..end].copy_from_slice(bytes);
+    }
+
+    fn truncate(&mut self, len: usize) {
+        if len < self.0.len() {
+            self.resize(len);
         }
     }
+
+    /// Modules are no older than digests by piece.
+    fn is_digested_by_piece(&self) -> bool {
+        true
+    }
+
+    fn set_digested_by_piece(&mut self) {}
 }
 
 impl Keyspace {
@@ -57,19 +99,13 @@ impl Keyspace {
         effects: &mut Effects,
     ) -> Option<()> {
         ValueType::of(bytes)?;
-        let string = Str::module(bytes.to_vec());
-        let value = if bytes.len() <= STR_ROW_MAX {
-            Value::Str(string)
-        } else {
-            self.new_long_string(string, 0)
-        };
-
         let entry = Box::new(Entry {
             key: Small::new(key),
-            value,
+            value: self.new_byte_string(ModuleValue::from_bytes(bytes), 0),
             expire_at: self.key(db, key).map_or(0, |old| old.expire_at()),
             access: effects.access,
         });
+
         let old = self.replace_entry(db, entry, effects);
         Self::retire_entry(db, key, old, effects);
         self.delete_deltas(db, key, effects);

@@ -27,8 +27,9 @@ const READ_LEN_MAX: usize = 64 * 1024;
 /// string, which has no element rows.
 pub fn generation_of(kind: &Kind<'_>) -> Option<u64> {
     match *kind {
-        Kind::Str(_) => None,
+        Kind::Str(_) | Kind::Module(_) => None,
         Kind::Long { generation, .. }
+        | Kind::LongModule { generation, .. }
         | Kind::List(generation)
         | Kind::Set(generation)
         | Kind::Hash(generation)

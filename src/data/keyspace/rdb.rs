@@ -32,7 +32,9 @@ mod value;
 
 pub use dialect::Dialect;
 pub use file::{Item, Reader, Record, Unsupported, Writer, is_rdb};
-pub use value::{Value, ValueRef};
+pub use value::Value;
+
+pub use crate::value::ValueRef;
 
 /// The RDB version of Redis 7.2, the last that Redis and Valkey have in common.
 pub const VERSION: u16 = 11;

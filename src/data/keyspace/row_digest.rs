@@ -126,7 +126,9 @@ impl<'a> KeyDigest<'a> {
         let (slot, name) = row.strip_prefix(&[rows::KEY])?.split_at_checked(4)?;
         let (expire_at, kind) = rows::read_key(value)?;
         let string_len = match kind {
-            Kind::Long { len, .. } => u32::try_from(len).ok()? as usize,
+            Kind::Long { len, .. } | Kind::LongModule { len, .. } => {
+                u32::try_from(len).ok()? as usize
+            }
             _ => 0,
         };
 
@@ -154,8 +156,10 @@ impl<'a> KeyDigest<'a> {
     /// Adds the key's next element row. `name` is the part of the row key after the generation.
     pub fn add_element(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let term = match self.kind {
-            Kind::Str(_) => return None,
-            Kind::Long { len, .. } => return self.add_string_row(len, name, value),
+            Kind::Str(_) | Kind::Module(_) => return None,
+            Kind::Long { len, .. } | Kind::LongModule { len, .. } => {
+                return self.add_string_row(len, name, value);
+            }
             Kind::Stream(_) => return self.add_stream_row(name, value),
             Kind::List(_) => digest::list_row(name, value)?,
             Kind::Set(_) => digest::element(&[name]),
@@ -256,12 +260,12 @@ impl<'a> KeyDigest<'a> {
         bytes.extend_from_slice(&self.expire_at.to_le_bytes());
 
         match self.kind {
-            Kind::Str(string) => {
+            Kind::Str(string) | Kind::Module(string) => {
                 bytes.push(self.type_number);
                 bytes.extend_from_slice(string);
                 return xxh3_128(&bytes);
             }
-            Kind::Long { len, .. } => {
+            Kind::Long { len, .. } | Kind::LongModule { len, .. } => {
                 if let Some(chunk) = self.string.finish() {
                     self.add_stored_chunk(len, &chunk);
                 }

@@ -25,8 +25,8 @@ use smallvec::SmallVec;
 
 use pontoon_common::write_batch::WriteBatch;
 
-use super::streams;
-use super::value::{Entry, STR_ROW_MAX, Value};
+use super::value::{ElementRows, EntryRef, STR_ROW_MAX, ValueRef};
+use super::{lists, streams};
 use crate::mutation::codec::{get_u64, put_u64};
 use crate::types::list::Label;
 
@@ -168,20 +168,35 @@ const TYPE_HASH: u8 = 4;
 const TYPE_ZSET: u8 = 5;
 const TYPE_STREAM: u8 = 6;
 /// A module's value, in the rows of a short or a long string. These exist from cluster version 3.
-pub(crate) const TYPE_MODULE: u8 = 7;
-pub(crate) const TYPE_LONG_MODULE: u8 = 8;
+const TYPE_MODULE: u8 = 7;
+const TYPE_LONG_MODULE: u8 = 8;
 
-/// Whether the value of a key's row is that of a module, which [`read_key`] reports as a string.
-pub fn holds_module_value(value: &[u8]) -> bool {
-    matches!(value, [TYPE_MODULE | TYPE_LONG_MODULE, ..])
+/// Returns the first byte of a key's row, which also identifies the type in the digest. These
+/// numbers are stored, and never reused.
+#[inline]
+pub(crate) fn type_number(entry: EntryRef<'_>) -> u8 {
+    let is_short = entry.element_rows().is_none();
+    match entry.value() {
+        ValueRef::Str(_) if is_short => TYPE_STR,
+        ValueRef::Str(_) => TYPE_LONG,
+        ValueRef::Module(_) if is_short => TYPE_MODULE,
+        ValueRef::Module(_) => TYPE_LONG_MODULE,
+        ValueRef::List(_) => TYPE_LIST,
+        ValueRef::Set(_) => TYPE_SET,
+        ValueRef::Hash(_) => TYPE_HASH,
+        ValueRef::ZSet(_) => TYPE_ZSET,
+        ValueRef::Stream(_) => TYPE_STREAM,
+    }
 }
 
-/// The type of a value, as decoded from its key's row. A short string carries its bytes. The other
-/// types carry the generation that prefixes their element rows.
+/// The type of a value, as decoded from its key's row. A short byte string carries its bytes. The
+/// other types carry the generation that prefixes their element rows.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Kind<'a> {
     Str(&'a [u8]),
     Long { generation: u64, len: u64 },
+    Module(&'a [u8]),
+    LongModule { generation: u64, len: u64 },
     List(u64),
     Set(u64),
     Hash(u64),
@@ -190,28 +205,18 @@ pub enum Kind<'a> {
 }
 
 /// Writes the row of a key.
-pub fn put_key(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
-    let key = entry.key.as_bytes();
-    rows.put_with(&[&[KEY], &slot.to_be_bytes(), key], |value| {
-        value.push(match &entry.value {
-            Value::Str(s) if s.is_module() => TYPE_MODULE,
-            Value::Long(c) if c.data.is_module() => TYPE_LONG_MODULE,
-            Value::Str(_) => TYPE_STR,
-            Value::Long(_) => TYPE_LONG,
-            Value::List(_) => TYPE_LIST,
-            Value::Set(_) => TYPE_SET,
-            Value::Hash(_) => TYPE_HASH,
-            Value::ZSet(_) => TYPE_ZSET,
-            Value::Stream(_) => TYPE_STREAM,
-        });
-        put_u64(value, entry.expire_at);
+pub fn put_key(slot: u32, entry: EntryRef<'_>, rows: &mut WriteBatch) {
+    rows.put_with(&[&[KEY], &slot.to_be_bytes(), entry.key()], |row| {
+        row.push(type_number(entry));
+        put_u64(row, entry.expire_at());
 
-        match &entry.value {
-            Value::Str(s) => value.extend_from_slice(&s.as_bytes()),
-            other => put_u64(value, other.generation().unwrap_or(0)),
-        }
-        if let Value::Long(c) = &entry.value {
-            put_u64(value, c.data.len() as u64);
+        let bytes = entry.value().byte_string();
+        let Some(elements) = entry.element_rows() else {
+            return row.extend_from_slice(bytes.as_deref().unwrap_or_default());
+        };
+        put_u64(row, elements.generation);
+        if let Some(bytes) = bytes {
+            put_u64(row, bytes.len() as u64);
         }
     });
 }
@@ -252,13 +257,19 @@ pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
     let (&kind, tail) = value.split_first()?;
     value = tail;
     let expire_at = get_u64(&mut value).ok()?;
-    if kind == TYPE_STR || kind == TYPE_MODULE {
-        return Some((expire_at, Kind::Str(value)));
+    match kind {
+        TYPE_STR => return Some((expire_at, Kind::Str(value))),
+        TYPE_MODULE => return Some((expire_at, Kind::Module(value))),
+        _ => {}
     }
 
     let generation = get_u64(&mut value).ok()?;
     let kind = match kind {
-        TYPE_LONG | TYPE_LONG_MODULE => Kind::Long {
+        TYPE_LONG => Kind::Long {
+            generation,
+            len: get_u64(&mut value).ok()?,
+        },
+        TYPE_LONG_MODULE => Kind::LongModule {
             generation,
             len: get_u64(&mut value).ok()?,
         },
@@ -301,39 +312,47 @@ pub(crate) fn trimmed_len(mut chunk: &[u8]) -> usize {
 }
 
 /// Writes the rows of a key and of all its elements.
-pub fn put_all(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
+pub fn put_all(slot: u32, entry: EntryRef<'_>, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
-    match &entry.value {
-        Value::Str(_) => {}
-        Value::Long(c) => {
-            if c.data.is_digested_by_piece() {
-                put_element(c.generation, &[], &[], rows);
+    let Some(ElementRows { generation, .. }) = entry.element_rows() else {
+        return;
+    };
+
+    match entry.value() {
+        ValueRef::Str(string) => {
+            if string.is_digested_by_piece() {
+                put_element(generation, &[], &[], rows);
             }
-            match c.data.shared() {
-                Some(bytes) => share_chunks(c.generation, bytes, rows),
-                None => put_chunks(c.generation, &c.data.as_bytes(), 0, c.data.len(), rows),
-            }
-        }
-        Value::List(c) => c.put_rows(0..c.data.len(), rows),
-        Value::Set(c) => {
-            for member in c.data.iter() {
-                put_element(c.generation, &member, &[], rows);
+            match string.shared() {
+                Some(bytes) => share_chunks(generation, bytes, rows),
+                None => put_chunks(generation, &string.as_bytes(), 0, string.len(), rows),
             }
         }
-        Value::Hash(c) => {
-            for (field, value, at) in c.data.iter_with_expiry() {
-                put_element(c.generation, field, value, rows);
+        ValueRef::Module(module) => {
+            let bytes = module.as_bytes();
+            put_element(generation, &[], &[], rows);
+            put_chunks(generation, bytes, 0, bytes.len(), rows);
+        }
+        ValueRef::List(list) => lists::put_range(generation, list, 0..list.len(), rows),
+        ValueRef::Set(set) => {
+            for member in set.iter() {
+                put_element(generation, &member, &[], rows);
+            }
+        }
+        ValueRef::Hash(hash) => {
+            for (field, value, at) in hash.iter_with_expiry() {
+                put_element(generation, field, value, rows);
                 if at != 0 {
-                    put_field_expiry(c.generation, field, at, rows);
+                    put_field_expiry(generation, field, at, rows);
                 }
             }
         }
-        Value::ZSet(c) => {
-            for (member, score) in c.data.iter() {
+        ValueRef::ZSet(zset) => {
+            for (member, score) in zset.iter() {
                 let score = score.to_bits().to_be_bytes();
-                put_element(c.generation, member, &score, rows);
+                put_element(generation, member, &score, rows);
             }
         }
-        Value::Stream(c) => streams::put_all(c, rows),
+        ValueRef::Stream(stream) => streams::put_all(generation, stream, rows),
     }
 }

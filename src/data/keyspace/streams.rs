@@ -188,13 +188,13 @@ fn for_each_group_row(stream: &Stream, mut visit: impl FnMut(&[u8], Vec<u8>)) {
 }
 
 /// Writes all rows of a stream.
-pub(super) fn put_all(stream: &Coll<Stream>, rows: &mut WriteBatch) {
-    put_header(stream.generation, stream.data.header, rows);
-    for (id, fields) in stream.data.iter() {
-        put_entry(stream.generation, id, 0, fields, rows);
+pub(super) fn put_all(generation: u64, stream: &Stream, rows: &mut WriteBatch) {
+    put_header(generation, stream.header, rows);
+    for (id, fields) in stream.iter() {
+        put_entry(generation, id, 0, fields, rows);
     }
-    for_each_group_row(&stream.data, |name, value| {
-        put_element(stream.generation, name, &value, rows);
+    for_each_group_row(stream, |name, value| {
+        put_element(generation, name, &value, rows);
     });
 }
 

@@ -21,7 +21,7 @@ use pontoon_common::write_batch::WriteBatch;
 use super::undo::Undo;
 use super::value::{Coll, STR_ROW_MAX, Value};
 use super::{Effects, Keys, Keyspace, deltas, digest, rows};
-use crate::types::{Small, Str};
+use crate::types::{Small, Str, View};
 
 /// The length in bytes of a *piece*, the unit in which a partial write to a string is stored and
 /// hashed for the digest.
@@ -44,10 +44,71 @@ pub(crate) fn piece(bytes: &[u8], number: usize) -> &[u8] {
     &rest[..rest.len().min(PIECE_LEN)]
 }
 
+/// A value that is stored, hashed and patched as a string: a string itself, or a module's value.
+pub(crate) trait ByteString: Sized {
+    /// Creates a value without spare capacity.
+    fn from_bytes(bytes: &[u8]) -> Self;
+
+    fn into_short(self) -> Value;
+
+    fn into_long(long: Box<Coll<Self>>) -> Value;
+
+    fn bytes(&self) -> View<'_>;
+
+    /// Writes `bytes` at `offset`, after padding a shorter value with zeros.
+    fn set_range(&mut self, offset: usize, bytes: &[u8]);
+
+    fn truncate(&mut self, len: usize);
+
+    /// Whether the digest of a long value hashes each piece separately, instead of each chunk.
+    fn is_digested_by_piece(&self) -> bool;
+
+    fn set_digested_by_piece(&mut self);
+}
+
+impl ByteString for Str {
+    fn from_bytes(bytes: &[u8]) -> Self {
+        Str::plain(bytes)
+    }
+
+    fn into_short(self) -> Value {
+        Value::Str(self)
+    }
+
+    fn into_long(long: Box<Coll<Self>>) -> Value {
+        Value::Long(long)
+    }
+
+    fn bytes(&self) -> View<'_> {
+        self.as_bytes()
+    }
+
+    fn set_range(&mut self, offset: usize, bytes: &[u8]) {
+        Str::set_range(self, offset, bytes);
+    }
+
+    fn truncate(&mut self, len: usize) {
+        Str::truncate(self, len);
+    }
+
+    fn is_digested_by_piece(&self) -> bool {
+        Str::is_digested_by_piece(self)
+    }
+
+    fn set_digested_by_piece(&mut self) {
+        Str::set_digested_by_piece(self);
+    }
+}
+
 impl Keyspace {
-    /// Turns `string` into a long string value with a new generation, and computes its digest sum.
-    /// Its first `zeros` bytes must be zero, so that hashing can skip them.
-    pub(super) fn new_long_string(&mut self, mut string: Str, zeros: usize) -> Value {
+    /// Turns `string` into a value. A long one gets a new generation and its digest sum. The first
+    /// `zeros` bytes must be zero, so that hashing can skip them.
+    pub(super) fn new_byte_string<T: ByteString>(&mut self, mut string: T, zeros: usize) -> Value {
+        let len = string.bytes().len();
+        if len <= STR_ROW_MAX {
+            return string.into_short();
+        }
+
         let mut from = 0;
         if self.has_partial_writes() {
             string.set_digested_by_piece();
@@ -55,8 +116,8 @@ impl Keyspace {
         }
 
         let mut long = Coll::new(self.new_generation(), string);
-        long.sum = digest::string_range(&long.data, from..long.data.len());
-        Value::Long(Box::new(long))
+        long.sum = digest::string_range(&long.data, from..len);
+        T::into_long(Box::new(long))
     }
 
     /// Writes `bytes` into a string at `offset`, in place. Returns `None`, with nothing changed, if
@@ -80,12 +141,9 @@ impl Keyspace {
         }
 
         let (old, delta_pieces) = self.change(db, key, |entry| {
-            let string = entry.value.byte_string()?;
+            let string = entry.value.view().byte_string()?;
             let overwritten = offset.min(old_len)..end.min(old_len);
-            let old = effects
-                .undo
-                .as_ref()
-                .map(|_| string.as_bytes()[overwritten].into());
+            let old = effects.undo.as_ref().map(|_| string[overwritten].into());
 
             // If the string grows, always store its last piece, even for an empty write. Loading
             // derives a short string's new length from that piece's delta row.
@@ -96,27 +154,26 @@ impl Keyspace {
             };
             let pieces = pieces_of(from..end);
 
-            match &mut entry.value {
-                Value::Long(long) => {
-                    long.write(offset, bytes);
-                    long.put_rows(offset..end, old_len, partial_writes, &mut effects.rows);
-                    if end <= old_len {
-                        return Some((old, None));
-                    }
+            write(&mut entry.value, offset, bytes);
+            let string = entry.value.view().byte_string()?;
+            let rows = &mut effects.rows;
+            if let Some(generation) = entry.value.generation() {
+                put_range(
+                    generation,
+                    &string,
+                    offset..end,
+                    old_len,
+                    partial_writes,
+                    rows,
+                );
+                if end <= old_len {
+                    return Some((old, None));
                 }
-                Value::Str(string) => {
-                    string.set_range(offset, bytes);
-                    let string = string.as_bytes();
-                    if partial_writes
-                        && deltas::put_pieces(slot, key, &string, &pieces, &mut effects.rows)
-                    {
-                        return Some((old, Some(pieces)));
-                    }
-                }
-                _ => return None,
+            } else if partial_writes && deltas::put_pieces(slot, key, &string, &pieces, rows) {
+                return Some((old, Some(pieces)));
             }
 
-            rows::put_key(slot, entry, &mut effects.rows);
+            rows::put_key(slot, entry.view(), &mut effects.rows);
             Some((old, None))
         })??;
 
@@ -135,80 +192,90 @@ impl Keyspace {
     }
 }
 
-/// Undoes an in-place write: writes the bytes `old` back at `offset`, and truncates the string to
-/// `old_len` bytes.
-pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usize) {
+/// Writes `bytes` into a byte string at `offset`. Does nothing to a value of another type.
+fn write(value: &mut Value, offset: usize, bytes: &[u8]) {
     match value {
-        Value::Long(long) => {
-            long.write(offset, old);
-
-            let appended = old_len..long.data.len();
-            let before = digest::string_range(&long.data, appended.clone());
-            long.data.truncate(old_len);
-            long.replace_term(before, digest::string_range(&long.data, appended));
-        }
-        Value::Str(string) => {
-            string.set_range(offset, old);
-            // Convert back to a fixed-size allocation. Undoing an earlier step may call
-            // `Str::overwrite`, which does not work on a growable buffer.
-            *string = string.with_bytes(&string.as_bytes()[..old_len]);
-        }
+        Value::Str(string) => string.set_range(offset, bytes),
+        Value::Module(module) => module.set_range(offset, bytes),
+        Value::Long(long) => write_long(long, offset, bytes),
+        Value::LongModule(long) => write_long(long, offset, bytes),
         _ => {}
     }
 }
 
-impl Coll<Str> {
-    /// Writes `bytes` at `offset`, and updates the string's digest sum.
-    fn write(&mut self, offset: usize, bytes: &[u8]) {
-        // A write past the end pads the string with zeros. A digest over 16 KiB chunks must include
-        // that padding, whereas a digest over 128-byte pieces ignores pieces of zeros.
-        let from = if self.data.is_digested_by_piece() {
-            offset
-        } else {
-            offset.min(self.data.len())
-        };
-        let changed = from..offset + bytes.len();
+/// Undoes an in-place write: writes the bytes `old` back at `offset`, and truncates the string to
+/// `old_len` bytes.
+pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usize) {
+    write(value, offset, old);
+    match value {
+        // Convert back to a fixed-size allocation. Undoing an earlier step may call
+        // `Str::overwrite`, which does not work on a growable buffer.
+        Value::Str(string) => *string = Str::plain(&string.as_bytes()[..old_len]),
+        Value::Module(module) => module.truncate(old_len),
+        Value::Long(long) => truncate_long(long, old_len),
+        Value::LongModule(long) => truncate_long(long, old_len),
+        _ => {}
+    }
+}
 
-        let before = digest::string_range(&self.data, changed.clone());
-        self.data.set_range(offset, bytes);
-        self.replace_term(before, digest::string_range(&self.data, changed));
+/// Writes `bytes` at `offset`, and updates the string's digest sum.
+fn write_long(long: &mut Coll<impl ByteString>, offset: usize, bytes: &[u8]) {
+    // A write past the end pads the string with zeros. A digest over 16 KiB chunks must include
+    // that padding, whereas a digest over 128-byte pieces ignores pieces of zeros.
+    let from = if long.data.is_digested_by_piece() {
+        offset
+    } else {
+        offset.min(long.data.bytes().len())
+    };
+    let changed = from..offset + bytes.len();
+
+    let before = digest::string_range(&long.data, changed.clone());
+    long.data.set_range(offset, bytes);
+    long.replace_term(before, digest::string_range(&long.data, changed));
+}
+
+fn truncate_long(long: &mut Coll<impl ByteString>, len: usize) {
+    let removed = len..long.data.bytes().len();
+    let before = digest::string_range(&long.data, removed.clone());
+    long.data.truncate(len);
+    long.replace_term(before, digest::string_range(&long.data, removed));
+}
+
+/// Writes the store's rows for a modified byte range. If `by_piece` is set, a partly modified
+/// chunk gets rows only for its modified 128-byte pieces.
+fn put_range(
+    generation: u64,
+    bytes: &[u8],
+    range: Range<usize>,
+    old_len: usize,
+    by_piece: bool,
+    rows: &mut WriteBatch,
+) {
+    if !by_piece {
+        let from = range.start.min(old_len);
+        return rows::put_chunks(generation, bytes, from, range.end, rows);
     }
 
-    /// Writes the store's rows for a modified byte range. If `by_piece` is set, a partly modified
-    /// chunk gets rows only for its modified 128-byte pieces.
-    fn put_rows(&self, range: Range<usize>, old_len: usize, by_piece: bool, rows: &mut WriteBatch) {
-        let bytes = self.data.as_bytes();
-        if !by_piece {
-            let from = range.start.min(old_len);
-            return rows::put_chunks(self.generation, &bytes, from, range.end, rows);
+    let chunks = range.start.div_ceil(STR_ROW_MAX)..range.end / STR_ROW_MAX;
+    let mut covered = range.end..range.end;
+    if !chunks.is_empty() {
+        covered = chunks.start * STR_ROW_MAX..chunks.end * STR_ROW_MAX;
+        if covered.start < old_len {
+            // Delete these chunks' old piece rows, which would override the new chunk rows on
+            // load.
+            let row = |n: usize| rows::element_row(generation, &(n as u32).to_be_bytes());
+            rows.delete_range(&row(chunks.start), &row(chunks.end));
         }
+        rows::put_chunks(generation, bytes, covered.start, covered.end, rows);
+    }
 
-        let chunks = range.start.div_ceil(STR_ROW_MAX)..range.end / STR_ROW_MAX;
-        let mut covered = range.end..range.end;
-        if !chunks.is_empty() {
-            covered = chunks.start * STR_ROW_MAX..chunks.end * STR_ROW_MAX;
-            if covered.start < old_len {
-                // Delete these chunks' old piece rows, which would override the new chunk rows on
-                // load.
-                let row = |n: usize| rows::element_row(self.generation, &(n as u32).to_be_bytes());
-                rows.delete_range(&row(chunks.start), &row(chunks.end));
-            }
-            rows::put_chunks(self.generation, &bytes, covered.start, covered.end, rows);
-        }
+    let head = pieces_of(range.start..covered.start);
+    for number in head.chain(pieces_of(covered.end..range.end)) {
+        let mut name = [(number % CHUNK_PIECES) as u8; 5];
+        name[..4].copy_from_slice(&((number / CHUNK_PIECES) as u32).to_be_bytes());
 
-        let head = pieces_of(range.start..covered.start);
-        for number in head.chain(pieces_of(covered.end..range.end)) {
-            let mut name = [(number % CHUNK_PIECES) as u8; 5];
-            name[..4].copy_from_slice(&((number / CHUNK_PIECES) as u32).to_be_bytes());
-
-            let piece = piece(&bytes, number);
-            rows::put_element(
-                self.generation,
-                &name,
-                &piece[..rows::trimmed_len(piece)],
-                rows,
-            );
-        }
+        let piece = piece(bytes, number);
+        rows::put_element(generation, &name, &piece[..rows::trimmed_len(piece)], rows);
     }
 }
 
@@ -231,7 +298,7 @@ fn extent(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
 
 /// Copies a row into a long string that is being loaded. The string must have been created as zeros
 /// of its full length, and rows must arrive in key order. Returns `None` if the row is malformed.
-pub(super) fn load_row(string: &mut Str, name: &[u8], value: &[u8]) -> Option<()> {
+pub(super) fn load_row(string: &mut impl ByteString, name: &[u8], value: &[u8]) -> Option<()> {
     if name.is_empty() {
         string.set_digested_by_piece();
         return Some(());
@@ -239,7 +306,7 @@ pub(super) fn load_row(string: &mut Str, name: &[u8], value: &[u8]) -> Option<()
 
     let extent = extent(name, value)?;
     let end = extent.start + value.len();
-    let zeros = extent.end.min(string.len()).checked_sub(end)?;
+    let zeros = extent.end.min(string.bytes().len()).checked_sub(end)?;
 
     string.set_range(extent.start, value);
     if extent.len() == PIECE_LEN {

@@ -37,8 +37,8 @@ pub enum Table {
     Source = 5,
     /// The cluster version; see [`crate::mutation::version`].
     ClusterVersion = 6,
-    /// A database's slot in four big-endian bytes, and a name -> the definition of a search index or
-    /// alias; see [`crate::indexing`].
+    /// A database's slot in four big-endian bytes, and a name -> the definition of a search index
+    /// or alias; see [`crate::indexing`].
     Indexes = 7,
     /// The offset of cluster time, in decimal milliseconds; see [`crate::clock_offset`].
     ClockOffset = 8,

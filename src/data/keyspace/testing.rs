@@ -106,7 +106,7 @@ impl Rows {
         let mut expected = Rows::default();
         for (number, db) in (0..).zip(&keyspace.dbs) {
             for key in keyspace.keys(number) {
-                rows::put_all(db.slot, &key.to_entry(), &mut batch);
+                key.with_entry(|entry| rows::put_all(db.slot, entry, &mut batch));
             }
         }
         expected.write(batch);
@@ -130,7 +130,7 @@ pub(crate) fn lists_expiring_hashes(keyspace: &Keyspace) -> bool {
     let mut expected = Vec::new();
     for db in 0..keyspace.databases() {
         for entry in keyspace.keys(db).map(KeyRef::to_entry) {
-            let earliest = entry.value.earliest_field_expiry();
+            let earliest = entry.value.view().earliest_field_expiry();
             expected.extend(earliest.map(|at| (db, at, entry.key.to_vec())));
         }
     }

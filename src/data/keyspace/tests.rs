@@ -487,7 +487,7 @@ fn expiry_is_shifted_by_slices() {
         let key = format!("key:{n}").into_bytes();
         let expected = if n % 4 == 0 { 0 } else { 6000 + u64::from(n) };
         assert_eq!(
-            keyspace.entry(n % 2, &key).map(|e| e.expire_at),
+            keyspace.key(n % 2, &key).map(|e| e.expire_at()),
             Some(expected)
         );
     }

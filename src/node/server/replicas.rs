@@ -38,12 +38,11 @@ use pontoon_engine::EngineState;
 use pontoon_engine::clock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::blocking::ReplySlot;
-use pontoon_engine::command::generic::view;
 use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{KeyRef, Keys, SystemTables, indexing};
+use pontoon_keyspace::{Keys, SystemTables, indexing};
 use pontoon_resp::put_request;
 
 use self::full_sync::{CopySource, FullSync};
@@ -379,13 +378,14 @@ pub(crate) fn copy_for(
     let databases = if only.is_some() { 0 } else { ks.databases() };
 
     let mut additions = Additions::default();
-    for entry in (0..databases).flat_map(|db| ks.keys(db).map(KeyRef::to_entry)) {
-        let value = view(&entry.value);
-        let is_new = Dialect::Redis72.loss(value).is_some();
-        match value {
-            ValueRef::Hash(_) => additions.field_expiry |= is_new,
-            _ => additions.released_entries |= is_new,
-        }
+    for key in (0..databases).flat_map(|db| ks.keys(db)) {
+        key.with_entry(|entry| {
+            let is_new = entry.value().loss_in(Dialect::Redis72).is_some();
+            match entry.value() {
+                ValueRef::Hash(_) => additions.field_expiry |= is_new,
+                _ => additions.released_entries |= is_new,
+            }
+        });
     }
     let dialect = announced.dialect(additions).map_err(io::Error::other)?;
 
@@ -414,13 +414,14 @@ pub(crate) fn copy_for(
             continue;
         }
         writer.database(number, db.keys as u64, db.expiring as u64)?;
-        for entry in ks.keys(number).map(KeyRef::to_entry) {
-            let key = entry.key.as_bytes();
-            let value = view(&entry.value);
-            let converted = offset.value_to_cluster(value);
-            let value = converted.as_ref().map_or(value, rdb::Value::view);
-            let expire_at = offset.to_cluster(entry.expire_at);
-            writer.key(number, key, value, expire_at, &ks.limits)?;
+        for key in ks.keys(number) {
+            key.with_entry(|entry| {
+                let value = entry.value();
+                let converted = offset.value_to_cluster(value);
+                let value = converted.as_ref().map_or(value, rdb::Value::view);
+                let expire_at = offset.to_cluster(entry.expire_at());
+                value.write_to(&mut writer, number, entry.key(), expire_at, &ks.limits)
+            })?;
         }
     }
     writer.finish()

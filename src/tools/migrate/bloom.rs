@@ -39,7 +39,9 @@ impl<'a> Filter<'a> {
     /// Returns the filter, or `None` if no chunk was loaded.
     pub(crate) fn into_value(self) -> Option<rdb::Value> {
         ValueType::of(&self.0)?;
-        Some(rdb::Value::Str(modules::wrap(self.0.into_owned())))
+        Some(rdb::Value::Module(modules::ModuleValue::new(
+            self.0.into_owned(),
+        )))
     }
 
     fn run(&mut self, args: Args<'_>) -> anyhow::Result<Value> {

@@ -273,8 +273,14 @@ fn write(
 
     large::read(connect, large_keys, |key| {
         let value = key.value.view();
-        writer.key(key.db, &key.key, value, key.expire_at, &Limits::default())?;
-        report.add(key.db, &key.key, dialect.loss(value));
+        value.write_to(
+            &mut writer,
+            key.db,
+            &key.key,
+            key.expire_at,
+            &Limits::default(),
+        )?;
+        report.add(key.db, &key.key, value.loss_in(dialect));
         Ok(())
     })?;
 

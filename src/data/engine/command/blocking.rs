@@ -21,12 +21,11 @@ use bytes::{Bytes, BytesMut};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
-use pontoon_keyspace::{Keyspace, Value};
+use pontoon_keyspace::{Keys, Keyspace, ValueRef};
 use pontoon_resp::number::{self, LongDouble};
 use pontoon_resp::{Proto, ReplyBuffer, put_request};
 
 use super::acl::Denied;
-use super::ctx::as_stream;
 use super::table::CommandId;
 use super::{Args, CommandError, stream};
 
@@ -40,7 +39,7 @@ pub enum Kind {
 
 impl Kind {
     /// Whether a value is of this type.
-    pub fn is(self, value: &Value) -> bool {
+    pub(crate) fn matches(self, value: ValueRef<'_>) -> bool {
         let name = match self {
             Kind::List => "list",
             Kind::ZSet => "zset",
@@ -344,9 +343,9 @@ impl Blocking {
     /// `now`.
     pub fn touch_claimable(&mut self, ks: &Keyspace, now: u64) {
         let due = self.claims.keys().filter(|claim| {
-            let entry = ks.entry(claim.db, &claim.key);
+            let entry = ks.entry_ref(claim.db, &claim.key);
             entry
-                .and_then(|e| as_stream(&e.value))
+                .and_then(|e| e.value().as_stream())
                 .is_some_and(|stream| {
                     let mut claimable = stream.claimable(&claim.group, now, claim.min_idle);
                     claimable.next().is_some()

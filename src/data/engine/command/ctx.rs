@@ -19,7 +19,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
 use pontoon_keyspace::{
-    Entry, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, Value, evict,
+    EntryRef, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, ValueRef, evict,
 };
 
 use super::acl::User;
@@ -340,17 +340,12 @@ impl Ctx<'_> {
     /// Whether the key, or every one of its hash fields, has expired. Always false during an
     /// import, and for commands replicated from an external Redis server (REPLICAOF).
     #[inline]
-    pub fn is_gone(&self, entry: &Entry) -> bool {
-        self.has_expired(KeyRef::Entry(entry))
-    }
-
-    #[inline]
     pub(crate) fn has_expired(&self, key: KeyRef<'_>) -> bool {
         key.expired(self.now) && !self.source && !self.ks.imports(self.now)
     }
 
     /// Deletes a key if it has expired, and makes the reply wait for uncommitted changes to it.
-    /// Several prepared keys can then be borrowed at once with [`Ctx::peek`].
+    /// Several prepared keys can then be borrowed at once with `Ctx::peek_entry`.
     pub fn prepare(&mut self, db: u32, key: &[u8]) {
         let hash = self.ks.seed.hash(key);
         self.wait = self.wait.max(self.gate.key(db, hash));
@@ -403,19 +398,19 @@ impl Ctx<'_> {
 
     /// Returns a key without recording an access, or `None` if it is missing or expired. Call
     /// [`Ctx::prepare`] or a lookup on the key first.
-    pub fn peek(&self, db: u32, key: &[u8]) -> Option<&Entry> {
-        let entry = self.ks.entry(db, key);
-        entry.filter(|e| !self.is_gone(e))
+    pub(crate) fn peek_entry(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+        let entry = self.ks.entry_ref(db, key);
+        entry.filter(|e| !self.has_expired(KeyRef::Entry(*e)))
     }
 
     /// Looks up a key for reading. Counts a hit or miss and records the access.
-    pub fn lookup(&mut self, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
         let position = self.locate_for_read(key)?;
         Some(self.ks.unpack(self.db, position))
     }
 
     #[inline]
-    fn locate_for_read(&mut self, key: &[u8]) -> Option<Position> {
+    pub(crate) fn locate_for_read(&mut self, key: &[u8]) -> Option<Position> {
         let position = self.locate(key);
         evict::record_read(self.ks, self.db, key, position.is_some(), self.now);
         if position.is_some() {
@@ -428,7 +423,7 @@ impl Ctx<'_> {
     }
 
     /// Looks up a key for writing. Records the access, but counts no hit or miss.
-    pub fn lookup_write(&mut self, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn entry_write(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
         let position = self.locate(key)?;
         Some(self.ks.unpack(self.db, position))
     }
@@ -441,7 +436,7 @@ impl Ctx<'_> {
         position
     }
 
-    /// Like [`Ctx::lookup`], but cheaper: a small key stored in packed form is read in place
+    /// Like [`Ctx::entry`], but cheaper: a small key stored in packed form is read in place
     /// instead of being decoded into an `Entry`.
     #[inline]
     pub(crate) fn find(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
@@ -466,7 +461,7 @@ impl Ctx<'_> {
 
     /// Returns the position of a key, unless it is missing or expired. Also deletes the key if it
     /// has expired, records the access, and makes the reply wait for the key's uncommitted changes.
-    fn locate(&mut self, key: &[u8]) -> Option<Position> {
+    pub(crate) fn locate(&mut self, key: &[u8]) -> Option<Position> {
         self.ks.drop_unpacked();
         let (hash, position) = self.ks.seek(self.db, key);
         self.wait = self.wait.max(self.gate.key(self.db, hash));
@@ -496,69 +491,69 @@ impl Ctx<'_> {
 
     /// Looks up a string for reading. Fails if the key has another type.
     pub fn string(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
-        check_type(self.lookup(key), Value::as_str)
+        check_type(self.entry(key), ValueRef::as_str)
     }
 
     /// Looks up a hash for reading. The result can include expired fields; [`Ctx::live_hash`] hides
     /// them.
     pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
-        check_type(self.lookup(key), as_hash)
+        check_type(self.entry(key), ValueRef::as_hash)
     }
 
     pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        check_type(self.lookup(key), as_set)
+        check_type(self.entry(key), ValueRef::as_set)
     }
 
     pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        check_type(self.lookup(key), as_zset)
+        check_type(self.entry(key), ValueRef::as_zset)
     }
 
     pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
-        check_type(self.lookup(key), as_list)
+        check_type(self.entry(key), ValueRef::as_list)
     }
 
     pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        check_type(self.lookup(key), as_stream)
+        check_type(self.entry(key), ValueRef::as_stream)
     }
 
     /// Looks up a string for writing. The `_write` lookups count no hit or miss.
     pub fn string_write(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
-        check_type(self.lookup_write(key), Value::as_str)
+        check_type(self.entry_write(key), ValueRef::as_str)
     }
 
     pub fn hash_write(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
-        check_type(self.lookup_write(key), as_hash)
+        check_type(self.entry_write(key), ValueRef::as_hash)
     }
 
     pub fn set_write(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        check_type(self.lookup_write(key), as_set)
+        check_type(self.entry_write(key), ValueRef::as_set)
     }
 
     pub fn zset_write(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        check_type(self.lookup_write(key), as_zset)
+        check_type(self.entry_write(key), ValueRef::as_zset)
     }
 
     pub fn list_write(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
-        check_type(self.lookup_write(key), as_list)
+        check_type(self.entry_write(key), ValueRef::as_list)
     }
 
     pub fn stream_write(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        check_type(self.lookup_write(key), as_stream)
+        check_type(self.entry_write(key), ValueRef::as_stream)
     }
 
-    /// Like [`Ctx::peek`], for a set in the selected database.
+    /// Like `Ctx::peek_entry`, for a set in the selected database.
     pub fn peek_set(&self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        check_type(self.peek(self.db, key), as_set)
+        check_type(self.peek_entry(self.db, key), ValueRef::as_set)
     }
 
-    /// Like [`Ctx::peek`], for a sorted set in the selected database.
+    /// Like `Ctx::peek_entry`, for a sorted set in the selected database.
     pub fn peek_zset(&self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        check_type(self.peek(self.db, key), as_zset)
+        check_type(self.peek_entry(self.db, key), ValueRef::as_zset)
     }
 
-    /// Like [`Ctx::peek`], for a stream in the selected database.
+    /// Like `Ctx::peek_entry`, for a stream in the selected database.
     pub fn peek_stream(&self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        check_type(self.peek(self.db, key), as_stream)
+        check_type(self.peek_entry(self.db, key), ValueRef::as_stream)
     }
 
     /// Sets a string. An `expire_at` of 0 means no expiry.
@@ -630,50 +625,10 @@ fn has_due(key: KeyRef<'_>, now: u64) -> bool {
 }
 
 fn check_type<'a, T>(
-    entry: Option<&'a Entry>,
-    get: impl Fn(&'a Value) -> Option<&'a T>,
+    entry: Option<EntryRef<'a>>,
+    get: impl Fn(ValueRef<'a>) -> Option<&'a T>,
 ) -> Result<Option<&'a T>, CommandError> {
     entry
-        .map(|e| get(&e.value).ok_or(CommandError::WRONG_TYPE))
+        .map(|e| get(e.value()).ok_or(CommandError::WRONG_TYPE))
         .transpose()
-}
-
-pub fn as_hash(value: &Value) -> Option<&Hash> {
-    if let Value::Hash(c) = value {
-        Some(&c.data)
-    } else {
-        None
-    }
-}
-
-pub fn as_set(value: &Value) -> Option<&Set> {
-    if let Value::Set(c) = value {
-        Some(&c.data)
-    } else {
-        None
-    }
-}
-
-pub fn as_zset(value: &Value) -> Option<&ZSet> {
-    if let Value::ZSet(c) = value {
-        Some(&c.data)
-    } else {
-        None
-    }
-}
-
-pub fn as_list(value: &Value) -> Option<&List> {
-    if let Value::List(c) = value {
-        Some(&c.data)
-    } else {
-        None
-    }
-}
-
-pub fn as_stream(value: &Value) -> Option<&Stream> {
-    if let Value::Stream(c) = value {
-        Some(&c.data)
-    } else {
-        None
-    }
 }

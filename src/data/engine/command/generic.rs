@@ -12,7 +12,7 @@ mod sort;
 mod tests;
 
 use super::Handler;
-pub use dump::{build, used, view};
+pub use dump::{build, used};
 
 /// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[

@@ -184,7 +184,9 @@ fn write(
     if new.len() < old.len() {
         // The value shrank because sparse opcodes were merged. A range write cannot shorten a
         // string, so replace the whole value.
-        let expire_at = ctx.peek(ctx.db, key).map_or(0, |entry| entry.expire_at);
+        let expire_at = ctx
+            .peek_entry(ctx.db, key)
+            .map_or(0, |entry| entry.expire_at());
         return ctx.set_string(key, new, expire_at);
     }
 

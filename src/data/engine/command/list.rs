@@ -8,6 +8,7 @@ mod read;
 mod tests;
 mod waiting;
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
@@ -149,7 +150,7 @@ fn drop_elements(
 /// is now empty.
 fn notify_removed(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
     ctx.notify(notify::LIST, event, key);
-    if ctx.ks.entry(ctx.db, key).is_none() {
+    if ctx.ks.key(ctx.db, key).is_none() {
         ctx.notify(notify::GENERIC, "del", key);
     }
 }

@@ -6,7 +6,6 @@ use std::sync::LazyLock;
 use pontoon_common::memory;
 use pontoon_common::prefetch::prefetch;
 use pontoon_keyspace::KeyRef;
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_module::{Error, Handler, Host, ScratchCheck, ValueType};
 use pontoon_resp::ReplyBuffer;

@@ -138,7 +138,10 @@ impl Shell {
     /// Whether `run` triggers a WATCH on `key` in database 0.
     pub fn watched<R>(&mut self, key: &[u8], run: impl FnOnce(&mut Shell) -> R) -> bool {
         let dirty = Arc::new(AtomicBool::new(false));
-        let expired = self.ks.entry(0, key).is_some_and(|e| e.expired(self.now));
+        let expired = self
+            .ks
+            .entry_ref(0, key)
+            .is_some_and(|e| e.expired(self.now));
         self.watches.add_since(0, key, expired, self.now, &dirty);
         run(self);
         dirty.load(Ordering::Relaxed)

@@ -1,12 +1,9 @@
 //! One database, as the search crate reads it. Reads have no side effects, and show expired keys.
 
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::types::Hash;
 use pontoon_keyspace::{Keys, Keyspace, indexing};
 use pontoon_module::ValueType;
 use pontoon_search::{Content, Document, HashFields, Source};
-
-use crate::command::ctx::as_hash;
 
 pub(super) struct Database<'a> {
     pub keyspace: &'a Keyspace,
@@ -31,12 +28,14 @@ impl Source for Database<'_> {
                 content: Content::Json(value),
                 expire_at: stored.expire_at(),
             });
-        } else if stored.string().is_none()
-            && let Some(hash) = as_hash(&stored.to_entry().value)
-        {
-            visit(Document {
-                content: Content::Hash(&Fields(hash)),
-                expire_at: indexing::hash_expiry(hash, stored.expire_at()),
+        } else if stored.string().is_none() {
+            stored.with_entry(|entry| {
+                if let Some(hash) = entry.value().as_hash() {
+                    visit(Document {
+                        content: Content::Hash(&Fields(hash)),
+                        expire_at: indexing::hash_expiry(hash, entry.expire_at()),
+                    });
+                }
             });
         }
     }

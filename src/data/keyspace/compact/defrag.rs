@@ -65,16 +65,21 @@ fn relocate(entry: &mut Entry, cursor: u128) -> Option<u128> {
         entry.key.relocate();
     }
 
-    let is_small = entry.value.heap_bytes() <= WHOLE_VALUE_MAX;
+    let is_small = entry.view().value_bytes() <= WHOLE_VALUE_MAX;
     let next = match &mut entry.value {
         // A long string shares no memory page with other values, so moving it would free nothing.
-        Value::Long(_) => None,
+        Value::Long(_) | Value::LongModule(_) => None,
         Value::Stream(stream) => return stream.data.relocate(cursor),
         Value::List(list) if !is_small => list.data.relocate(cursor as usize),
         Value::Set(set) if !is_small => set.data.relocate(cursor as usize),
         Value::Hash(hash) if !is_small => hash.data.relocate(cursor as usize),
         Value::ZSet(zset) if !is_small => zset.data.relocate(cursor as usize),
-        value => {
+        value @ (Value::Str(_)
+        | Value::Module(_)
+        | Value::List(_)
+        | Value::Set(_)
+        | Value::Hash(_)
+        | Value::ZSet(_)) => {
             *value = value.clone();
             None
         }

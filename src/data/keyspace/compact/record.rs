@@ -11,9 +11,9 @@
 //! Invariants: unpacking returns an entry with the same content, encoding and digest. Records
 //! exist only in memory, so the format has no version and reads do not validate it.
 
+use crate::compact::slab;
 use crate::types::{Hash, INLINE_MAX, List, Set, Small, Str, ZSet, alloc_size, packed};
 use crate::value::{Coll, Entry, TABLE_SLOT_BYTES, Value};
-use crate::{compact::slab, digest};
 
 /// Maximum length of a packed record, in bytes. Most commands unpack the record into a copy first,
 /// so this limit bounds their cost.
@@ -82,15 +82,14 @@ impl<'a> Record<'a> {
     /// value cannot be packed, or if packing would save no memory.
     pub fn pack(entry: &'a Entry, buffer: &'a mut Vec<u8>) -> Option<Self> {
         buffer.clear();
-        let elements = entry.value.elements();
+        let elements = entry.value.view().elements();
         let kind = match &entry.value {
-            Value::Str(string) if string.is_module() => None,
             Value::Str(string) => pack_string(string, buffer),
             Value::List(c) => pack(c, elements, List::write_record, buffer).then_some(Kind::List),
             Value::Set(c) => pack(c, elements, Set::write_record, buffer).then_some(Kind::Set),
             Value::Hash(c) => pack(c, elements, Hash::write_record, buffer).then_some(Kind::Hash),
             Value::ZSet(c) => pack(c, elements, ZSet::write_record, buffer).then_some(Kind::ZSet),
-            Value::Long(_) | Value::Stream(_) => None,
+            Value::Long(_) | Value::Module(_) | Value::LongModule(_) | Value::Stream(_) => None,
         }?;
 
         let record = Record {
@@ -113,8 +112,8 @@ impl<'a> Record<'a> {
             Kind::Hash => Value::Hash(unpack(payload, Hash::from_record)),
             Kind::ZSet => Value::ZSet(unpack(payload, ZSet::from_record)),
         };
-        if value.elements() <= RESUMMED_ELEMENTS_MAX {
-            digest::resum(&mut value);
+        if value.view().elements() <= RESUMMED_ELEMENTS_MAX {
+            value.recompute_sum();
         }
 
         Entry {

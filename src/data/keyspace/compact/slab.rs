@@ -42,7 +42,7 @@ impl Item<'_> {
     pub(crate) fn view(&self) -> KeyRef<'_> {
         match self {
             Item::Record(record) => KeyRef::Record(*record),
-            Item::Entry(entry) => KeyRef::Entry(entry),
+            Item::Entry(entry) => KeyRef::Entry(entry.view()),
         }
     }
 }
@@ -122,7 +122,7 @@ impl Slab {
                 let expire_at = self.class.expires.then(|| *self.times.at(index));
                 KeyRef::Record(Record::read(pages.slot(index), expire_at.unwrap_or(0)))
             }
-            Slots::Entries(entries) => KeyRef::Entry(entries.at(index)),
+            Slots::Entries(entries) => KeyRef::Entry(entries.at(index).view()),
         }
     }
 

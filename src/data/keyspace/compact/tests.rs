@@ -249,10 +249,10 @@ fn describe(keyspace: &Keyspace) -> Vec<(Vec<u8>, u64, u32, &'static str, &'stat
 
     loop {
         cursor = keyspace.scan(0, cursor, 100, |key| {
-            let entry = keyspace.entry(0, key.name()).expect("SCAN returned it");
-            let encoding = entry.value.encoding();
+            let entry = keyspace.entry_ref(0, key.name()).expect("SCAN returned it");
+            let encoding = entry.value().encoding();
             keys.push((
-                entry.key.to_vec(),
+                entry.key().to_vec(),
                 key.expire_at(),
                 key.access(),
                 key.type_name(),

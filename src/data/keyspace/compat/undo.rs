@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use super::value::Entry;
 use crate::types::{Small, Str};
 use crate::undo::Key;
-use crate::{Db, Entry, streams};
+use crate::{Db, streams};
 
 /// The information needed to undo one change.
 pub enum Undo {

@@ -12,7 +12,7 @@ use crate::mutation::{Mutation, version};
 use crate::system::Table;
 use crate::testing::{Rows, empty_in};
 use crate::types::List;
-use crate::{Effects, Keyspace, Layout, Mutate, Value};
+use crate::{Effects, Keys, Keyspace, Layout, Mutate};
 
 const KEY: &[u8] = b"k";
 
@@ -87,10 +87,8 @@ impl Service {
     }
 
     fn list(&self) -> &List {
-        match &self.primary.entry(0, KEY).unwrap().value {
-            Value::List(c) => &c.data,
-            _ => panic!("not a list"),
-        }
+        let entry = self.primary.entry_ref(0, KEY).unwrap();
+        entry.value().as_list().expect("a list")
     }
 }
 
@@ -503,8 +501,6 @@ fn long_elements_keep_the_digest_of_earlier_releases() {
 
 #[test]
 fn a_module_value_keeps_its_bytes_and_type_through_edits_undo_and_reloads() {
-    use crate::modules::AsModule;
-
     let noise = noise();
     for seed in 0..20 {
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -538,7 +534,7 @@ fn a_module_value_keeps_its_bytes_and_type_through_edits_undo_and_reloads() {
             service.reload_standby();
 
             for keyspace in [&service.primary, &service.standby] {
-                let value = &keyspace.entry(0, KEY).unwrap().value;
+                let value = keyspace.entry_ref(0, KEY).unwrap().value();
                 assert!(value.module_value().unwrap().1 == model, "seed {seed}");
                 assert!(value.as_str().is_none());
             }

@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use super::*;
 use crate::mutation::Mutation;
 use crate::types::Seed;
-use crate::{Effects, Keys as _, Mutate};
+use crate::{Effects, Mutate};
 
 const NOW: u64 = 1_000_000_000_000;
 

@@ -36,9 +36,12 @@ fn with_hash() -> (Keyspace, Rows) {
 }
 
 fn times(keyspace: &Keyspace, db: u32, key: &[u8]) -> [Option<u64>; 3] {
-    [b"a", b"b", b"c"].map(|field| match &keyspace.entry(db, key)?.value {
-        Value::Hash(c) => c.data.expiry(field),
-        _ => None,
+    [b"a", b"b", b"c"].map(|field| {
+        keyspace
+            .entry_ref(db, key)?
+            .value()
+            .as_hash()?
+            .expiry(field)
     })
 }
 
@@ -135,8 +138,8 @@ fn a_hash_without_times_has_the_digest_of_its_fields_and_values() {
 
     let elements = [b"a", b"b", b"c"].map(|field| digest::element(&[field, b"v"]));
     let sum = elements.into_iter().fold(0, u64::wrapping_add);
-    let entry = keyspace.entry(0, KEY).expect("the hash");
-    assert!(matches!(&entry.value, Value::Hash(c) if c.sum == sum));
+    let entry = keyspace.key(0, KEY).expect("the hash").to_entry();
+    assert!(matches!(&entry.value, crate::Value::Hash(c) if c.sum == sum));
     assert_eq!(keyspace.expiring_hashes(0), 0);
 }
 

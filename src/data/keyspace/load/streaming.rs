@@ -22,6 +22,7 @@ use crate::compact::table::{CompactTable, Handle};
 use crate::compact::with_item;
 use crate::deltas::DELTA;
 use crate::keys::Layout;
+use crate::owners::generation_of;
 use crate::rows::{self, Kind};
 use crate::types::{Limits, Small, Table, hash_table, packed};
 use crate::value::{Entry, Value};
@@ -173,20 +174,14 @@ impl Load<'_> {
         self.source.scan(from, Some(to), &mut |key, value| {
             let (slot, name) = split_key_row(key)?;
             let (expire_at, kind) = rows::read_key(value).ok_or_else(|| malformed(key))?;
-            match kind {
-                Kind::Str(string) => {
-                    let record = Record::from_string(name, string, expire_at, self.access);
-                    match record.filter(|_| !rows::holds_module_value(value)) {
-                        Some(record) => batch.add_string(slot, record),
-                        None => batch.add_entry(slot, super::empty_entry(key, value, self.access)?),
-                    }
-                }
-                Kind::Long { generation, .. }
-                | Kind::List(generation)
-                | Kind::Set(generation)
-                | Kind::Hash(generation)
-                | Kind::ZSet(generation)
-                | Kind::Stream(generation) => batch.set_aside(generation, key, value),
+            if let Some(generation) = generation_of(&kind) {
+                batch.set_aside(generation, key, value);
+            } else if let Kind::Str(string) = kind
+                && let Some(record) = Record::from_string(name, string, expire_at, self.access)
+            {
+                batch.add_string(slot, record);
+            } else {
+                batch.add_entry(slot, super::empty_entry(key, value, self.access)?);
             }
             Ok(())
         })?;
@@ -230,7 +225,7 @@ impl Load<'_> {
             if let Value::ZSet(zset) = &mut collection.entry.value {
                 zset.data.fill_nodes();
             }
-            digest::resum(&mut collection.entry.value);
+            collection.entry.value.recompute_sum();
             batch.add_entry(collection.slot, collection.entry);
         }
         batch.flush();
@@ -382,7 +377,7 @@ impl<'a> Batch<'a> {
         let summary = Summary {
             slot,
             hash: self.load.recorded.seed.hash(&entry.key),
-            digest: digest::key(&entry),
+            digest: digest::key(entry.view()),
             has_generation: entry.value.generation().is_some(),
         };
 

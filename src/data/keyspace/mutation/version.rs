@@ -6,8 +6,9 @@
 //! (`raft/cluster_version.rs`). A service without the system table entry is at version 1.
 
 use pontoon_common::fault_injection::staged;
+use pontoon_module::ValueType;
 
-use super::{Kind, Mutation};
+use super::Mutation;
 
 /// The newest version that this build supports. Each version includes all earlier mutation kinds.
 const NEWEST: u32 = 4;
@@ -50,9 +51,13 @@ impl Mutation<'_> {
     /// The lowest cluster version at which this mutation may be written to the log.
     #[inline]
     pub fn min_version(&self) -> u32 {
-        match self.kind() {
-            Kind::Copy if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
-            kind => kind.since(),
+        match self {
+            Mutation::Copy { .. } if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
+            // A node stops at a type that it does not know, so each type has a version too.
+            Mutation::ModuleSet { value, .. } => match ValueType::of(value) {
+                Some(ValueType::Json | ValueType::Bloom) | None => MODULES,
+            },
+            _ => self.kind().since(),
         }
     }
 }
@@ -108,6 +113,7 @@ pub fn check(entry: &[u8]) -> Result<(), TooOld> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mutation::Kind;
     use crate::mutation::codec::{Error, Reader};
 
     #[test]

@@ -1,7 +1,7 @@
 //! The variants of the RDB format: the server releases for which Pontoon can write ([`Dialect`]),
 //! and the two server families whose data it reads, Redis and Valkey.
 //!
-//! Invariant: a value is written without loss, unless [`Dialect::loss`] reports what is omitted.
+//! Invariant: a value is written without loss, unless [`ValueRef::loss_in`] reports a loss.
 
 use super::{VERSION, ValueRef};
 
@@ -50,31 +50,33 @@ pub enum Dialect {
     Valkey9,
 }
 
-impl Dialect {
-    /// Returns the dialect in which DUMP writes a value: Redis 7.2's, unless the value uses a
+impl ValueRef<'_> {
+    /// Returns the dialect in which DUMP writes the value: Redis 7.2's, unless the value uses a
     /// feature that needs a newer format.
-    pub fn needed_by(value: ValueRef<'_>) -> Dialect {
-        match value {
+    pub fn dialect(self) -> Dialect {
+        match self {
             ValueRef::Hash(hash) if hash.expiring() > 0 => Dialect::Valkey9,
             ValueRef::Stream(stream) if stream.has_released() => Dialect::Redis88,
             _ => Dialect::Redis72,
         }
     }
 
-    /// Describes the part of `value` that this dialect cannot represent, or returns `None` if
+    /// Describes the part of the value that a dialect cannot represent, or returns `None` if
     /// nothing would be lost.
-    pub fn loss(self, value: ValueRef<'_>) -> Option<&'static str> {
-        match value {
-            ValueRef::Hash(hash) if self == Dialect::Redis72 && hash.expiring() > 0 => {
+    pub fn loss_in(self, dialect: Dialect) -> Option<&'static str> {
+        match self {
+            ValueRef::Hash(hash) if dialect == Dialect::Redis72 && hash.expiring() > 0 => {
                 Some("hash field expiry times")
             }
-            ValueRef::Stream(stream) if self != Dialect::Redis88 && stream.has_released() => {
+            ValueRef::Stream(stream) if dialect != Dialect::Redis88 && stream.has_released() => {
                 Some("pending entries without a consumer")
             }
             _ => None,
         }
     }
+}
 
+impl Dialect {
     /// The first server release that reads this dialect.
     pub fn name(self) -> &'static str {
         match self {

@@ -12,21 +12,20 @@ use super::listpack::{self, Builder};
 use super::module::{self, Piece};
 use super::output::{put_int, put_len, put_string};
 use super::{Dialect, ValueRef, kind, legacy, stream};
-use crate::modules::AsModule;
 use crate::types::list::listpack_max;
 use crate::types::view::parse_int;
 use crate::types::{Limits, ZSet};
 
 /// Returns the RDB type byte that DUMP writes for this value.
 pub fn kind(value: ValueRef<'_>) -> u8 {
-    kind_as(Dialect::needed_by(value), value)
+    kind_as(value.dialect(), value)
 }
 
 /// Returns the RDB type byte of the encoding that [`body_as`] writes for this value.
 pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
     match value {
-        ValueRef::Str(string) if string.is_module() => kind::MODULE,
         ValueRef::Str(_) => kind::STRING,
+        ValueRef::Module(_) => kind::MODULE,
         ValueRef::List(_) => kind::LIST_QUICKLIST_2,
         ValueRef::Set(set) => match set.encoding() {
             "intset" => kind::SET_INTSET,
@@ -45,18 +44,15 @@ pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
 /// Appends the value in the encoding that [`kind_as`] selects, without the type byte. Parts that
 /// the dialect cannot represent are omitted.
 pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
-    if let Some(stored) = value.module_value() {
-        return module::for_each_piece(stored, |piece| match piece {
-            Piece::Encoded(bytes) => out.extend_from_slice(bytes),
-            Piece::String(bytes) => put_string(out, bytes),
-        });
-    }
-
     match value {
         ValueRef::Str(string) if string.encoding() == "int" => {
             put_int(out, string.as_int().unwrap_or_default());
         }
         ValueRef::Str(string) => put_string(out, &string.as_bytes()),
+        ValueRef::Module(value) => module::for_each_piece(value, |piece| match piece {
+            Piece::Encoded(bytes) => out.extend_from_slice(bytes),
+            Piece::String(bytes) => put_string(out, bytes),
+        }),
         ValueRef::List(list) => {
             let mut body = Vec::new();
             put_len(out, put_list_nodes(list.iter(), limits, &mut body));

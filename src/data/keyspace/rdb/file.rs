@@ -430,21 +430,6 @@ impl<W: Write> Writer<W> {
         self.raw(parts)
     }
 
-    /// Writes a key and its value, omitting what the file's dialect cannot represent (see
-    /// [`Dialect::loss`]). An `expire_at` of 0 means that the key does not expire.
-    pub fn key(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        value: ValueRef<'_>,
-        expire_at: u64,
-        limits: &Limits,
-    ) -> io::Result<()> {
-        self.put_key_header(db, encode::kind_as(self.dialect, value), key, expire_at);
-        encode::body_as(self.dialect, value, limits, &mut self.buffer);
-        self.flush_buffer()
-    }
-
     /// Writes a key whose value is a complete DUMP payload, converting the payload to the file's
     /// dialect if necessary. Returns a description of any data lost in the conversion.
     ///
@@ -469,8 +454,8 @@ impl<W: Write> Writer<W> {
         }
 
         let value = payload::read_opened(version, body, limits)?.value;
-        self.key(db, key, value.view(), expire_at, limits)?;
-        Ok(self.dialect.loss(value.view()))
+        value.view().write_to(self, db, key, expire_at, limits)?;
+        Ok(value.view().loss_in(self.dialect))
     }
 
     /// Starts a key of the type `kind`. The caller writes the value with [`Writer::raw`].
@@ -533,5 +518,22 @@ impl<W: Write> Writer<W> {
         self.out.write_all(&self.buffer)?;
         self.buffer.clear();
         Ok(())
+    }
+}
+
+impl ValueRef<'_> {
+    /// Writes a key with this value, omitting what the file's dialect cannot represent (see
+    /// [`ValueRef::loss_in`]). An `expire_at` of 0 means that the key does not expire.
+    pub fn write_to<W: Write>(
+        self,
+        file: &mut Writer<W>,
+        db: u32,
+        key: &[u8],
+        expire_at: u64,
+        limits: &Limits,
+    ) -> io::Result<()> {
+        file.put_key_header(db, encode::kind_as(file.dialect, self), key, expire_at);
+        encode::body_as(file.dialect, self, limits, &mut file.buffer);
+        file.flush_buffer()
     }
 }

@@ -17,7 +17,7 @@ use super::budget::{self, Growth};
 use super::input::Input;
 use super::output::put_len;
 use super::{Error, Value, ValueRef};
-use crate::modules::{self, AsModule};
+use crate::modules::ModuleValue;
 
 /// The name `ReJSON-RL` with version 3.
 const JSON_ID: u64 = 0x45e2_5238_df91_2c03;
@@ -44,15 +44,6 @@ pub(super) mod tag {
     pub(super) const FLOAT: u64 = 3;
     pub(super) const DOUBLE: u64 = 4;
     pub(in crate::rdb) const STRING: u64 = 5;
-}
-
-impl<'a> AsModule<'a> for ValueRef<'a> {
-    fn module_value(self) -> Option<(ValueType, &'a [u8])> {
-        match self {
-            ValueRef::Str(string) => string.module_value(),
-            _ => None,
-        }
-    }
 }
 
 /// A part of an encoded value.
@@ -115,7 +106,10 @@ pub fn encode<E>(
 }
 
 /// Like [`encode`], for a visitor that cannot fail.
-pub(super) fn for_each_piece(value: (ValueType, &[u8]), mut visit: impl FnMut(Piece<'_>)) {
+pub(super) fn for_each_piece(value: &ModuleValue, mut visit: impl FnMut(Piece<'_>)) {
+    let Some(value) = value.typed() else {
+        return;
+    };
     let Ok(()) = encode::<Infallible>(value, |piece| {
         visit(piece);
         Ok(())
@@ -154,7 +148,7 @@ pub(super) fn read<R: Read>(input: &mut Input<R>) -> Result<Result<Value, Error>
     };
 
     Ok(match stored {
-        Ok(stored) => Ok(Value::Str(modules::wrap(stored))),
+        Ok(stored) => Ok(Value::Module(ModuleValue::new(stored))),
         Err(error) => Err(refused(id, error.0.trim_start_matches("ERR "))),
     })
 }

@@ -19,11 +19,11 @@ pub struct Decoded {
 
 /// Encodes a value as a DUMP payload. It uses RDB version 11, unless the value needs a newer one.
 pub fn encode(value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
-    encode_as(Dialect::needed_by(value), value, limits)
+    encode_as(value.dialect(), value, limits)
 }
 
 /// Encodes a value as a DUMP payload in `dialect`, omitting what that dialect cannot represent (see
-/// [`Dialect::loss`]).
+/// [`ValueRef::loss_in`]).
 pub fn encode_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     out.push(encode::kind_as(dialect, value));

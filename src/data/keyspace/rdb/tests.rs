@@ -25,6 +25,7 @@ fn show(value: ValueRef<'_>) -> String {
     };
 
     let (kind, mut parts): (_, Vec<String>) = match value {
+        ValueRef::Module(v) => ("module", vec![text(v.as_bytes())]),
         ValueRef::Str(v) => ("string", vec![text(&v.as_bytes())]),
         ValueRef::List(v) => ("list", v.iter().map(text).collect()),
         ValueRef::Set(v) => ("set", v.iter().map(|m| text(&m)).collect()),
@@ -287,7 +288,9 @@ fn files_round_trip() {
             let opened = payload::open(&payload).unwrap();
             writer.key_opened(db, key.as_bytes(), opened, expire_at)
         } else {
-            writer.key(db, key.as_bytes(), value.view(), expire_at, &limits)
+            value
+                .view()
+                .write_to(&mut writer, db, key.as_bytes(), expire_at, &limits)
         }
         .unwrap();
     }

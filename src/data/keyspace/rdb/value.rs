@@ -4,14 +4,15 @@ use sha2::{Digest, Sha256};
 
 use super::Dialect;
 use super::module::{self, Piece};
-use crate::modules::AsModule;
+use crate::modules::ModuleValue;
 use crate::types::{Hash, List, Set, Str, Stream, ZSet};
+use crate::value::ValueRef;
 
-/// A value of one of Redis's types, without a key.
+/// A value without a key.
 #[derive(Debug, Clone)]
 pub enum Value {
-    /// A string, or a document or filter with the mark of [`crate::modules`].
     Str(Str),
+    Module(ModuleValue),
     List(List),
     Set(Set),
     Hash(Hash),
@@ -19,22 +20,12 @@ pub enum Value {
     Stream(Stream),
 }
 
-/// A borrowed [`Value`].
-#[derive(Debug, Clone, Copy)]
-pub enum ValueRef<'a> {
-    Str(&'a Str),
-    List(&'a List),
-    Set(&'a Set),
-    Hash(&'a Hash),
-    ZSet(&'a ZSet),
-    Stream(&'a Stream),
-}
-
 impl Value {
     /// Borrows the value.
     pub fn view(&self) -> ValueRef<'_> {
         match self {
             Value::Str(v) => ValueRef::Str(v),
+            Value::Module(v) => ValueRef::Module(v),
             Value::List(v) => ValueRef::List(v),
             Value::Set(v) => ValueRef::Set(v),
             Value::Hash(v) => ValueRef::Hash(v),
@@ -46,13 +37,7 @@ impl Value {
     /// Whether the value is an empty list, set, hash or sorted set. Such a value cannot be stored
     /// in a key.
     pub fn is_empty(&self) -> bool {
-        match self {
-            Value::Str(_) | Value::Stream(_) => false,
-            Value::List(v) => v.is_empty(),
-            Value::Set(v) => v.is_empty(),
-            Value::Hash(v) => v.is_empty(),
-            Value::ZSet(v) => v.is_empty(),
-        }
+        !matches!(self, Value::Stream(_)) && self.view().elements() == 0
     }
 
     /// Removes the fields of a hash that expire at or before `now_ms`, and returns their count.
@@ -69,22 +54,23 @@ impl Value {
 }
 
 impl ValueRef<'_> {
-    /// Returns the type name that the TYPE command reports.
-    pub fn type_name(&self) -> &'static str {
+    /// Copies the value with all its elements.
+    pub fn to_value(self) -> Value {
         match self {
-            ValueRef::Str(string) => string.type_name(),
-            ValueRef::List(_) => "list",
-            ValueRef::Set(_) => "set",
-            ValueRef::Hash(_) => "hash",
-            ValueRef::ZSet(_) => "zset",
-            ValueRef::Stream(_) => "stream",
+            ValueRef::Str(v) => Value::Str(v.clone()),
+            ValueRef::Module(v) => Value::Module(v.clone()),
+            ValueRef::List(v) => Value::List(v.clone()),
+            ValueRef::Set(v) => Value::Set(v.clone()),
+            ValueRef::Hash(v) => Value::Hash(v.clone()),
+            ValueRef::ZSet(v) => Value::ZSet(v.clone()),
+            ValueRef::Stream(v) => Value::Stream(v.clone()),
         }
     }
 
     /// Whether storing this value needs cluster version 2. That is the case for a hash with
     /// expiring fields, and for a stream with pending entries that have no consumer.
     pub fn needs_version_2(&self) -> bool {
-        Dialect::needed_by(*self) != Dialect::Redis72
+        self.dialect() != Dialect::Redis72
     }
 
     /// A hash of the value's contents, independent of its encoding and its order in memory.
@@ -112,16 +98,13 @@ impl ValueRef<'_> {
             hasher.finalize().into()
         };
 
-        if let Some(stored) = self.module_value() {
-            module::for_each_piece(stored, |(Piece::Encoded(bytes) | Piece::String(bytes))| {
-                let digest: [u8; 32] = part(&[bytes]);
-                hasher.update(digest);
-            });
-            return hasher.finalize().into();
-        }
-
         match *self {
             ValueRef::Str(v) => parts.push(part(&[&v.as_bytes()])),
+            ValueRef::Module(v) => {
+                module::for_each_piece(v, |(Piece::Encoded(bytes) | Piece::String(bytes))| {
+                    parts.push(part(&[bytes]));
+                });
+            }
             ValueRef::List(v) => parts.extend(v.iter().map(|e| part(&[e]))),
             ValueRef::Set(v) => parts.extend(v.iter().map(|m| part(&[&m]))),
             ValueRef::Hash(v) => parts.extend(v.iter_with_expiry().map(|(f, v, at)| match at {
@@ -135,7 +118,10 @@ impl ValueRef<'_> {
             })),
             ValueRef::Stream(v) => parts.extend(stream_parts(v).iter().map(|p| part(&[p]))),
         }
-        if !matches!(self, ValueRef::List(_) | ValueRef::Stream(_)) {
+        if matches!(
+            self,
+            ValueRef::Set(_) | ValueRef::Hash(_) | ValueRef::ZSet(_)
+        ) {
             parts.sort_unstable();
         }
 

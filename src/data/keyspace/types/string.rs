@@ -8,10 +8,12 @@
 use std::sync::Arc;
 
 use pontoon_common::prefetch::prefetch;
-use pontoon_module::ValueType;
 
 use super::size::{alloc_size, vec_bytes};
 use super::view::{View, parse_int};
+use crate::modules::ModuleValue;
+use crate::strings::ByteString;
+use crate::value::Value;
 
 /// Maximum length in bytes of a string that is stored inline, without an allocation.
 const INLINE_MAX: usize = 22;
@@ -46,11 +48,9 @@ enum Repr {
     // The vector is boxed, because storing it inline would make every `Str` 32 bytes.
     #[allow(clippy::box_collection)]
     Buffer(Box<Vec<u8>>, ByPiece),
-    /// A module's value; see `crate::modules`. The bytes after `len` are zeros, and room to grow.
-    Module {
-        bytes: Box<[u8]>,
-        len: u32,
-    },
+    /// A value for which the released enums have no variant; see `crate::compat::value`. The rest
+    /// of Pontoon never sees such a string.
+    Wrapped(Box<Value>),
 }
 
 impl Str {
@@ -96,39 +96,34 @@ impl Str {
         Self(Repr::Buffer(Box::new(bytes), false))
     }
 
-    pub(crate) fn module(bytes: Vec<u8>) -> Self {
-        Self(Repr::Module {
-            len: bytes.len() as u32,
-            bytes: bytes.into(),
-        })
+    pub(crate) fn wrap(value: Value) -> Self {
+        Self(Repr::Wrapped(Box::new(value)))
     }
 
-    #[inline]
-    pub(crate) fn module_bytes(&self) -> Option<&[u8]> {
+    /// Returns the value that [`Str::wrap`] was given, or `None` for a real string.
+    pub(crate) fn wrapped(&self) -> Option<&Value> {
         match &self.0 {
-            Repr::Module { bytes, len } => Some(&bytes[..*len as usize]),
+            Repr::Wrapped(value) => Some(value),
             _ => None,
         }
     }
 
-    #[inline]
-    pub(crate) fn is_module(&self) -> bool {
-        matches!(self.0, Repr::Module { .. })
-    }
-
-    /// Returns a value of the same type with other bytes, and without spare capacity.
-    pub(crate) fn with_bytes(&self, bytes: &[u8]) -> Self {
-        if self.is_module() {
-            Self::module(bytes.to_vec())
-        } else {
-            Self::plain(bytes)
+    /// Returns the wrapped value, or else the string itself.
+    pub(crate) fn into_value(self) -> Value {
+        match self.0 {
+            Repr::Wrapped(value) => *value,
+            string => Value::Str(Self(string)),
         }
     }
 
-    /// Returns the type name that the TYPE command reports.
-    pub(crate) fn type_name(&self) -> &'static str {
-        let module_type = self.module_bytes().and_then(ValueType::of);
-        module_type.map_or("string", ValueType::name)
+    fn wrapped_module(&mut self) -> Option<&mut ModuleValue> {
+        match &mut self.0 {
+            Repr::Wrapped(value) => match &mut **value {
+                Value::Module(module) => Some(module),
+                _ => None,
+            },
+            _ => None,
+        }
     }
 
     /// Whether the value was changed in place.
@@ -140,7 +135,7 @@ impl Str {
     #[inline]
     pub(crate) fn prefetch(&self) {
         const LEN_MAX: usize = 512;
-        if let Repr::Boxed(bytes, _) | Repr::Module { bytes, .. } = &self.0 {
+        if let Repr::Boxed(bytes, _) = &self.0 {
             prefetch(&bytes[..bytes.len().min(LEN_MAX)]);
         }
     }
@@ -170,7 +165,7 @@ impl Str {
             Repr::Boxed(bytes, _) => View::Bytes(bytes),
             Repr::Shared(bytes, _) => View::Bytes(bytes),
             Repr::Buffer(bytes, _) => View::Bytes(bytes),
-            Repr::Module { bytes, len } => View::Bytes(&bytes[..*len as usize]),
+            Repr::Wrapped(value) => View::Bytes(wrapped_bytes(value)),
         }
     }
 
@@ -190,7 +185,7 @@ impl Str {
             Repr::Boxed(bytes, _) => bytes.len(),
             Repr::Shared(bytes, _) => bytes.len(),
             Repr::Buffer(bytes, _) => bytes.len(),
-            Repr::Module { len, .. } => *len as usize,
+            Repr::Wrapped(value) => wrapped_bytes(value).len(),
         }
     }
 
@@ -206,7 +201,7 @@ impl Str {
             Repr::Int(_) => "int",
             Repr::Inline { .. } => "embstr",
             Repr::Boxed(bytes, _) if bytes.len() <= EMBSTR_MAX => "embstr",
-            Repr::Boxed(..) | Repr::Shared(..) | Repr::Buffer(..) | Repr::Module { .. } => "raw",
+            Repr::Boxed(..) | Repr::Shared(..) | Repr::Buffer(..) | Repr::Wrapped(_) => "raw",
         }
     }
 
@@ -220,16 +215,11 @@ impl Str {
     /// Writes `bytes` at `offset`, padding with zeros if the string is shorter. The caller must
     /// enforce the maximum string length.
     pub fn set_range(&mut self, offset: usize, bytes: &[u8]) {
-        let end = offset + bytes.len();
-        if let Repr::Module { bytes: stored, len } = &mut self.0 {
-            if end > stored.len() {
-                resize_to_class(stored, end);
-            }
-            stored[offset..end].copy_from_slice(bytes);
-            *len = (*len).max(end as u32);
-            return;
+        if let Some(module) = self.wrapped_module() {
+            return module.set_range(offset, bytes);
         }
 
+        let end = offset + bytes.len();
         let buffer = self.buffer_mut();
         if end > buffer.len() {
             reserve(buffer, end - buffer.len());
@@ -261,10 +251,8 @@ impl Str {
             return;
         }
 
-        if let Repr::Module { bytes, len: used } = &mut self.0 {
-            bytes[len..*used as usize].fill(0);
-            *used = len as u32;
-            return resize_to_class(bytes, len);
+        if let Some(module) = self.wrapped_module() {
+            return module.truncate(len);
         }
 
         let buffer = self.buffer_mut();
@@ -288,7 +276,8 @@ impl Str {
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Int(_) | Repr::Inline { .. } => 0,
-            Repr::Boxed(bytes, _) | Repr::Module { bytes, .. } => alloc_size(bytes.len()),
+            Repr::Boxed(bytes, _) => alloc_size(bytes.len()),
+            Repr::Wrapped(value) => alloc_size(wrapped_bytes(value).len()),
             Repr::Shared(bytes, _) => alloc_size(bytes.len()),
             Repr::Buffer(bytes, _) => alloc_size(size_of::<Vec<u8>>()) + vec_bytes(bytes),
         }
@@ -297,10 +286,7 @@ impl Str {
     pub(crate) fn is_digested_by_piece(&self) -> bool {
         matches!(
             self.0,
-            Repr::Boxed(_, true)
-                | Repr::Shared(_, true)
-                | Repr::Buffer(_, true)
-                | Repr::Module { .. }
+            Repr::Boxed(_, true) | Repr::Shared(_, true) | Repr::Buffer(_, true)
         )
     }
 
@@ -336,14 +322,12 @@ impl PartialEq for Str {
 
 impl Eq for Str {}
 
-/// Resizes `bytes` to the allocator's size class for `len`, padding with zeros. The classes grow
-/// geometrically, so appends are amortized O(1) without any further spare capacity.
-fn resize_to_class(bytes: &mut Box<[u8]>, len: usize) {
-    let capacity = alloc_size(len);
-    let mut resized = std::mem::take(bytes).into_vec();
-    resized.reserve_exact(capacity.saturating_sub(resized.len()));
-    resized.resize(capacity, 0);
-    *bytes = resized.into();
+#[cold]
+fn wrapped_bytes(value: &Value) -> &[u8] {
+    match value {
+        Value::Module(module) => module.as_bytes(),
+        _ => &[],
+    }
 }
 
 /// Reserves spare capacity so that appends are amortized O(1), without doubling a large buffer.

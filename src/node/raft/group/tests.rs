@@ -15,6 +15,7 @@ use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
 use pontoon_engine::command::ctx::DataAccess;
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::{Mutation, version};
@@ -316,7 +317,12 @@ fn set(group: &Group, key: &str, value: &str) -> (u64, u64) {
 
 fn get(group: &Group, key: &str) -> Option<String> {
     let core = group.engine.lock();
-    let bytes = core.ks.entry(0, key.as_bytes())?.value.as_str()?.as_bytes();
+    let bytes = core
+        .ks
+        .entry_ref(0, key.as_bytes())?
+        .value()
+        .as_str()?
+        .as_bytes();
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -393,7 +399,7 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             ..Default::default()
         };
         let core = group.engine.lock();
-        let loaded = core.ks.entry(0, b"k").unwrap().access;
+        let loaded = core.ks.entry_ref(0, b"k").unwrap().access();
         let new = evict::fresh(core.sequence.time_ms, &lfu);
         let used = |access| evict::lfu_counter(access, core.sequence.time_ms, &lfu);
         assert!(used(new) > 1 && used(loaded) + 1 >= used(new), "{loaded:x}");

@@ -14,8 +14,6 @@ use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_engine::clock;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::ctx::as_hash;
-use pontoon_engine::command::generic::view;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
@@ -24,7 +22,7 @@ use pontoon_engine::durability;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Entry, SystemTables, Value, evict};
+use pontoon_keyspace::{EntryRef, SystemTables, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
@@ -122,8 +120,9 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             out.array(args.len() - 2);
             let until = exec.core.ctx(exec.session.db).expired_until();
             for key in &args[2..] {
-                let entry = exec.core.ks.entry(exec.session.db, key);
-                let is_emptied = |e: &&Entry| as_hash(&e.value).is_some_and(|h| h.all_due(until));
+                let entry = exec.core.ks.entry_ref(exec.session.db, key);
+                let is_emptied =
+                    |e: &EntryRef<'_>| e.value().as_hash().is_some_and(|h| h.all_due(until));
                 let entry = entry.filter(|e| !is_emptied(e));
                 let digest = entry.map(|e| digest_value(e, until));
                 out.simple(&digest.unwrap_or_else(|| "0".repeat(40)));
@@ -294,21 +293,21 @@ fn reload(
 }
 
 /// Returns the entry of a key, expired or not.
-fn entry<'a>(exec: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, CommandError> {
+fn entry<'a>(exec: &'a Exec<'_>, key: &[u8]) -> Result<EntryRef<'a>, CommandError> {
     exec.core
         .ks
-        .entry(exec.session.db, key)
+        .entry_ref(exec.session.db, key)
         .ok_or(CommandError::NO_KEY)
 }
 
 fn object(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let now = exec.core.now_ms();
     let found = entry(exec, key)?;
-    let extra = match &found.value {
-        Value::List(collection) if collection.data.encoding() == "quicklist" => format!(
+    let extra = match found.value() {
+        ValueRef::List(collection) if collection.encoding() == "quicklist" => format!(
             " ql_listpack_max:{} ql_compressed:0 ql_uncompressed_size:{}",
             exec.core.ks.limits.list_max_listpack_size,
-            collection.data.heap_bytes()
+            collection.heap_bytes()
         ),
         _ => String::new(),
     };
@@ -317,10 +316,10 @@ fn object(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), 
     // layout.
     let text = format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}{extra}",
-        found.value.encoding(),
-        found.value.heap_bytes(),
-        found.access,
-        evict::idle_seconds(found.access, now),
+        found.value().encoding(),
+        found.value_bytes(),
+        found.access(),
+        evict::idle_seconds(found.access(), now),
     );
     out.simple(&text);
     Ok(())
@@ -328,7 +327,7 @@ fn object(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), 
 
 fn sdslen(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let found = entry(exec, key)?;
-    let Some(text) = found.value.as_str().filter(|s| s.as_int().is_none()) else {
+    let Some(text) = found.value().as_str().filter(|s| s.as_int().is_none()) else {
         return Err(CommandError::new("ERR Not an sds encoded string."));
     };
 
@@ -337,7 +336,7 @@ fn sdslen(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), 
         key.len(),
         key.len(),
         text.len(),
-        found.value.heap_bytes(),
+        found.value_bytes(),
     );
     out.simple(&line);
     Ok(())
@@ -352,7 +351,7 @@ fn check_encoding(
     title: &str,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    if entry(exec, key)?.value.encoding() != encoding {
+    if entry(exec, key)?.value().encoding() != encoding {
         return Err(CommandError::text(format!(
             "ERR Not a {encoding} encoded object."
         )));
@@ -364,7 +363,7 @@ fn check_encoding(
 /// Computes a digest of a value and of whether its key has an expiry time. The digest does not
 /// depend on the key's name, the encoding or the order of writes. Hash fields that expire by
 /// `until` are left out.
-fn digest_value(entry: &Entry, until: u64) -> String {
+fn digest_value(entry: EntryRef<'_>, until: u64) -> String {
     let hash = |parts: &[&[u8]]| -> [u8; 20] {
         let mut sha = Sha256::new();
         for part in parts {
@@ -375,47 +374,45 @@ fn digest_value(entry: &Entry, until: u64) -> String {
         std::array::from_fn(|i| full[i])
     };
 
-    let mut digest = hash(&[entry.value.type_name().as_bytes()]);
+    let mut digest = hash(&[entry.value().type_name().as_bytes()]);
     let mut mix = |part: [u8; 20]| {
         for (d, p) in digest.iter_mut().zip(part) {
             *d ^= p;
         }
     };
 
-    match &entry.value {
-        Value::Str(_) | Value::Long(_) => match entry.value.as_str() {
-            Some(text) => mix(hash(&[&text.as_bytes()])),
-            // A document's stored bytes depend on its past edits, but its fingerprint does not.
-            None => mix(hash(&[&view(&entry.value).fingerprint()])),
-        },
-        Value::List(collection) => {
-            for (i, item) in collection.data.iter().enumerate() {
+    match entry.value() {
+        ValueRef::Str(text) => mix(hash(&[&text.as_bytes()])),
+        // A document's stored bytes depend on its past edits, but its fingerprint does not.
+        ValueRef::Module(_) => mix(hash(&[&entry.value().fingerprint()])),
+        ValueRef::List(collection) => {
+            for (i, item) in collection.iter().enumerate() {
                 mix(hash(&[&i.to_be_bytes(), item]));
             }
         }
-        Value::Set(collection) => collection.data.iter().for_each(|m| mix(hash(&[&m]))),
-        Value::Hash(collection) => {
-            for (field, value, at) in LiveHash::new(&collection.data, until).iter() {
+        ValueRef::Set(collection) => collection.iter().for_each(|m| mix(hash(&[&m]))),
+        ValueRef::Hash(collection) => {
+            for (field, value, at) in LiveHash::new(collection, until).iter() {
                 mix(match at {
                     0 => hash(&[field, value]),
                     _ => hash(&[field, value, b"expires"]),
                 });
             }
         }
-        Value::ZSet(collection) => {
-            for (member, score) in collection.data.iter() {
+        ValueRef::ZSet(collection) => {
+            for (member, score) in collection.iter() {
                 mix(hash(&[member, &score.to_bits().to_be_bytes()]));
             }
         }
         // As in Redis, consumer groups are not part of the digest.
-        Value::Stream(collection) => {
-            for (id, fields) in collection.data.iter() {
+        ValueRef::Stream(collection) => {
+            for (id, fields) in collection.iter() {
                 mix(hash(&[&id.to_be_bytes(), fields]));
             }
         }
     }
 
-    if entry.expire_at != 0 {
+    if entry.expire_at() != 0 {
         mix(hash(&[b"expires"]));
     }
     hex::encode(digest)
@@ -446,7 +443,7 @@ fn populate(
         key.clear();
         key.extend_from_slice(prefix);
         key.extend_from_slice(format!(":{i}").as_bytes());
-        if ctx.lookup_write(&key).is_some() {
+        if ctx.entry_write(&key).is_some() {
             continue;
         }
 
@@ -554,7 +551,7 @@ fn htstats(exec: &mut Exec<'_>, db: &[u8], out: &mut ReplyBuffer) -> Result<(), 
 }
 
 fn htstats_key(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let value = &entry(exec, key)?.value;
+    let value = entry(exec, key)?.value();
     if !matches!(value.encoding(), "hashtable" | "skiplist") {
         return Err(CommandError::new(
             "ERR The value stored at the specified key is not represented using an hash table",

@@ -20,7 +20,6 @@ use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_engine::command::args as arg;
 use pontoon_engine::command::blocking::{self, BlockedReply, Ran, ReplySlot};
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::generic::view;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};
@@ -214,15 +213,15 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     for &key in request.keys {
         let now = ctx.now;
         let until = ctx.expired_until();
-        let Some(entry) = ctx.lookup(key) else {
+        let Some(entry) = ctx.entry(key) else {
             continue;
         };
 
-        let ttl = match entry.expire_at {
+        let ttl = match entry.expire_at() {
             0 => 0,
             at => at.saturating_sub(now).max(1),
         };
-        let stored = view(&entry.value);
+        let stored = entry.value();
         let copy_len = usize::from(offset.changes(stored)) * entry.bytes() as usize;
         if !pontoon_common::memory::fits_scratch(module::scratch_len(stored) + copy_len) {
             return Err(CommandError::NO_MEMORY);
@@ -242,7 +241,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         let item = Item {
             key: Bytes::copy_from_slice(key),
             fingerprint,
-            expire_at: entry.expire_at,
+            expire_at: entry.expire_at(),
             ttl: ttl.to_string(),
             expiring: live.filter(|hash| hash.expiring() > 0),
             offset,
@@ -456,11 +455,11 @@ impl Job {
         let until = ctx.expired_until();
         for item in accepted {
             ctx.prepare(self.db, &item.key);
-            let Some(entry) = ctx.peek(self.db, &item.key) else {
+            let Some(entry) = ctx.peek_entry(self.db, &item.key) else {
                 continue;
             };
-            let same = entry.expire_at == item.expire_at
-                && item.is_unchanged(view(&entry.value), until, &self.limits);
+            let same = entry.expire_at() == item.expire_at
+                && item.is_unchanged(entry.value(), until, &self.limits);
             if !same {
                 changed = true;
                 continue;

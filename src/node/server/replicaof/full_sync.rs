@@ -18,7 +18,6 @@ use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::generic;
 use pontoon_engine::{EngineState, Guard};
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{Item, Reader, indexes};
 use pontoon_keyspace::types::Limits;
@@ -81,7 +80,7 @@ impl Follower {
                 // Expired keys are loaded too, because the source sends their deletion.
                 Item::Key(key) => {
                     let at = (key.db, &key.key[..]);
-                    generic::build(at, &key.value, key.expire_at, &mut |mutation| {
+                    generic::build(at, key.value.view(), key.expire_at, &mut |mutation| {
                         source.alive()?;
                         writer.write(&mutation)
                     })?;

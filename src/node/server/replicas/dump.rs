@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use pontoon_keyspace::clock_offset::{self, ClockOffset};
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::deltas::{self, DELTA, Overlay};
 use pontoon_keyspace::owners::{Owner, Owners, generation_of};
 use pontoon_keyspace::rdb::budget::Growth;
@@ -181,7 +181,6 @@ impl<'a> Dump<'a> {
             name,
             expire_at,
             kind,
-            is_module: rows::holds_module_value(value),
         })
     }
 
@@ -264,12 +263,11 @@ impl<'a> Dump<'a> {
                 file.writer.database(key.db, len, expires)?;
             }
             if let Kind::Str(value) = key.kind {
-                if key.is_module {
-                    file.module_value(&key, value.to_vec())?;
-                } else {
-                    file.begin(&key, kind::STRING)?;
-                    file.string(value)?;
-                }
+                file.begin(&key, kind::STRING)?;
+                file.string(value)?;
+                file.flush()?;
+            } else if let Kind::Module(value) = key.kind {
+                file.module_value(&key, value.to_vec())?;
                 file.flush()?;
             }
             file.step()
@@ -308,8 +306,6 @@ struct Key<'a> {
     name: &'a [u8],
     expire_at: u64,
     kind: Kind<'a>,
-    /// Whether the string is the stored form of a document or a filter.
-    is_module: bool,
 }
 
 fn corrupt() -> io::Error {
@@ -463,8 +459,8 @@ impl Elements<'_> {
     ) -> io::Result<()> {
         self.rows.enter_elements(generation)?;
         let kind = match key.kind {
-            Kind::Str(_) => return Err(corrupt()),
-            Kind::Long { len, .. } if key.is_module => {
+            Kind::Str(_) | Kind::Module(_) => return Err(corrupt()),
+            Kind::LongModule { len, .. } => {
                 return self.write_long_module_value(key, len as usize, file);
             }
             Kind::Long { len, .. } => return self.write_long_string(key, len, file),

@@ -5,7 +5,7 @@
 use std::io;
 
 use pontoon_common::memory;
-use pontoon_keyspace::modules::{AsModule, wrap};
+use pontoon_keyspace::modules::ModuleValue;
 use pontoon_keyspace::rdb::module::{self, Piece};
 use pontoon_keyspace::rdb::{ValueRef, indexes};
 
@@ -14,10 +14,10 @@ pub(super) fn encode_value(
     stored: Vec<u8>,
     emit: impl FnMut(Piece<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let stored = wrap(stored);
-    require_memory(module::scratch_len(ValueRef::Str(&stored)))?;
+    let stored = ModuleValue::new(stored);
+    require_memory(module::scratch_len(ValueRef::Module(&stored)))?;
 
-    let value = stored.module_value().ok_or(io::ErrorKind::InvalidData)?;
+    let value = stored.typed().ok_or(io::ErrorKind::InvalidData)?;
     module::encode(value, emit)
 }
 

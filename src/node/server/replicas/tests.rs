@@ -15,7 +15,6 @@ use pontoon_common::disk_space::Space;
 use pontoon_common::write_batch::RowOp;
 use pontoon_engine::Proposal;
 use pontoon_engine::command::blocking::ReplySlot;
-use pontoon_engine::command::generic::view;
 use pontoon_keyspace::rdb::{Dialect, Item, Reader};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::{Proto, ReplyBuffer, put_request, words};
@@ -223,7 +222,7 @@ impl Primary {
         let mut keys = Keys::new();
         for db in 0..core.ks.databases() {
             for entry in pontoon_keyspace::Keys::keys(&core.ks, db).map(|key| key.to_entry()) {
-                let value = (entry.expire_at, view(&entry.value).fingerprint());
+                let value = (entry.expire_at, entry.value.view().fingerprint());
                 keys.insert((db, entry.key.as_bytes().to_vec()), value);
             }
         }

@@ -85,6 +85,8 @@ fn memory_of(key: Key) -> u64 {
     let value = match key.value {
         Value::Str(v) if v.len() <= STR_ROW_MAX => Stored::Str(v),
         Value::Str(v) => Stored::Long(boxed(v)),
+        Value::Module(v) if v.as_bytes().len() <= STR_ROW_MAX => Stored::Module(v),
+        Value::Module(v) => Stored::LongModule(boxed(v)),
         Value::List(v) => Stored::List(boxed(v)),
         Value::Set(v) => Stored::Set(boxed(v)),
         Value::Hash(v) => Stored::Hash(boxed(v)),

@@ -13,7 +13,6 @@ use anyhow::{Context, bail, ensure};
 
 use pontoon_common::limits::{ARGS_MAX, BULK_LEN_MAX};
 use pontoon_common::secret::without_arguments;
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::rdb::{Item, Value, file::Key, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_psync::Conn;
@@ -142,9 +141,7 @@ impl Loader {
 
         let pending = || Pending::Key(db, name.clone());
         // Only RESTORE sets how recently or how often a key was used.
-        if let (Value::Str(string), None, None) = (&key.value, key.idle, key.freq)
-            && string.module_value().is_none()
-        {
+        if let (Value::Str(string), None, None) = (&key.value, key.idle, key.freq) {
             let value = string.as_bytes();
             if key.expire_at != 0 {
                 let at = key.expire_at.to_string();

@@ -3,7 +3,6 @@
 //! **Invariant**: running the commands in order recreates the value exactly, and replaces any
 //! previous value of the key.
 
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::rdb::{Value, ValueRef, payload, stream};
 use pontoon_keyspace::types::{Hash, Limits, Stream};
@@ -29,9 +28,12 @@ type Request<'a> = &'a mut dyn FnMut(&[&[u8]]) -> anyhow::Result<()>;
 /// Whether a value is too large to write with one command.
 pub(crate) fn is_large(value: &Value) -> bool {
     let (elements, bytes) = match value {
-        // The size limit of a document keeps it within one request.
-        Value::Str(v) if matches!(v.module_value(), Some((ValueType::Json, _))) => return false,
         Value::Str(v) => (1, v.len()),
+        Value::Module(v) => match v.typed() {
+            // The size limit of a document keeps it within one request.
+            Some((ValueType::Json, _)) | None => return false,
+            Some((ValueType::Bloom, bytes)) => (1, bytes.len()),
+        },
         Value::List(v) => (v.len(), v.heap_bytes()),
         Value::Set(v) => (v.len(), v.heap_bytes()),
         Value::Hash(v) => (v.len(), v.heap_bytes()),
@@ -47,8 +49,8 @@ pub(crate) fn write(key: &Key, send: Request<'_>) -> anyhow::Result<()> {
     let name = &key.key[..];
     send(&[b"DEL", name])?;
     match &key.value {
-        Value::Str(string) if string.module_value().is_some() => {
-            write_filter(name, Filter::new(&string.as_bytes()), send)?;
+        Value::Module(filter) => {
+            write_filter(name, Filter::new(filter.as_bytes()), send)?;
         }
         Value::Str(string) => {
             // Write the last chunk first, so that the service allocates the string only once.

@@ -442,7 +442,7 @@ impl Step {
 
 fn accept_document(reply: &Reply) -> Next {
     match reply.as_bytes().map(pontoon_json::encode) {
-        Some(Ok(stored)) => done(Value::Str(modules::wrap(stored))),
+        Some(Ok(stored)) => done(Value::Module(modules::ModuleValue::new(stored))),
         Some(Err(error)) => Next::Done(Fetched::Unreadable(format!("JSON document: {error}"))),
         None => Next::Done(Fetched::Absent),
     }

@@ -73,10 +73,10 @@ pub(crate) fn bitop(
 
     let result = combine(ctx, op, keys);
     if !result.is_empty() {
-        ctx.lookup_write(target);
+        ctx.entry_write(target);
         ctx.set_string(target, &result, 0)?;
         ctx.notify(notify::STRING, "set", target);
-    } else if ctx.lookup_write(target).is_some() {
+    } else if ctx.entry_write(target).is_some() {
         ctx.mutate(Mutation::Del {
             db: ctx.db,
             key: target,

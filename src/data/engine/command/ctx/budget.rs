@@ -13,7 +13,7 @@ use rand::Rng;
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
-use pontoon_keyspace::{Entry, KeyRef, Keys};
+use pontoon_keyspace::{EntryRef, KeyRef, Keys};
 
 use super::Ctx;
 use crate::command::CommandError;
@@ -87,7 +87,7 @@ impl Ctx<'_> {
     #[inline]
     fn cost_of(&self, mutation: &Mutation<'_>) -> usize {
         let len = payload_len(mutation);
-        let size = |db, key| self.ks.entry(db, key).map_or(0, Entry::bytes) as usize;
+        let size = |db, key| self.ks.entry_ref(db, key).map_or(0, EntryRef::bytes) as usize;
         match *mutation {
             // Count only the copies in the keyspace and the log entry: the store's rows share a
             // large string's buffer.
@@ -101,7 +101,10 @@ impl Ctx<'_> {
                 (3 * len + copied).saturating_add(if reallocates { end } else { 0 })
             }
             Mutation::Copy { db, key, .. } => {
-                let elements = self.ks.entry(db, key).map_or(0, |e| e.value.elements());
+                let elements = self
+                    .ks
+                    .entry_ref(db, key)
+                    .map_or(0, |e| e.value().elements());
                 3 * len + 2 * size(db, key) + elements * ROW_OVERHEAD
             }
             _ => 3 * len,
@@ -114,7 +117,7 @@ impl Ctx<'_> {
         let Some(KeyRef::Entry(entry)) = self.ks.key(db, key) else {
             return 0;
         };
-        let buffer = entry.value.as_str().and_then(Str::shared);
+        let buffer = entry.value().as_str().and_then(Str::shared);
         let shared = buffer.filter(|buffer| Arc::strong_count(buffer) > 1);
         shared.map_or(0, |buffer| buffer.len())
     }

@@ -11,7 +11,7 @@ use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Hash;
 
-use super::{Ctx, as_hash};
+use super::Ctx;
 use crate::command::CommandError;
 use crate::command::hash::LiveHash;
 use crate::command::settings::notify;
@@ -30,7 +30,7 @@ impl Ctx<'_> {
             return Ok(None);
         };
         let entry = self.ks.unpack(self.db, position);
-        let hash = as_hash(&entry.value).ok_or(CommandError::WRONG_TYPE)?;
+        let hash = entry.value().as_hash().ok_or(CommandError::WRONG_TYPE)?;
         let until = if self.has_expired_fields(hash) {
             self.now
         } else {
@@ -50,7 +50,7 @@ impl Ctx<'_> {
             return Ok(false);
         };
         let entry = self.ks.unpack(self.db, position);
-        let hash = as_hash(&entry.value).ok_or(CommandError::WRONG_TYPE)?;
+        let hash = entry.value().as_hash().ok_or(CommandError::WRONG_TYPE)?;
 
         if self.has_expired_fields(hash) {
             let is_due = |field: &&[u8]| hash.expiry(field).is_some_and(|at| self.is_past(at));
@@ -65,9 +65,9 @@ impl Ctx<'_> {
     /// Returns the value and expiry time (0 if none) of an unexpired field. The hash must already
     /// have been looked up.
     pub(crate) fn field(&self, key: &[u8], field: &[u8]) -> Option<(&[u8], u64)> {
-        let entry = self.ks.entry(self.db, key)?;
-        let (value, at) = as_hash(&entry.value)?.get_with_expiry(field)?;
-        (!self.is_past(at) && !self.is_past(entry.expire_at)).then_some((value, at))
+        let entry = self.ks.entry_ref(self.db, key)?;
+        let (value, at) = entry.value().as_hash()?.get_with_expiry(field)?;
+        (!self.is_past(at) && !self.is_past(entry.expire_at())).then_some((value, at))
     }
 
     #[inline]
@@ -76,7 +76,7 @@ impl Ctx<'_> {
     }
 
     fn stored_hash(&self, db: u32, key: &[u8]) -> Option<&Hash> {
-        as_hash(&self.ks.entry(db, key)?.value)
+        self.ks.entry_ref(db, key)?.value().as_hash()
     }
 
     /// Deletes up to `max` expired fields of a hash, or the key if all have expired. Returns the

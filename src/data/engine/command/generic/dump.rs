@@ -6,11 +6,10 @@
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, kind, payload};
 use pontoon_keyspace::types::Stream;
-use pontoon_keyspace::{Entry, Value, evict};
+use pontoon_keyspace::{EntryRef, evict};
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
@@ -26,22 +25,9 @@ const TTL: CommandError = CommandError::new("ERR Invalid TTL value, must be >= 0
 const IDLE_TIME: CommandError = CommandError::new("ERR Invalid IDLETIME value, must be >= 0");
 const FREQ: CommandError = CommandError::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
 
-/// Borrows a value in the form that the RDB encoder takes.
-pub fn view(value: &Value) -> ValueRef<'_> {
-    match value {
-        Value::Str(string) => ValueRef::Str(string),
-        Value::Long(c) => ValueRef::Str(&c.data),
-        Value::List(c) => ValueRef::List(&c.data),
-        Value::Set(c) => ValueRef::Set(&c.data),
-        Value::Hash(c) => ValueRef::Hash(&c.data),
-        Value::ZSet(c) => ValueRef::ZSet(&c.data),
-        Value::Stream(c) => ValueRef::Stream(&c.data),
-    }
-}
-
 /// Whether there is memory to encode a key's payload, and to copy it into the reply.
-fn fits_dump(entry: &Entry, offset: ClockOffset) -> bool {
-    let value = view(&entry.value);
+fn fits_dump(entry: EntryRef<'_>, offset: ClockOffset) -> bool {
+    let value = entry.value();
     let copies = 2 + usize::from(offset.changes(value));
     let scratch_len = rdb::module::scratch_len(value);
     pontoon_common::memory::fits_scratch(scratch_len + copies * entry.bytes() as usize)
@@ -60,11 +46,11 @@ pub(super) fn dump(
         payload::encode(converted.as_ref().map_or(value, rdb::Value::view), &limits)
     };
 
-    match ctx.lookup(args[1]) {
+    match ctx.entry(args[1]) {
         Some(entry) if !fits_dump(entry, offset) => {
             return Err(CommandError::NO_MEMORY_FOR_REPLY);
         }
-        Some(entry) => out.bulk(&match view(&entry.value) {
+        Some(entry) => out.bulk(&match entry.value() {
             ValueRef::Hash(hash) => {
                 let live = LiveHash::new(hash, until).to_hash(&limits);
                 encode(ValueRef::Hash(&live))
@@ -135,7 +121,7 @@ pub(super) fn restore(
     let options = Options::parse(args)?;
     let db = ctx.db;
     let key = args[1];
-    let exists = ctx.lookup_write(key).is_some();
+    let exists = ctx.entry_write(key).is_some();
     if exists && !options.replace {
         return Err(BUSY_KEY);
     }
@@ -189,7 +175,7 @@ pub(super) fn restore(
         return Ok(());
     }
 
-    build((db, key), &value, expire_at, &mut |mutation| {
+    build((db, key), value.view(), expire_at, &mut |mutation| {
         ctx.mutate(offset.mutation_to_internal(mutation))
     })?;
     used((db, key), options.idle_seconds, options.freq, ctx);
@@ -232,16 +218,16 @@ fn propagate_portably(ctx: &mut Ctx<'_>, key: &[u8], value: ValueRef<'_>, expire
 /// Returns the first error from `apply`.
 pub fn build<E>(
     (db, key): (u32, &[u8]),
-    value: &rdb::Value,
+    value: ValueRef<'_>,
     expire_at: u64,
     apply: &mut impl FnMut(Mutation<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     match value {
-        rdb::Value::Str(string) if string.module_value().is_some() => {
-            let value = &*string.as_bytes();
+        ValueRef::Module(value) => {
+            let value = value.as_bytes();
             apply(Mutation::ModuleSet { db, key, value })?;
         }
-        rdb::Value::Str(string) => {
+        ValueRef::Str(string) => {
             return apply(Mutation::StrSet {
                 db,
                 key,
@@ -249,7 +235,7 @@ pub fn build<E>(
                 expire_at,
             });
         }
-        rdb::Value::List(list) => {
+        ValueRef::List(list) => {
             for value in list.iter() {
                 let front = false;
                 apply(Mutation::ListPush {
@@ -260,13 +246,13 @@ pub fn build<E>(
                 })?;
             }
         }
-        rdb::Value::Set(set) => {
+        ValueRef::Set(set) => {
             for member in set.iter() {
                 let member = &*member;
                 apply(Mutation::SetAdd { db, key, member })?;
             }
         }
-        rdb::Value::Hash(hash) => {
+        ValueRef::Hash(hash) => {
             for (field, value) in hash.iter() {
                 apply(Mutation::HashSet {
                     db,
@@ -279,7 +265,7 @@ pub fn build<E>(
                 apply(Mutation::HashExpire { db, key, field, at })?;
             }
         }
-        rdb::Value::ZSet(zset) => {
+        ValueRef::ZSet(zset) => {
             for (member, score) in zset.iter() {
                 apply(Mutation::ZSetAdd {
                     db,
@@ -289,7 +275,7 @@ pub fn build<E>(
                 })?;
             }
         }
-        rdb::Value::Stream(stream) => build_stream((db, key), stream, apply)?,
+        ValueRef::Stream(stream) => build_stream((db, key), stream, apply)?,
     }
 
     if expire_at != 0 {

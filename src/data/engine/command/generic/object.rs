@@ -1,21 +1,21 @@
 //! OBJECT: a key's metadata.
 
-use pontoon_keyspace::{Entry, Value, evict};
+use pontoon_keyspace::{EntryRef, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::{Args, CommandError, Ctx, Cursor, help};
 
 /// Looks up a key. Counts a hit or miss, but records no access and raises no `keymiss` event.
-fn inspect<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<&'a Entry> {
+fn inspect<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<EntryRef<'a>> {
     let db = ctx.db;
     ctx.prepare(db, key);
-    let found = ctx.peek(db, key).is_some();
+    let found = ctx.peek_entry(db, key).is_some();
     if found {
         ctx.stats.hits += 1;
     } else {
         ctx.stats.misses += 1;
     }
-    ctx.peek(db, key)
+    ctx.peek_entry(db, key)
 }
 
 pub(super) fn encoding(
@@ -24,7 +24,7 @@ pub(super) fn encoding(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     match inspect(ctx, args[2]) {
-        Some(e) => out.bulk(e.value.encoding().as_bytes()),
+        Some(e) => out.bulk(e.value().encoding().as_bytes()),
         None => out.null(),
     }
     Ok(())
@@ -44,7 +44,7 @@ pub(super) fn freq(
 ) -> Result<(), CommandError> {
     let now = ctx.now;
     let settings = ctx.settings.eviction;
-    match inspect(ctx, args[2]).map(|e| e.access) {
+    match inspect(ctx, args[2]).map(|e| e.access()) {
         None => out.null(),
         Some(_) if !settings.policy.is_lfu() => return Err(NO_LFU),
         Some(access) => out.int(evict::frequency(ctx.ks, access, now, &settings).into()),
@@ -59,7 +59,7 @@ pub(super) fn idletime(
 ) -> Result<(), CommandError> {
     let now = ctx.now;
     let settings = ctx.settings.eviction;
-    match inspect(ctx, args[2]).map(|e| e.access) {
+    match inspect(ctx, args[2]).map(|e| e.access()) {
         None => out.null(),
         Some(_) if settings.policy.is_lfu() => return Err(LFU),
         Some(access) => out.int(evict::idle_seconds(access, now) as i64),
@@ -76,8 +76,8 @@ pub(super) fn refcount(
 ) -> Result<(), CommandError> {
     let shares = ctx.settings.maxmemory == 0 || !ctx.settings.eviction.policy.goes_by_use();
     // A string that was modified in place loses the `int` encoding, even if it is numeric.
-    let small = |e: &Entry| match &e.value {
-        Value::Str(s) if s.encoding() == "int" => {
+    let small = |e: EntryRef<'_>| match e.value() {
+        ValueRef::Str(s) if s.encoding() == "int" => {
             s.as_int().is_some_and(|i| (0..10_000).contains(&i))
         }
         _ => false,

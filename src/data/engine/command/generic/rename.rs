@@ -34,13 +34,13 @@ fn rename_key(
     only_new: bool,
 ) -> Result<bool, CommandError> {
     let db = ctx.db;
-    ctx.lookup_write(key).ok_or(CommandError::NO_KEY)?;
+    ctx.entry_write(key).ok_or(CommandError::NO_KEY)?;
     if key == to {
         return Ok(!only_new);
     }
 
     ctx.prepare(db, to);
-    if only_new && ctx.peek(db, to).is_some() {
+    if only_new && ctx.peek_entry(db, to).is_some() {
         return Ok(false);
     }
 
@@ -79,12 +79,12 @@ pub(super) fn copy(
         return Err(CommandError::SAME_OBJECT);
     }
 
-    if ctx.lookup(key).is_none() {
+    if ctx.entry(key).is_none() {
         out.int(0);
         return Ok(());
     }
     ctx.prepare(to_db, to);
-    if ctx.peek(to_db, to).is_some() && !replace {
+    if ctx.peek_entry(to_db, to).is_some() && !replace {
         out.int(0);
         return Ok(());
     }
@@ -107,12 +107,12 @@ pub(super) fn move_key(
         return Err(CommandError::SAME_OBJECT);
     }
 
-    if ctx.lookup_write(key).is_none() {
+    if ctx.entry_write(key).is_none() {
         out.int(0);
         return Ok(());
     }
     ctx.prepare(to_db, key);
-    if ctx.peek(to_db, key).is_some() {
+    if ctx.peek_entry(to_db, key).is_some() {
         out.int(0);
         return Ok(());
     }

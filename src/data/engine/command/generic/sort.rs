@@ -11,12 +11,11 @@ use pontoon_common::limits::{BATCH_LEN_MAX, REPLY_LEN_MAX};
 use pontoon_common::memory;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::View;
-use pontoon_keyspace::{KeyRef, Value};
+use pontoon_keyspace::{KeyRef, ValueRef};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::args as arg;
-use crate::command::ctx::as_hash;
 use crate::command::hash::LiveHash;
 use crate::command::scratch;
 use crate::command::settings::notify;
@@ -239,21 +238,21 @@ fn load_elements(
         (first, range.len())
     };
 
-    Ok(match ctx.lookup(key).map(|e| &e.value) {
+    Ok(match ctx.entry(key).map(|e| e.value()) {
         None => (Vec::new(), false),
-        Some(Value::List(c)) => {
-            let (first, count) = part(c.data.len());
+        Some(ValueRef::List(list)) => {
+            let (first, count) = part(list.len());
             let elements = if reverse {
-                scratch::copies(c.data.iter_back_from(first).take(count))?
+                scratch::copies(list.iter_back_from(first).take(count))?
             } else {
-                scratch::copies(c.data.iter_from(first).take(count))?
+                scratch::copies(list.iter_from(first).take(count))?
             };
             (elements, false)
         }
-        Some(Value::Set(c)) => (scratch::copies(c.data.iter())?, true),
-        Some(Value::ZSet(c)) => {
-            let (first, count) = part(c.data.len());
-            let members = c.data.range_by_rank(first, count, reverse);
+        Some(ValueRef::Set(set)) => (scratch::copies(set.iter())?, true),
+        Some(ValueRef::ZSet(zset)) => {
+            let (first, count) = part(zset.len());
+            let members = zset.range_by_rank(first, count, reverse);
             (scratch::copies(members.map(|(member, _)| member))?, false)
         }
         Some(_) => return Err(CommandError::WRONG_TYPE),
@@ -387,11 +386,11 @@ fn read_value<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<C
         });
     };
 
-    Some(match key.to_entry() {
-        Cow::Borrowed(entry) => LiveHash::new(as_hash(&entry.value)?, until)
+    Some(match key {
+        KeyRef::Entry(entry) => LiveHash::new(entry.value().as_hash()?, until)
             .get(field)?
             .into(),
-        Cow::Owned(entry) => LiveHash::new(as_hash(&entry.value)?, until)
+        KeyRef::Record(record) => LiveHash::new(record.unpack().value.view().as_hash()?, until)
             .get(field)?
             .to_vec()
             .into(),

@@ -1,5 +1,6 @@
 //! Hash commands that change fields.
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};
@@ -66,10 +67,10 @@ pub(super) fn delete_field(
 /// remains.
 pub(super) fn notify_fields_deleted(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::HASH, event, key);
-    match ctx.ks.entry(ctx.db, key) {
+    match ctx.ks.key(ctx.db, key) {
         None => ctx.notify(notify::GENERIC, "del", key),
         // Only expired fields are left, so let `prepare` delete the key.
-        Some(entry) if ctx.is_gone(entry) => ctx.prepare(ctx.db, key),
+        Some(stored) if ctx.has_expired(stored) => ctx.prepare(ctx.db, key),
         Some(_) => {}
     }
 }

@@ -2,6 +2,7 @@
 
 use expect_test::{Expect, expect};
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 
 use crate::command::settings::notify;
@@ -483,8 +484,8 @@ fn a_rotation_keeps_the_expiry() {
 
         for (from, to) in [("left", "right"), ("right", "left"), ("left", "left")] {
             shell.run(&format!("LMOVE l l {from} {to}"));
-            let entry = shell.ks.entry(0, b"l").expect("the key is there");
-            assert_eq!(entry.expire_at, shell.now + 5000);
+            let entry = shell.ks.entry_ref(0, b"l").expect("the key is there");
+            assert_eq!(entry.expire_at(), shell.now + 5000);
         }
         shell.run("LTRIM l 1 0");
     }

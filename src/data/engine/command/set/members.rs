@@ -36,7 +36,7 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandE
 /// is now empty.
 pub(super) fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::SET, event, key);
-    if ctx.peek(ctx.db, key).is_none() {
+    if ctx.peek_entry(ctx.db, key).is_none() {
         ctx.notify(notify::GENERIC, "del", key);
     }
 }
@@ -87,8 +87,8 @@ pub(super) fn smove(
     let from = args[1];
     let to = args[2];
     let member = args[3];
-    ctx.lookup_write(from);
-    ctx.lookup_write(to);
+    ctx.entry_write(from);
+    ctx.entry_write(to);
 
     // The destination's type is checked only if the source exists.
     if ctx.peek_set(from)?.is_none() {

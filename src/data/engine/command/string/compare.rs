@@ -97,12 +97,12 @@ pub(super) fn delex(
 ) -> Result<(), CommandError> {
     let key = args[1];
     let deletes = match args.len() {
-        2 => ctx.lookup_write(key).is_some(),
+        2 => ctx.entry_write(key).is_some(),
         // Redis reads the condition only after it has found a string.
-        4 => match ctx.lookup(key) {
+        4 => match ctx.entry(key) {
             None => false,
             Some(entry) => {
-                let value = entry.value.as_str().ok_or(CommandError::new(
+                let value = entry.value().as_str().ok_or(CommandError::new(
                     "ERR Key should be of string type if conditions are specified",
                 ))?;
                 let comparison = Comparison::take(&mut Cursor::from(args, 2))?.ok_or(

@@ -84,7 +84,11 @@ pub(super) fn getex(
             remove(ctx, key)?;
         }
         (_, Some(at)) => set_expiry(ctx, key, at, "expire")?,
-        (ExpiryOption::Persist, _) if ctx.peek(ctx.db, key).is_some_and(|e| e.expire_at != 0) => {
+        (ExpiryOption::Persist, _)
+            if ctx
+                .peek_entry(ctx.db, key)
+                .is_some_and(|e| e.expire_at() != 0) =>
+        {
             set_expiry(ctx, key, 0, "persist")?;
         }
         _ => {}

@@ -95,11 +95,11 @@ fn load_counter<T>(
     key: &[u8],
     read: impl FnOnce(Option<&Str>) -> Result<T, CommandError>,
 ) -> Result<(T, u64), CommandError> {
-    match ctx.lookup_write(key) {
+    match ctx.entry_write(key) {
         None => Ok((read(None)?, 0)),
         Some(entry) => {
-            let string = entry.value.as_str().ok_or(CommandError::WRONG_TYPE)?;
-            Ok((read(Some(string))?, entry.expire_at))
+            let string = entry.value().as_str().ok_or(CommandError::WRONG_TYPE)?;
+            Ok((read(Some(string))?, entry.expire_at()))
         }
     }
 }

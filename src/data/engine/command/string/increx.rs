@@ -210,11 +210,11 @@ fn add<N: Number>(
         return Err(CommandError::new("ERR ENX flag requires an expiration"));
     }
 
-    let (old, old_expiry) = match ctx.lookup_write(key) {
+    let (old, old_expiry) = match ctx.entry_write(key) {
         None => (N::ZERO, None),
         Some(entry) => {
-            let value = entry.value.as_str().ok_or(CommandError::WRONG_TYPE)?;
-            (N::from_value(value)?, Some(entry.expire_at))
+            let value = entry.value().as_str().ok_or(CommandError::WRONG_TYPE)?;
+            (N::from_value(value)?, Some(entry.expire_at()))
         }
     };
 

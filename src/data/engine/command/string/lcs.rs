@@ -5,7 +5,6 @@
 
 use std::ops::Range;
 
-use pontoon_keyspace::Value;
 use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
 
@@ -57,8 +56,8 @@ pub(crate) fn lcs(
     let keys = [args[1], args[2]];
     // As in Redis, both keys are looked up before either type is checked.
     let strings = keys.map(|key| {
-        let entry = ctx.lookup(key);
-        entry.is_none_or(|e| e.value.as_str().is_some())
+        let entry = ctx.entry(key);
+        entry.is_none_or(|e| e.value().as_str().is_some())
     });
     if strings.contains(&false) {
         return Err(CommandError::LCS_NOT_STRINGS);
@@ -66,8 +65,8 @@ pub(crate) fn lcs(
 
     let options = Options::parse(args)?;
     let [a, b] = keys.map(|key| {
-        ctx.peek(ctx.db, key)
-            .and_then(|e| Value::as_str(&e.value))
+        ctx.peek_entry(ctx.db, key)
+            .and_then(|e| e.value().as_str())
             .map(Str::as_bytes)
     });
     let a = a.as_deref().unwrap_or(b"");

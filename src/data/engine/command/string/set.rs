@@ -102,8 +102,8 @@ impl<'a> SetRequest<'a> {
             Condition::Absent if old_expiry.is_some() => return Ok(false),
             Condition::Present if old_expiry.is_none() => return Ok(false),
             Condition::Compares(comparison) => {
-                let entry = ctx.peek(ctx.db, self.key);
-                let value = entry.map(|e| e.value.as_str().ok_or(CommandError::WRONG_TYPE));
+                let entry = ctx.peek_entry(ctx.db, self.key);
+                let value = entry.map(|e| e.value().as_str().ok_or(CommandError::WRONG_TYPE));
                 if !comparison.holds(value.transpose()?)? {
                     return Ok(false);
                 }

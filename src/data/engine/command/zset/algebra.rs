@@ -8,14 +8,13 @@ use std::cmp::Reverse;
 
 use hashbrown::HashMap;
 
-use pontoon_keyspace::Value;
+use pontoon_keyspace::ValueRef;
 use pontoon_keyspace::types::zset::order;
 use pontoon_keyspace::types::{Set, View, ZSet};
 use pontoon_resp::ReplyBuffer;
 
 use super::{Shape, emit, replace};
 use crate::command::args::int;
-use crate::command::ctx::{as_set, as_zset};
 use crate::command::scratch;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
@@ -135,8 +134,8 @@ impl<'a> Query<'a> {
 
         scratch::check_sources(count)?;
         for key in keys {
-            let entry = ctx.lookup(key);
-            if entry.is_some_and(|entry| Source::of(&entry.value).is_none()) {
+            let entry = ctx.entry(key);
+            if entry.is_some_and(|entry| Source::of(entry.value()).is_none()) {
                 return Err(CommandError::WRONG_TYPE);
             }
         }
@@ -188,8 +187,8 @@ impl<'a> Query<'a> {
     /// Borrows the input sets that `parse` looked up. For a union or intersection, they are sorted
     /// from smallest to largest.
     fn sources<'c>(&self, ctx: &'c Ctx<'_>, op: Op) -> Vec<Source<'c>> {
-        let data = |key| match ctx.peek(ctx.db, key) {
-            Some(entry) => Source::of(&entry.value).unwrap_or(Data::Missing),
+        let data = |key| match ctx.peek_entry(ctx.db, key) {
+            Some(entry) => Source::of(entry.value()).unwrap_or(Data::Missing),
             None => Data::Missing,
         };
         let mut sources: Vec<Source<'c>> = self
@@ -240,9 +239,9 @@ enum Data<'a> {
 
 impl<'a> Source<'a> {
     /// Borrows a value as an input. Returns `None` unless it is a set or a sorted set.
-    fn of(value: &'a Value) -> Option<Data<'a>> {
-        let zset = as_zset(value).map(Data::ZSet);
-        zset.or_else(|| as_set(value).map(Data::Set))
+    fn of(value: ValueRef<'a>) -> Option<Data<'a>> {
+        let zset = value.as_zset().map(Data::ZSet);
+        zset.or_else(|| value.as_set().map(Data::Set))
     }
 
     fn len(&self) -> usize {

@@ -8,11 +8,9 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use pontoon_json::{Node, Path, View};
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::{KeyRef, Keys};
 
 use super::*;
-use crate::command::ctx::as_hash;
 
 const COLORS: [&str; 3] = ["red", "green", "blue"];
 const NOTES: [&str; 4] = ["fox", "fox dog", "dog fox", "cat"];
@@ -51,7 +49,7 @@ const QUERIES: [(&str, Predicate); 6] = [
 fn fields_of(key: KeyRef<'_>, now_ms: u64) -> Fields {
     let entry = key.to_entry();
     let text = |name: &str| -> Option<String> {
-        if let Some(hash) = as_hash(&entry.value) {
+        if let Some(hash) = entry.value.view().as_hash() {
             let (value, expire_at) = hash.get_with_expiry(name.as_bytes())?;
             let is_live = expire_at == 0 || expire_at > now_ms;
             return is_live.then(|| value.escape_ascii().to_string());

@@ -10,7 +10,7 @@ use crate::evict::hints::{self, Cursor};
 use crate::evict::*;
 use crate::mutation::Mutation;
 use crate::types::Seed;
-use crate::{Effects, Keys as _, Mutate};
+use crate::{Effects, Mutate};
 
 const MIB: u64 = 1 << 20;
 const RANKED_POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-s3fifo"];

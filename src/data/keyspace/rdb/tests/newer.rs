@@ -124,7 +124,7 @@ fn field_times_are_written_in_each_dialect_that_has_them() {
         assert_eq!(show(again.view()), show(value.view()));
         let is_exact = again.view().fingerprint() == value.view().fingerprint();
         assert_eq!(is_exact, dialect != Dialect::Redis72);
-        assert_eq!(is_exact, dialect.loss(value.view()).is_none());
+        assert_eq!(is_exact, value.view().loss_in(dialect).is_none());
     }
 }
 
@@ -166,7 +166,7 @@ fn released_entries_are_kept_by_redis_8_and_get_an_owner_elsewhere() {
     let again = payload::read(&dumped, &limits).unwrap().value;
     assert_eq!(again.view().fingerprint(), value.fingerprint());
 
-    assert!(Dialect::Valkey9.loss(value).is_some());
+    assert!(value.loss_in(Dialect::Valkey9).is_some());
     let written = payload::encode_as(Dialect::Valkey9, value, &limits);
     let Value::Stream(owned) = payload::read(&written, &limits).unwrap().value else {
         panic!("not a stream");

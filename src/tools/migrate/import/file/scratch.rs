@@ -22,13 +22,12 @@ use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{
     Args, Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys, generic, handler_of,
 };
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::file::Key;
-use pontoon_keyspace::rdb::{Value, ValueRef};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace, Mutate};
-use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, Vm, sha1_hex};
@@ -183,14 +182,19 @@ impl Scratch {
     /// Adds a key from the RDB data that precedes the commands.
     pub(crate) fn insert(&mut self, key: &Key) -> Result<(), String> {
         let keyspace = &mut self.engine.keyspace;
-        if keyspace.entry(key.db, &key.key).is_some() {
+        if keyspace.key(key.db, &key.key).is_some() {
             return Err("the source has this key twice".into());
         }
         let mut apply = |m: Mutation<'_>| match keyspace.mutate(&m, &mut Effects::default()) {
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
-        generic::build((key.db, &key.key), &key.value, key.expire_at, &mut apply)
+        generic::build(
+            (key.db, &key.key),
+            key.value.view(),
+            key.expire_at,
+            &mut apply,
+        )
     }
 
     /// Runs a command and discards its reply. Returns the error message if the command fails.
@@ -255,19 +259,11 @@ impl Scratch {
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
         let keyspace = &self.engine.keyspace;
         (0..keyspace.databases()).flat_map(move |db| {
-            let entries = keyspace.keys(db).map(KeyRef::to_entry);
-            entries.map(move |entry| Key {
+            keyspace.keys(db).map(move |key| Key {
                 db,
-                key: entry.key.as_bytes().to_vec(),
-                value: match generic::view(&entry.value) {
-                    ValueRef::Str(value) => Value::Str(value.clone()),
-                    ValueRef::List(value) => Value::List(value.clone()),
-                    ValueRef::Set(value) => Value::Set(value.clone()),
-                    ValueRef::Hash(value) => Value::Hash(value.clone()),
-                    ValueRef::ZSet(value) => Value::ZSet(value.clone()),
-                    ValueRef::Stream(value) => Value::Stream(value.clone()),
-                },
-                expire_at: entry.expire_at,
+                key: key.name().to_vec(),
+                value: key.with_entry(|entry| entry.value().to_value()),
+                expire_at: key.expire_at(),
                 idle: None,
                 freq: None,
             })

@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 
 use pontoon_keyspace::IMPORT;
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::rdb::{Item, Value};
 use pontoon_module::ValueType;
 use pontoon_term::progress::{Progress, grouped};
@@ -470,10 +469,8 @@ fn changes_silently(fetched: &Fetched) -> bool {
         return false;
     };
     match value {
-        Value::Str(string) => match string.module_value() {
-            Some((value_type, _)) => value_type == ValueType::Bloom,
-            None => string.as_bytes().starts_with(b"HYLL"),
-        },
+        Value::Str(string) => string.as_bytes().starts_with(b"HYLL"),
+        Value::Module(module) => matches!(module.typed(), Some((ValueType::Bloom, _))),
         other => matches!(other, Value::Stream(_)),
     }
 }

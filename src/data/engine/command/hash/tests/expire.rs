@@ -3,6 +3,7 @@
 use crate::command::settings::notify;
 use crate::command::testing::Shell;
 use crate::limits::EXPIRE_FIELDS_PER_LOOKUP_MAX;
+use pontoon_keyspace::Keys;
 
 /// Returns a shell whose hash `h` has the live fields `live` and `later`, and `due` expired fields
 /// named `f0`, `f1` and so on.
@@ -21,7 +22,10 @@ fn with_expired(due: usize) -> Shell {
 }
 
 fn stored(shell: &Shell) -> usize {
-    shell.ks.entry(0, b"h").map_or(0, |e| e.value.elements())
+    shell
+        .ks
+        .entry_ref(0, b"h")
+        .map_or(0, |e| e.value().elements())
 }
 
 #[test]

@@ -1,0 +1,127 @@
+//! A key with its value and metadata: [`Entry`] owns them, and [`EntryRef`] borrows them from either
+//! memory layout.
+
+use super::{ElementRows, TABLE_SLOT_BYTES, Value, ValueRef};
+use crate::ClassicEntry;
+use crate::rows::expiry_generation;
+use crate::types::{Small, alloc_size};
+
+/// A key with its value and metadata.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    pub key: Small,
+    pub value: Value,
+    /// The expiry time in milliseconds since 1970, or 0 for none.
+    pub expire_at: u64,
+    /// The access word: the recency or frequency data of the eviction policy; see `evict`. It is
+    /// local to each node.
+    pub access: u32,
+}
+
+const _: () = assert!(size_of::<Entry>() == 64, "every key would grow");
+const _: () = assert!(size_of::<Entry>() == size_of::<ClassicEntry>());
+
+impl Entry {
+    #[inline]
+    pub fn view(&self) -> EntryRef<'_> {
+        EntryRef::Compact(self)
+    }
+
+    /// See [`EntryRef::bytes`].
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.view().bytes()
+    }
+}
+
+/// A borrowed entry. Use its methods instead of matching on it.
+#[derive(Debug, Clone, Copy)]
+pub enum EntryRef<'a> {
+    /// An entry of the compact layout, or one that is in no database.
+    Compact(&'a Entry),
+    Classic(&'a ClassicEntry),
+}
+
+impl<'a> EntryRef<'a> {
+    #[inline]
+    pub fn key(self) -> &'a Small {
+        match self {
+            EntryRef::Compact(entry) => &entry.key,
+            EntryRef::Classic(entry) => &entry.key,
+        }
+    }
+
+    #[inline]
+    pub fn value(self) -> ValueRef<'a> {
+        match self {
+            EntryRef::Compact(entry) => entry.value.view(),
+            EntryRef::Classic(entry) => entry.value.view(),
+        }
+    }
+
+    /// See [`Entry::expire_at`].
+    #[inline]
+    pub fn expire_at(self) -> u64 {
+        match self {
+            EntryRef::Compact(entry) => entry.expire_at,
+            EntryRef::Classic(entry) => entry.expire_at,
+        }
+    }
+
+    /// See [`Entry::access`].
+    #[inline]
+    pub fn access(self) -> u32 {
+        match self {
+            EntryRef::Compact(entry) => entry.access,
+            EntryRef::Classic(entry) => entry.access,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn element_rows(self) -> Option<ElementRows> {
+        match self {
+            EntryRef::Compact(entry) => entry.value.element_rows(),
+            EntryRef::Classic(entry) => entry.value.element_rows(),
+        }
+    }
+
+    /// Copies the entry with all its elements.
+    #[inline]
+    pub fn to_entry(self) -> Entry {
+        match self {
+            EntryRef::Compact(entry) => entry.clone(),
+            EntryRef::Classic(entry) => entry.clone().into_current(),
+        }
+    }
+
+    /// Whether the key has expired at the cluster time `now_ms`. A hash also counts as expired once
+    /// all its fields have expired.
+    #[inline]
+    pub fn expired(self, now_ms: u64) -> bool {
+        let hash = self.value().as_hash();
+        (1..=now_ms).contains(&self.expire_at()) || hash.is_some_and(|hash| hash.all_due(now_ms))
+    }
+
+    /// Returns the estimated memory usage in bytes of the key, its value and its hash table slot.
+    #[inline]
+    pub fn bytes(self) -> u64 {
+        let fixed = alloc_size(size_of::<Entry>()) + TABLE_SLOT_BYTES;
+        (fixed + self.key().heap_bytes() + self.value_bytes()) as u64
+    }
+
+    /// Returns the estimated heap bytes of the value, in constant time.
+    #[inline]
+    pub fn value_bytes(self) -> usize {
+        self.value().heap_bytes(self.element_rows().is_some())
+    }
+
+    /// Returns the generations (row key prefixes) of all the value's element rows: its own and, for
+    /// a hash with expiring fields, that of their expiry times.
+    pub(crate) fn row_generations(self) -> impl Iterator<Item = u64> + use<> {
+        let own = self.element_rows().map(|rows| rows.generation);
+        let hash = self.value().as_hash();
+        let has_times = hash.is_some_and(|hash| hash.expiring() > 0);
+        let times = own.filter(|_| has_times).map(expiry_generation);
+        own.into_iter().chain(times)
+    }
+}
