@@ -32,6 +32,7 @@ impl Patch {
 
     /// Overwrites a range that the patch has not touched yet.
     pub(crate) fn overwrite(&mut self, value: &[u8], start: usize, bytes: &[u8]) {
+        debug_assert_eq!(self.0.range(start..start + bytes.len()).count(), 0);
         let updates = (start..).zip(bytes.iter().copied());
         self.0
             .extend(updates.filter(|&(offset, byte)| value[offset] != byte));

@@ -135,6 +135,7 @@ pub(crate) fn put_int(out: &mut Vec<u8>, value: i64) {
 
 /// Writes a float in the shortest form that reads back with the same bits.
 pub(crate) fn put_float(out: &mut Vec<u8>, value: f64) {
+    debug_assert!(value.is_finite());
     if f64::from(value as f32) == value {
         return put_cell(out, tag::F32, &(value as f32).to_le_bytes());
     }

@@ -240,6 +240,7 @@ impl<'a> Heap<'a> {
         let mut next = start;
         while next < end {
             let contents = next..self.page_end(kind, height, next..end, old_capacity);
+            debug_assert!(!contents.is_empty(), "no page is empty");
             let offset = match old.take_if(|page| contents.len() <= page.capacity) {
                 Some(page) => self.overwrite_page(page, contents.clone()),
                 None => self.append_page(height, contents.clone(), spare),

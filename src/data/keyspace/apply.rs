@@ -369,6 +369,7 @@ impl Keyspace {
 
     pub(super) fn new_generation(&mut self) -> u64 {
         let generation = self.next_gen;
+        debug_assert_eq!(generation & rows::EXPIRY_BIT, 0);
         self.next_gen += 1;
         generation
     }

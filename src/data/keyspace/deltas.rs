@@ -122,6 +122,7 @@ impl Keyspace {
             return;
         }
 
+        debug_assert!(self.has_partial_writes() && key.len() <= KEY_LEN_MAX);
         let old = self.deltas(db, key);
         let mut rows = old;
         new.for_each(|index| rows.insert(index));

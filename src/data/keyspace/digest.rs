@@ -60,6 +60,7 @@ fn copied_element(parts: &[&[u8]], buf: &mut [u8]) -> u64 {
 /// a long string, and must be a multiple of 128. A piece of only zeros adds nothing, so padding a
 /// string with zeros costs no hashing.
 pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
+    debug_assert_eq!(start % PIECE_LEN, 0);
     let (whole, rest) = bytes.as_chunks::<PIECE_LEN>();
     let mut last = [0; PIECE_LEN];
     last[..rest.len()].copy_from_slice(rest);

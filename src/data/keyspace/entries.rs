@@ -37,6 +37,7 @@ impl Contents {
 impl Keyspace {
     /// Inserts an entry whose key is absent.
     pub(super) fn put_entry(&mut self, db: u32, entry: Box<Entry>) {
+        debug_assert!(self.locate(db, &entry.key).is_none(), "the key exists");
         self.reindex_hash(
             db,
             &entry.key,
@@ -103,7 +104,10 @@ impl Keyspace {
             // SET and its undo step change a value's type, so either state may be indexed.
             self.change_log.record_key(totals.slot, entry);
             *sum = sum.wrapping_sub(digest::key(entry.view()));
+            let generation = entry.value.generation();
             let result = edit(entry);
+            debug_assert!(*entry.key == *key && entry.value.generation() == generation);
+
             self.change_log.record_key(totals.slot, entry);
             *sum = sum.wrapping_add(digest::key(entry.view()));
             result

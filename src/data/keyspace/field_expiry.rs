@@ -41,10 +41,12 @@ impl Keyspace {
         }
         let hashes = self.indexed_hashes_mut(db);
         if let Some(old) = old {
-            hashes.remove(&(old, Small::new(key)));
+            let was_listed = hashes.remove(&(old, Small::new(key)));
+            debug_assert!(was_listed, "the index lacks a hash with expiring fields");
         }
         if let Some(at) = at {
-            hashes.insert((at, Small::new(key)));
+            let is_new = hashes.insert((at, Small::new(key)));
+            debug_assert!(is_new, "the index lists a hash twice");
         }
     }
 

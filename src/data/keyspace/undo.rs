@@ -329,6 +329,11 @@ impl Keyspace {
             undos.names -= step.name_bytes();
             self.undo_step(step, undos);
         }
+
+        if undos.is_empty() {
+            debug_assert_eq!((undos.objects, undos.retained, undos.names), (0, 0, 0));
+            debug_assert_eq!((undos.images.len(), undos.elements.bytes()), (0, 0));
+        }
     }
 
     fn undo_step(&mut self, step: Undo, undos: &mut Undos) {

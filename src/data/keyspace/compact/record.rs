@@ -143,6 +143,7 @@ impl<'a> Record<'a> {
     /// Writes the record at the start of `out`.
     #[inline]
     pub fn write(&self, out: &mut [u8]) {
+        debug_assert!(self.encoded_len() <= RECORD_LEN_MAX);
         write_access(out, self.access);
         out[ACCESS_LEN] = self.kind as u8;
         let at = write_len(out, FIXED_LEN, self.key.len());

@@ -186,6 +186,7 @@ impl Slab {
     /// Appends a key, which must have this slab's [`Class`]: the same slot size, and an expiry time
     /// only if the other keys have one.
     pub(crate) fn push(&mut self, item: Item<'_>) {
+        debug_assert_eq!(Class::of(item.view()), self.class);
         if self.class.expires {
             self.times.push(item.view().expire_at());
         }
@@ -199,6 +200,7 @@ impl Slab {
     /// Replaces the key in slot `index` with `item`, which must have this slab's [`Class`].
     #[inline]
     pub(crate) fn overwrite(&mut self, index: usize, item: Item<'_>) {
+        debug_assert_eq!(Class::of(item.view()), self.class);
         if self.class.expires {
             self.times.set(index, item.view().expire_at());
         }

@@ -177,6 +177,7 @@ impl CompactTable {
     /// to another slab if its [`Class`] changes.
     #[inline]
     pub(crate) fn replace(&mut self, hash: u64, handle: Handle, item: Item<'_>, seed: &Seed) {
+        debug_assert_eq!(self.at(handle).name(), item.view().name());
         let slab = &mut self.slabs[handle.slab()];
         if slab.class == Class::of(item.view()) {
             self.usage.subtract(slab.at(handle.index()));
@@ -195,6 +196,7 @@ impl CompactTable {
     /// old one, because `usage` is not updated.
     #[inline]
     pub(crate) fn overwrite(&mut self, handle: Handle, string: Record<'_>) {
+        debug_assert_eq!(self.at(handle).name(), string.key);
         self.slabs[handle.slab()].overwrite(handle.index(), Item::Record(string));
     }
 
@@ -203,6 +205,8 @@ impl CompactTable {
         self.index.remove(hash, |other| *other == handle);
         let entry = self.release(handle, seed);
         if self.len() == 0 {
+            debug_assert_eq!(self.usage, Usage::default());
+            debug_assert!(self.slabs.iter().all(|slab| slab.len() == 0));
             *self = CompactTable::default();
         }
         entry
@@ -248,6 +252,7 @@ impl CompactTable {
     /// Indexes all stored items at once; see [`crate::types::Table::of_parts`].
     pub(crate) fn build_index(&mut self, parts: Vec<Vec<(u64, Handle)>>) {
         self.index = RawTable::of_parts(parts);
+        debug_assert_eq!(self.len(), self.slabs.iter().map(Slab::len).sum::<usize>());
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = KeyRef<'_>> {

@@ -51,6 +51,11 @@ impl SortedList {
         };
 
         let chunk = bounds.partition_point(is_before);
+        debug_assert_eq!(self.lasts.len(), self.chunks.len());
+        debug_assert_eq!(
+            self.chunks[chunk].last().map(Entry::pair),
+            Some(self.lasts[chunk].pair())
+        );
         (chunk, self.chunks[chunk].partition_point(is_before))
     }
 
