@@ -15,7 +15,7 @@ pub mod digest {
 }
 pub mod evict {
     pub use pontoon_keyspace::evict::{
-        Policy, Settings, fresh, idle_seconds, lfu_counter, lru_clock, touch,
+        Policy, Settings, idle_seconds, initial_access as fresh, lfu_counter, lru_clock, touch,
     };
 }
 pub mod garbage {
@@ -49,7 +49,7 @@ pub mod mutation {
     }
     pub mod version {
         pub use pontoon_keyspace::mutation::version::{
-            FIELD_EXPIRY, NAME, TooOld, UNOWNED_PENDING, check, entry, known, of_entry,
+            FIELD_EXPIRY, NAME, TooOld, UNOWNED_PENDING, check, entry, of_entry, supported as known,
         };
     }
 }
@@ -106,7 +106,10 @@ pub mod rdb {
         pub use pontoon_keyspace::compat::rdb::{
             Decoded, decode, encode, encode_as, read, read_opened,
         };
-        pub use pontoon_keyspace::rdb::payload::{is_known, open, open_any, seal, seal_as};
+        pub use pontoon_keyspace::rdb::payload::{
+            add_footer as seal, add_footer_as as seal_as, is_known, strip_footer as open_any,
+            strip_known_footer as open,
+        };
     }
     pub mod stream {
         pub use pontoon_keyspace::compat::rdb::{decode_stream as decode, encode_stream as encode};

@@ -16,6 +16,6 @@ pub mod entry {
 }
 pub mod version {
     pub use pontoon_keyspace::mutation::version::{
-        FIELD_EXPIRY, NAME, TooOld, UNOWNED_PENDING, check, entry, known, of_entry,
+        FIELD_EXPIRY, NAME, TooOld, UNOWNED_PENDING, check, entry, of_entry, supported as known,
     };
 }

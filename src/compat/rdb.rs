@@ -52,7 +52,10 @@ pub mod payload {
     pub use pontoon_keyspace::compat::rdb::{
         Decoded, decode, encode, encode_as, read, read_opened,
     };
-    pub use pontoon_keyspace::rdb::payload::{is_known, open, open_any, seal, seal_as};
+    pub use pontoon_keyspace::rdb::payload::{
+        add_footer as seal, add_footer_as as seal_as, is_known, strip_footer as open_any,
+        strip_known_footer as open,
+    };
 }
 pub mod stream {
     pub use pontoon_keyspace::compat::rdb::{decode_stream as decode, encode_stream as encode};

@@ -76,10 +76,10 @@ fn requests(data: &[u8], chunk_len: usize, authenticated: bool) -> Vec<Vec<usize
 /// Decodes a DUMP payload. A valid value must survive being encoded and decoded again.
 pub(crate) fn dump(data: &[u8]) {
     let limits = Limits::default();
-    let _ = payload::open(data);
+    let _ = payload::strip_known_footer(data);
     if let Ok(value) = payload::decode(data, &limits) {
         let again = payload::encode(value.view(), &limits);
-        let body = payload::open(&again).expect("sealed here");
+        let body = payload::strip_known_footer(&again).expect("sealed here");
         payload::decode(body, &limits).expect("written here");
     }
 }

@@ -254,7 +254,7 @@ impl EngineState {
         let mut effects = Effects {
             // The store's rows are usually a little larger than the mutations that produce them.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
-            access: evict::fresh(self.applied_time_ms(), &self.settings.eviction),
+            access: evict::initial_access(self.applied_time_ms(), &self.settings.eviction),
             garbage: lazyfree::for_replay(self.ks.next_gen()),
             undo: None,
         };
@@ -394,7 +394,7 @@ impl EngineState {
         let mut reader = Reader::new(mutations);
         let mut hints = Hints::default();
         let mut group = SmallVec::<[Mutation<'_>; PREFETCH_LEN]>::new();
-        let tracks_access = self.settings.eviction.policy.goes_by_use();
+        let tracks_access = evict::ranks_by_use(self.settings.eviction.policy);
         let mut previous_key: Option<(u32, &[u8])> = None;
 
         loop {

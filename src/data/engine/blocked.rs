@@ -58,7 +58,7 @@ impl EngineState {
 
     fn should_wake(&self, client: u64, db: u32, key: &[u8]) -> bool {
         let now = self.now_ms();
-        let present = |e: &EntryRef<'_>| !e.expired(now) || self.ks.imports(now);
+        let present = |e: &EntryRef<'_>| !e.expired(now) || self.ks.is_expiry_suspended(now);
         let entry = self.ks.entry_ref(db, key).filter(present);
         self.blocking.get(client).is_some_and(|waiter| {
             let is_ready =

@@ -1,5 +1,6 @@
 //! Eviction and active expiry. Both run on the primary and use ordinary mutations.
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::Mutation;
 
@@ -157,8 +158,9 @@ impl EngineState {
             return None;
         }
         let now = self.tick();
-        let suspended =
-            now < self.settings.paused_until || self.settings.follows || self.ks.imports(now);
+        let suspended = now < self.settings.paused_until
+            || self.settings.follows
+            || self.ks.is_expiry_suspended(now);
         (!suspended).then_some(now)
     }
 

@@ -76,11 +76,11 @@ impl Meter {
 
     #[inline]
     pub(crate) fn add(&mut self, len: usize) -> Result<(), Error> {
-        self.reach(self.len + len)
+        self.check_len(self.len + len)
     }
 
     #[inline]
-    pub(crate) fn reach(&mut self, len: usize) -> Result<(), Error> {
+    pub(crate) fn check_len(&mut self, len: usize) -> Result<(), Error> {
         self.len = len;
         if len <= self.granted {
             Ok(())

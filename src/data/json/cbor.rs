@@ -39,7 +39,7 @@ mod simple {
 pub fn encode_cbor(cbor: &[u8]) -> Result<Vec<u8>, Error> {
     let mut decoder = Decoder {
         rest: cbor,
-        heap: Heap::fresh(cbor.len(), UNCHECKED)?,
+        heap: Heap::for_new_document(cbor.len(), UNCHECKED)?,
         names: Vec::new(),
         has_garbage: false,
     };

@@ -24,7 +24,7 @@ pub(crate) fn apply(
     check: ScratchCheck,
 ) -> Result<(Change, usize), Error> {
     let mut editor = Editor {
-        heap: Heap::over(root.document, check),
+        heap: Heap::for_edit(root.document, check),
         edits,
         applied: 0,
     };

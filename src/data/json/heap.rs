@@ -60,7 +60,7 @@ pub(crate) struct Heap<'a> {
 }
 
 impl<'a> Heap<'a> {
-    pub(crate) fn over(base: &'a [u8], check: ScratchCheck) -> Heap<'a> {
+    pub(crate) fn for_edit(base: &'a [u8], check: ScratchCheck) -> Heap<'a> {
         Heap {
             base,
             tail: Vec::new(),
@@ -72,11 +72,11 @@ impl<'a> Heap<'a> {
     }
 
     /// Starts a document of about `len` bytes.
-    pub(crate) fn fresh(len: usize, check: ScratchCheck) -> Result<Heap<'a>, Error> {
+    pub(crate) fn for_new_document(len: usize, check: ScratchCheck) -> Result<Heap<'a>, Error> {
         let capacity = len.min(DOCUMENT_LEN_MAX) + 2 * HEADER_LEN;
         check(capacity)?;
 
-        let mut heap = Heap::over(&[], check);
+        let mut heap = Heap::for_edit(&[], check);
         heap.tail.reserve(capacity);
         heap.tail
             .extend_from_slice(&[ValueType::Json as u8, VERSION]);
@@ -101,7 +101,7 @@ impl<'a> Heap<'a> {
     #[inline]
     pub(crate) fn reserve(&mut self, additional: usize) -> Result<(), Error> {
         self.meter
-            .reach(self.tail.len() + self.stack.len() + self.patch.len() + additional)
+            .check_len(self.tail.len() + self.stack.len() + self.patch.len() + additional)
     }
 
     pub(crate) fn push_string(&mut self, string: &[u8]) -> Result<(), Error> {
@@ -341,7 +341,7 @@ impl<'a> Heap<'a> {
 
 /// Returns a copy of a document without its garbage.
 pub(crate) fn compact(document: &[u8], check: ScratchCheck) -> Result<Vec<u8>, Error> {
-    let mut heap = Heap::fresh(document.len(), check)?;
+    let mut heap = Heap::for_new_document(document.len(), check)?;
     heap.push_copy(Node::root(document), 0, Nulls::Keep)?;
     Ok(heap.into_document())
 }

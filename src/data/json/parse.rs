@@ -34,7 +34,7 @@ fn parse(text: &[u8], precision: Option<Precision>, check: ScratchCheck) -> Resu
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     let mut parser = Parser {
         input: Jiter::new(text),
-        heap: Heap::fresh(text.len(), check)?,
+        heap: Heap::for_new_document(text.len(), check)?,
         names: Vec::new(),
         has_garbage: false,
         precision,

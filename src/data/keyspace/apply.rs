@@ -474,7 +474,7 @@ impl Keyspace {
             };
 
             let old_expiry = std::mem::replace(&mut entry.expire_at, expire_at);
-            if old.takes(value) {
+            if old.can_overwrite(value) {
                 if let Some(undo) = &mut effects.undo {
                     undo.push_bytes(db, key, old_expiry, &old.as_bytes());
                 }

@@ -14,7 +14,8 @@ pub mod undo;
 pub mod value;
 
 use self::value::Entry;
-use crate::types::{Place, Seed};
+use crate::evict::{self, Policy};
+use crate::types::{Place, Seed, Str};
 use crate::{Db, Keys, Keyspace, Layout};
 
 impl Keyspace {
@@ -26,6 +27,11 @@ impl Keyspace {
     /// Returns a database, which is empty if it is not allocated yet.
     pub fn db(&self, db: u32) -> &Db {
         self.classic(db)
+    }
+
+    /// See [`Keys::is_expiry_suspended`].
+    pub fn imports(&self, now_ms: u64) -> bool {
+        self.is_expiry_suspended(now_ms)
     }
 
     /// Returns the entry of a key, even if it has expired.
@@ -51,5 +57,19 @@ impl Keyspace {
             .table
             .find_mut(self.seed.hash(key), key)
             .map(|e| &mut **e)
+    }
+}
+
+impl Policy {
+    /// See [`evict::ranks_by_use`].
+    pub fn goes_by_use(self) -> bool {
+        evict::ranks_by_use(self)
+    }
+}
+
+impl Str {
+    /// Whether [`Str::overwrite`] would succeed with these bytes.
+    pub fn takes(&self, bytes: &[u8]) -> bool {
+        self.can_overwrite(bytes)
     }
 }

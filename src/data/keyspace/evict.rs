@@ -72,11 +72,6 @@ impl Policy {
         matches!(self, Policy::AllKeysLfu | Policy::VolatileLfu)
     }
 
-    /// Whether the policy ranks keys by recency or frequency of use.
-    pub fn goes_by_use(self) -> bool {
-        matches!(self, Policy::AllKeysLru | Policy::VolatileLru) || self.is_lfu()
-    }
-
     pub(crate) fn volatile(self) -> bool {
         matches!(
             self,
@@ -86,6 +81,11 @@ impl Policy {
                 | Policy::VolatileTtl
         )
     }
+}
+
+/// Whether a policy ranks keys by recency or frequency of use.
+pub fn ranks_by_use(policy: Policy) -> bool {
+    matches!(policy, Policy::AllKeysLru | Policy::VolatileLru) || policy.is_lfu()
 }
 
 /// The eviction settings.
@@ -157,7 +157,7 @@ impl Ranking<'_> {
 }
 
 /// Returns the initial LRU or LFU state (the access word) of a key that is created at `now_ms`.
-pub fn fresh(now_ms: u64, settings: &Settings) -> u32 {
+pub fn initial_access(now_ms: u64, settings: &Settings) -> u32 {
     if settings.policy.is_lfu() {
         (((now_ms / 60_000) as u32 & 0xffff) << 8) | LFU_INIT
     } else {

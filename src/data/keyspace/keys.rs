@@ -10,14 +10,16 @@ use std::ops::ControlFlow;
 use rand::RngCore;
 
 use pontoon_module::ValueType;
+use pontoon_resp::number::parse_u64;
 
 use crate::compact::record::Record;
 use crate::compact::slab;
 use crate::compact::table::Handle;
 use crate::compact::times::Times;
+use crate::system::Table;
 use crate::types::{Place, Seed, Small, Str, View};
 use crate::value::{Entry, EntryRef, TABLE_SLOT_BYTES, ValueRef};
-use crate::{Keyspace, field_expiry};
+use crate::{IMPORT_LEASE, Keyspace, SystemTables, field_expiry};
 
 /// How keys are stored in memory. The store's rows, the digests and SCAN cursors are the same in
 /// both layouts.
@@ -237,6 +239,10 @@ pub trait Keys {
     /// Runs `update` on a key's eviction state ([`Entry::access`]), if the key exists.
     fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32));
 
+    /// Whether a running import has suspended key expiry. In that case a key is deleted only when
+    /// it expires on the server that is being imported.
+    fn is_expiry_suspended(&self, now_ms: u64) -> bool;
+
     fn db_size(&self, db: u32) -> DbSize;
 
     /// All keys of a database, in no particular order.
@@ -342,6 +348,12 @@ impl Keys for Keyspace {
             update(&mut access);
             self.set_access(db, position, access);
         }
+    }
+
+    fn is_expiry_suspended(&self, now_ms: u64) -> bool {
+        let lease = self.system.table(Table::Source).get(IMPORT_LEASE);
+        let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
+        until.is_some_and(|until| until > now_ms)
     }
 
     fn db_size(&self, db: u32) -> DbSize {

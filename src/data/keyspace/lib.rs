@@ -48,7 +48,6 @@ use std::collections::BTreeSet;
 
 use pontoon_common::limits::DATABASES_MAX;
 use pontoon_common::write_batch::WriteBatch;
-use pontoon_resp::number::parse_u64;
 
 use crate::compact::Compact;
 use crate::compat::value::Entry as ClassicEntry;
@@ -266,25 +265,17 @@ impl Keyspace {
         self.dbs.get(db as usize).unwrap_or(&self.empty_db)
     }
 
-    /// Whether a running import has suspended key expiry. In that case a key is deleted only when
-    /// it expires on the server that is being imported.
-    pub fn imports(&self, now_ms: u64) -> bool {
-        let lease = self.system.table(system::Table::Source).get(IMPORT_LEASE);
-        let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
-        until.is_some_and(|until| until > now_ms)
-    }
-
     /// Whether a key or field with the expiry time `expire_at` has expired at the cluster time
     /// `now_ms`. Returns false if `expire_at` is 0 (no expiry), or while an import suspends expiry.
     pub fn is_past(&self, expire_at: u64, now_ms: u64) -> bool {
-        expire_at != 0 && expire_at <= now_ms && !self.imports(now_ms)
+        expire_at != 0 && expire_at <= now_ms && !self.is_expiry_suspended(now_ms)
     }
 
     /// Whether a key is still stored but has expired at the cluster time `now_ms`. Returns false
     /// while an import suspends expiry.
     pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
         let entry = self.key(db, key);
-        entry.is_some_and(|e| e.expired(now_ms) && !self.imports(now_ms))
+        entry.is_some_and(|e| e.expired(now_ms) && !self.is_expiry_suspended(now_ms))
     }
 
     /// Prefetches the keys with these hashes and their values, so that the cache misses overlap.

@@ -309,7 +309,7 @@ fn nested_savepoints_survive_the_freeing_of_temporaries() {
     for seed in 0..300 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut keyspace = empty_in([Layout::Compact, Layout::Classic][seed as usize % 2]);
-        keyspace.set_cluster_version(mutation::version::known());
+        keyspace.set_cluster_version(mutation::version::supported());
         let mut effects = Effects::undoable();
         let mark = |keyspace: &Keyspace, effects: &Effects| {
             let steps = effects.undo.as_ref().expect("undoable").len();

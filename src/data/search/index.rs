@@ -169,7 +169,7 @@ impl Index {
         let mut id = self.documents.find(key);
         let mut is_indexed = false;
         source.read(key, &mut |document| {
-            if !self.admits(key, document.content) {
+            if !self.should_index(key, document.content) {
                 return;
             }
 
@@ -203,7 +203,7 @@ impl Index {
         self.measure();
     }
 
-    fn admits(&self, key: &[u8], content: Content<'_>) -> bool {
+    fn should_index(&self, key: &[u8], content: Content<'_>) -> bool {
         let meets = |condition: &Condition| {
             // A deadline would let nodes disagree. The limit on memory bounds the work instead.
             let budget = Budget::untimed();

@@ -108,7 +108,7 @@ impl<'a> Task<'a> {
         } else {
             options.ef_construction
         };
-        let former_degree = links.on(0).len() + usize::from(links.lost);
+        let former_degree = links.neighbors(0).len() + usize::from(links.lost);
         let base_degree = former_degree.clamp(options.m, 2 * options.m);
 
         Some(Self {
@@ -137,7 +137,7 @@ impl<'a> Task<'a> {
         };
 
         // If all candidates were freed in the meantime, the next step tries again.
-        if candidates.is_empty() || !node.links.on(0).is_empty() {
+        if candidates.is_empty() || !node.links.neighbors(0).is_empty() {
             store.mark_linked(self.node.id);
         }
     }
@@ -221,24 +221,24 @@ impl<'a> Task<'a> {
 
         let mut store = self.store.write();
         let own_links = &self.node.resolve(&store)?.links;
-        if own_links.is_full(level) || own_links.on(level).contains(&link.to.id) {
+        if own_links.is_full(level) || own_links.neighbors(level).contains(&link.to.id) {
             return None;
         }
 
         let other_links = &link.to.resolve(&store)?.links;
         let mut stranded = None;
         if other_links.is_full(level) {
-            let displaced = displaced.filter(|id| other_links.on(level).contains(id))?;
+            let displaced = displaced.filter(|id| other_links.neighbors(level).contains(id))?;
             store.node_mut(link.to.id).links.remove(level, displaced);
             let links = &mut store.node_mut(displaced).links;
             links.remove(level, link.to.id);
-            stranded = (links.on(level).len() < self.min_degree()).then_some(displaced);
+            stranded = (links.neighbors(level).len() < self.min_degree()).then_some(displaced);
         }
 
         // A displaced node that cannot spare the link stays connected through this node.
         for id in std::iter::once(link.to.id).chain(stranded) {
             let own_links = &mut store.node_mut(self.node.id).links;
-            if !own_links.is_full(level) && !own_links.on(level).contains(&id) {
+            if !own_links.is_full(level) && !own_links.neighbors(level).contains(&id) {
                 own_links.add(level, id);
                 store.node_mut(id).links.add(level, self.node.id);
             }
@@ -259,7 +259,7 @@ impl<'a> Task<'a> {
         links.sort_by(|left, right| left.length.total_cmp(&right.length));
 
         let mut expendable = links.iter().rev().filter(|link| {
-            let has_spare = |node: &Node| node.links.on(level).len() > self.min_degree();
+            let has_spare = |node: &Node| node.links.neighbors(level).len() > self.min_degree();
             link.to.id == self.node.id || link.to.resolve(&self.store.read()).is_some_and(has_spare)
         });
         let redundant = expendable.clone().find(|link| link.is_redundant(&links));
@@ -271,7 +271,7 @@ impl<'a> Task<'a> {
         let store = self.store.read();
         let ids = from
             .resolve(&store)
-            .map(|node| node.links.on(level))
+            .map(|node| node.links.neighbors(level))
             .unwrap_or_default();
         let neighbors: Vec<_> = ids
             .iter()

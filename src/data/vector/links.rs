@@ -32,7 +32,7 @@ impl Links {
     }
 
     /// The neighbors on a level. There are none above the top level.
-    pub(crate) fn on(&self, level: usize) -> &[u32] {
+    pub(crate) fn neighbors(&self, level: usize) -> &[u32] {
         let slots = &self.slots[self.range(level)];
         let len = slots.iter().take_while(|&&id| id != VACANT).count();
         &slots[..len]
@@ -49,7 +49,7 @@ impl Links {
     /// Adds a link to a level that is not full.
     pub(crate) fn add(&mut self, level: usize, id: u32) {
         debug_assert!(!self.is_full(level));
-        self.slots[self.range(level).start + self.on(level).len()] = id;
+        self.slots[self.range(level).start + self.neighbors(level).len()] = id;
     }
 
     pub(crate) fn remove(&mut self, level: usize, id: u32) {

@@ -160,7 +160,7 @@ impl Store {
         self.free_ids.insert(id);
 
         for level in 0..=node.links.top_level() {
-            for &neighbor in node.links.on(level) {
+            for &neighbor in node.links.neighbors(level) {
                 self.cut_link(neighbor, level, id);
             }
         }
@@ -173,7 +173,7 @@ impl Store {
         links.lost = links.lost.saturating_add((level == 0).into());
 
         let lost = usize::from(links.lost);
-        let remaining = links.on(level).len();
+        let remaining = links.neighbors(level).len();
         let top_level = links.top_level() as u8;
 
         // A repair costs a search, so on level 0 it waits until a quarter of the links are lost.

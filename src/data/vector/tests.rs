@@ -141,8 +141,8 @@ impl Model {
         for id in (0..store.next_id).filter(|&id| store.nodes.get(id).is_some()) {
             let links = &store.node(id).links;
             for level in 0..=links.top_level() {
-                for &neighbor in links.on(level) {
-                    let reverse = store.node(neighbor).links.on(level);
+                for &neighbor in links.neighbors(level) {
+                    let reverse = store.node(neighbor).links.neighbors(level);
                     assert_ne!(neighbor, id);
                     assert_eq!(reverse.iter().filter(|&&other| other == id).count(), 1);
                 }

@@ -71,7 +71,7 @@ impl<'a> Walk<'a> {
                 return None;
             }
             if let Some(node) = store.nodes.get(next.id) {
-                for &id in node.links.on(self.level) {
+                for &id in node.links.neighbors(self.level) {
                     self.discover(id);
                 }
             }

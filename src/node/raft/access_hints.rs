@@ -32,7 +32,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLIED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 fn uses_hints(state: &EngineState) -> bool {
-    state.settings.maxmemory != 0 && state.settings.eviction.policy.goes_by_use()
+    state.settings.maxmemory != 0
+        && pontoon_keyspace::evict::ranks_by_use(state.settings.eviction.policy)
 }
 
 /// The gRPC service through which the primary sends hints.

@@ -43,7 +43,7 @@ pub(super) struct VersionPoll {
 
 /// Whether this build supports a newer version than the one in use.
 pub(super) fn can_raise_version(core: &EngineState) -> bool {
-    core.ks.system.cluster_version() < version::known()
+    core.ks.system.cluster_version() < version::supported()
 }
 
 /// Raises the cluster version to the newest that all members in `core.settings.known` support. That
@@ -55,7 +55,7 @@ pub(super) fn raise(core: &mut EngineState) {
         .iter()
         .map(|(_, supported)| *supported)
         .min();
-    let common = common.unwrap_or(0).min(version::known());
+    let common = common.unwrap_or(0).min(version::supported());
     if common <= core.ks.system.cluster_version() {
         return;
     }

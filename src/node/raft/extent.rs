@@ -69,7 +69,7 @@ impl Group {
             admitted: !self.gate.is_shut(),
             service_ms,
             wall_ms: wall_us / 1000,
-            vocabulary: version::known(),
+            vocabulary: version::supported(),
         }
     }
 }

@@ -538,7 +538,7 @@ pub(crate) fn load_data(
         clock_offset::NAME,
     ))?;
     let offset = ClockOffset::parse(&offset.unwrap_or_default());
-    let access = evict::fresh(offset.to_internal(position.service_time_ms), &eviction);
+    let access = evict::initial_access(offset.to_internal(position.service_time_ms), &eviction);
 
     if layout == Layout::Compact {
         let load = Load {

@@ -64,7 +64,7 @@ pub(crate) fn server_with_raft_stats(
 ) -> Arc<Server> {
     let keyspace = || {
         let mut keyspace = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
-        keyspace.set_cluster_version(version::known());
+        keyspace.set_cluster_version(version::supported());
         keyspace
     };
     let engine = Engine::new(keyspace(), Settings::default());

@@ -234,7 +234,7 @@ fn write(
     match service.ask(&[b"FUNCTION", b"DUMP"]) {
         Ok(dump) => {
             let dump = dump.as_bytes().unwrap_or_default();
-            writer.functions(payload::open(dump).context("FUNCTION DUMP")?)?;
+            writer.functions(payload::strip_known_footer(dump).context("FUNCTION DUMP")?)?;
         }
         // The service does not support functions, or the user lacks the permission.
         Err(reason) => eprintln!("warning: functions were not exported: {reason:#}"),

@@ -22,7 +22,7 @@ impl Node {
     fn new(boot_ms: u64, skew_ms: i64) -> Node {
         let keyspace = || {
             let mut keyspace = pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
-            keyspace.set_cluster_version(version::known());
+            keyspace.set_cluster_version(version::supported());
             keyspace
         };
         let time = Manual::new(boot_ms, START_MS.saturating_add_signed(skew_ms));

@@ -150,7 +150,7 @@ impl Ctx<'_> {
         }
         self.check_budget(&mutation)?;
 
-        self.turn.effects.access = evict::fresh(self.now, &self.settings.eviction);
+        self.turn.effects.access = evict::initial_access(self.now, &self.settings.eviction);
         evict::set_time(self.ks, self.now);
         self.touch_watched_databases(&mutation);
         let created = self.created_key(&mutation);
@@ -341,7 +341,7 @@ impl Ctx<'_> {
     /// import, and for commands replicated from an external Redis server (REPLICAOF).
     #[inline]
     pub(crate) fn has_expired(&self, key: KeyRef<'_>) -> bool {
-        key.expired(self.now) && !self.source && !self.ks.imports(self.now)
+        key.expired(self.now) && !self.source && !self.ks.is_expiry_suspended(self.now)
     }
 
     /// Deletes a key if it has expired, and makes the reply wait for uncommitted changes to it.

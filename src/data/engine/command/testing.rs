@@ -72,7 +72,7 @@ impl Shell {
     /// Creates a shell with 16 empty databases at the newest cluster version, and the clock at
     /// 1,000,000,000,000 ms.
     pub fn new() -> Shell {
-        Shell::at_version(version::known())
+        Shell::at_version(version::supported())
     }
 
     /// Like [`Shell::new`], at the given cluster version.

@@ -34,7 +34,7 @@ impl Pair {
     fn new() -> Pair {
         let keyspace = || {
             let mut ks = pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
-            ks.set_cluster_version(version::known());
+            ks.set_cluster_version(version::supported());
             ks
         };
         let engine = |clock| {

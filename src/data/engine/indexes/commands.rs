@@ -171,7 +171,7 @@ impl Source for Request<'_> {
 
 impl Host for Request<'_> {
     fn now_ms(&self) -> u64 {
-        let is_suspended = self.ctx.source || self.ctx.ks.imports(self.ctx.now);
+        let is_suspended = self.ctx.source || self.ctx.ks.is_expiry_suspended(self.ctx.now);
         if is_suspended { 0 } else { self.ctx.now }
     }
 

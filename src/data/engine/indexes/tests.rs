@@ -33,7 +33,7 @@ struct Service {
 
 impl Service {
     fn new() -> Service {
-        Service::at_version(version::known())
+        Service::at_version(version::supported())
     }
 
     fn at_version(cluster_version: u32) -> Service {

@@ -305,7 +305,7 @@ impl<'a> Parser<'a> {
             return self.segments().map(Operand::Absolute);
         }
         if let Some(string) = self.quoted()? {
-            let mut heap = Heap::fresh(string.len(), self.budget.check)?;
+            let mut heap = Heap::for_new_document(string.len(), self.budget.check)?;
             heap.push_string(&string)?;
             return Ok(Operand::Literal(heap.into_document()));
         }

@@ -117,7 +117,7 @@ impl Element<'_> {
 
 fn empty(layout: Layout) -> Keyspace {
     let mut keyspace = layout.keyspace(1, Seed::new(1, 2));
-    keyspace.set_cluster_version(version::known());
+    keyspace.set_cluster_version(version::supported());
     keyspace
 }
 

@@ -1,5 +1,5 @@
 //! The released forms of a value outside the keyspace, and the RDB functions that take or return
-//! one. Each function is described under the same name in [`crate::rdb`].
+//! one. Each forwards to its counterpart in [`crate::rdb`].
 
 use std::io::{self, Read, Write};
 
@@ -190,7 +190,7 @@ pub fn read(payload: &[u8], limits: &Limits) -> Result<Decoded, Error> {
 }
 
 pub fn read_opened(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
-    payload::read_opened(version, body, limits).map(Decoded::from_current)
+    payload::read_body(version, body, limits).map(Decoded::from_current)
 }
 
 /// An item read from an RDB file, such as a key, a function library or an auxiliary field.

@@ -219,7 +219,7 @@ impl Miniature {
         self.advance();
         match &mut self.s3fifo {
             Some(s3fifo) => s3fifo.admit(id),
-            None => super::fresh(now_ms, &self.settings),
+            None => super::initial_access(now_ms, &self.settings),
         }
     }
 
@@ -230,7 +230,7 @@ impl Miniature {
         };
         let (_, word) = &mut self.evictable[slot as usize];
         match &self.s3fifo {
-            Some(s3fifo) => *word = s3fifo.touched(*word),
+            Some(s3fifo) => *word = s3fifo.word_after_use(*word),
             None => super::touch(word, now_ms, &self.settings, &mut self.rng),
         }
     }
@@ -254,7 +254,7 @@ impl Miniature {
         let victim = match self.settings.policy {
             _ if self.evictable.is_empty() => None,
             Policy::VolatileTtl => self.expiries.first().map(|(_, id)| *id),
-            policy if policy.goes_by_use() => Some(self.idlest(now_ms)),
+            policy if crate::evict::ranks_by_use(policy) => Some(self.idlest(now_ms)),
             _ => Some(self.evictable[below(&mut self.rng, self.evictable.len())].0),
         };
         if let Some(id) = victim {

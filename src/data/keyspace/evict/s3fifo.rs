@@ -104,7 +104,7 @@ impl S3Fifo {
     }
 
     #[inline]
-    pub(super) fn touched(&self, word: u32) -> u32 {
+    pub(super) fn word_after_use(&self, word: u32) -> u32 {
         let is_reuse = word >> 8 != self.word(0) >> 8;
         self.word(count(word) + u32::from(is_reuse))
     }

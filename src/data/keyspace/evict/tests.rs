@@ -70,7 +70,7 @@ fn each_policy_has_its_order() {
             let mut keyspace = layout.keyspace(2, Seed::new(1, 2));
             for (key, db, idle, used, ttl) in keys {
                 let access = if policy.is_lfu() {
-                    fresh(NOW, &settings) & !0xff | used
+                    initial_access(NOW, &settings) & !0xff | used
                 } else {
                     lru_clock(NOW - 1000 * idle)
                 };

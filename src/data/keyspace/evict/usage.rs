@@ -112,7 +112,7 @@ pub fn maintain(keyspace: &mut Keyspace, settings: &Settings, maxmemory: u64, pr
         let has_room = maxmemory == 0 || keyspace.bytes() < Model::capacity(maxmemory) / 4;
         keyspace.rescale_s3fifo(primary && has_room);
     }
-    if !evicts || !settings.policy.goes_by_use() {
+    if !evicts || !crate::evict::ranks_by_use(settings.policy) {
         keyspace.usage.journal.stop();
     }
 
@@ -160,7 +160,7 @@ pub fn frequency(keyspace: &Keyspace, word: u32, now_ms: u64, settings: &Setting
 pub fn with_frequency(keyspace: &Keyspace, frequency: u8, now_ms: u64, settings: &Settings) -> u32 {
     match &keyspace.usage.s3fifo {
         Some(s3fifo) => s3fifo.word(frequency.into()),
-        None => super::fresh(now_ms, settings) & !0xff | u32::from(frequency),
+        None => super::initial_access(now_ms, settings) & !0xff | u32::from(frequency),
     }
 }
 
@@ -176,7 +176,7 @@ pub fn record_use(
 ) -> u32 {
     let mut word = old_word;
     if let Some(s3fifo) = &keyspace.usage.s3fifo {
-        word = s3fifo.touched(word);
+        word = s3fifo.word_after_use(word);
         keyspace.advance_s3fifo();
     } else {
         super::touch(&mut word, now_ms, settings, rng);

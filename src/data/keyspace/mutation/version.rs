@@ -43,7 +43,7 @@ pub const NAME: &[u8] = b"in force";
 const NEXT_VERSION_FAILPOINT: &str = "next-vocabulary";
 
 /// The newest version that this node supports.
-pub fn known() -> u32 {
+pub fn supported() -> u32 {
     NEWEST + u32::from(staged(NEXT_VERSION_FAILPOINT))
 }
 
@@ -91,7 +91,7 @@ pub fn of_entry(entry: &[u8]) -> u32 {
     "cluster version {version} was set by Pontoon {build}; this binary ({}) supports up to \
      version {}: start this node with Pontoon {build} or later",
     env!("CARGO_PKG_VERSION"),
-    known()
+    supported()
 )]
 pub struct TooOld {
     version: u32,
@@ -105,7 +105,7 @@ pub struct TooOld {
 /// release.
 pub fn check(entry: &[u8]) -> Result<(), TooOld> {
     match parse_entry(entry) {
-        (version, _) if version <= known() => Ok(()),
+        (version, _) if version <= supported() => Ok(()),
         (version, build) => Err(TooOld { version, build }),
     }
 }
@@ -122,7 +122,7 @@ mod tests {
         for kind in 0..0x80 {
             let unknown = Some(Err(Error::UnknownKind(kind)));
             let read = Reader::new(&[kind]).next() != unknown;
-            assert_eq!(read, since(kind) <= known(), "kind {kind}");
+            assert_eq!(read, since(kind) <= supported(), "kind {kind}");
         }
         let kinds = [1, 2].map(|version| (0..0x80).filter(|k| since(*k) <= version).count());
         assert_eq!(kinds, [31, 33], "a new kind belongs to a new version");
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn an_unsupported_version_names_the_required_release() {
-        assert_eq!(check(entry(known()).as_bytes()), Ok(()));
+        assert_eq!(check(entry(supported()).as_bytes()), Ok(()));
         let message = check(b"7 2.5.0").unwrap_err().to_string();
         assert!(
             message.contains("version 7 ") && message.contains("Pontoon 2.5.0;"),

@@ -44,7 +44,7 @@ impl Fields {
         }
     }
 
-    fn hold_nothing(&self, type_name: &str) -> bool {
+    fn is_empty_record(&self, type_name: &str) -> bool {
         match (
             type_name,
             self.zeros,
@@ -69,6 +69,6 @@ pub(super) fn skip<R: Read>(input: &mut Input<R>) -> Result<Option<String>, Erro
     // Skip the load phase (before or after the keys), stored as an opcode and a number.
     input.skip_counts(2)?;
 
-    let is_empty = Fields::read(input)?.hold_nothing(&name);
+    let is_empty = Fields::read(input)?.is_empty_record(&name);
     Ok((!is_empty).then_some(name))
 }

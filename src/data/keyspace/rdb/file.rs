@@ -443,7 +443,7 @@ impl<W: Write> Writer<W> {
         expire_at: u64,
         limits: &Limits,
     ) -> Result<Option<&'static str>, Error> {
-        let (version, body) = payload::open_any(payload).ok_or(Error::Checksum)?;
+        let (version, body) = payload::strip_footer(payload).ok_or(Error::Checksum)?;
         // A payload up to version 11 is valid in every dialect, unless it is a stream. A stream's
         // listpacks can have entry sizes that servers encode differently; see
         // `listpack::is_ambiguous`.
@@ -453,7 +453,7 @@ impl<W: Write> Writer<W> {
             return Ok(None);
         }
 
-        let value = payload::read_opened(version, body, limits)?.value;
+        let value = payload::read_body(version, body, limits)?.value;
         value.view().write_to(self, db, key, expire_at, limits)?;
         Ok(value.view().loss_in(self.dialect))
     }

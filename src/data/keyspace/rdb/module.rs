@@ -277,7 +277,7 @@ mod tests {
     fn a_document_is_one_string_of_text() {
         let limits = Limits::default();
         for text in ["7", r#"{"b":[1,1.0,null],"a":"\u0000"}"#] {
-            let dump = payload::seal(body(JSON_ID, &[text.as_bytes()]));
+            let dump = payload::add_footer(body(JSON_ID, &[text.as_bytes()]));
             let value = payload::read(&dump, &limits).unwrap().value;
 
             assert_eq!(value.view().type_name(), name(JSON_ID));

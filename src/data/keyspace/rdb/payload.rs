@@ -28,16 +28,16 @@ pub fn encode_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits) -> Vec<
     let mut out = Vec::with_capacity(64);
     out.push(encode::kind_as(dialect, value));
     encode::body_as(dialect, value, limits, &mut out);
-    seal_as(dialect.version(), out)
+    add_footer_as(dialect.version(), out)
 }
 
 /// Completes a payload by appending its footer: RDB version 11 and the checksum.
-pub fn seal(out: Vec<u8>) -> Vec<u8> {
-    seal_as(VERSION, out)
+pub fn add_footer(out: Vec<u8>) -> Vec<u8> {
+    add_footer_as(VERSION, out)
 }
 
 /// Completes a payload by appending its footer: the given RDB version and the checksum.
-pub fn seal_as(version: u16, mut out: Vec<u8>) -> Vec<u8> {
+pub fn add_footer_as(version: u16, mut out: Vec<u8>) -> Vec<u8> {
     out.extend_from_slice(&version.to_le_bytes());
     let sum = crc64::extend(0, &out);
     out.extend_from_slice(&sum.to_le_bytes());
@@ -50,14 +50,14 @@ pub fn is_known(version: u16) -> bool {
 }
 
 /// Returns a payload without its footer, or `None` if the version is unknown or the checksum wrong.
-pub fn open(payload: &[u8]) -> Option<&[u8]> {
-    let (version, body) = open_any(payload)?;
+pub fn strip_known_footer(payload: &[u8]) -> Option<&[u8]> {
+    let (version, body) = strip_footer(payload)?;
     is_known(version).then_some(body)
 }
 
 /// Returns a payload's version, even an unknown one, and its body without the footer. Returns
 /// `None` if the checksum is wrong.
-pub fn open_any(payload: &[u8]) -> Option<(u16, &[u8])> {
+pub fn strip_footer(payload: &[u8]) -> Option<(u16, &[u8])> {
     let (body, footer) = payload.split_last_chunk::<FOOTER_LEN>()?;
     let &[low, high, sum @ ..] = footer;
     let summed = &payload[..payload.len() - 8];
@@ -74,12 +74,12 @@ pub fn decode(body: &[u8], limits: &Limits) -> Result<Value, Error> {
 
 /// Decodes a complete payload from any server.
 pub fn read(payload: &[u8], limits: &Limits) -> Result<Decoded, Error> {
-    let (version, body) = open_any(payload).ok_or(Error::Checksum)?;
+    let (version, body) = strip_footer(payload).ok_or(Error::Checksum)?;
     read_from(Input::for_large_values(body), version, limits)
 }
 
-/// Decodes the result of [`open_any`]. Bytes after the value are ignored, as in Redis.
-pub fn read_opened(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
+/// Decodes the result of [`strip_footer`]. Bytes after the value are ignored, as in Redis.
+pub fn read_body(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
     read_from(Input::new(body), version, limits)
 }
 

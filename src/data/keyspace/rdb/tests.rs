@@ -78,14 +78,15 @@ fn recorded_payloads_decode_as_in_redis() {
     for line in RECORDED.lines().filter(|l| !l.starts_with('#')) {
         let (payload, expected) = line.split_once(' ').expect("a payload and what it holds");
         let payload = bytes(payload);
-        let opened = payload::open(&payload).unwrap_or_else(|| panic!("footer of {expected}"));
+        let opened =
+            payload::strip_known_footer(&payload).unwrap_or_else(|| panic!("footer of {expected}"));
         kinds.insert(opened[0]);
         let value = payload::decode(opened, &limits).unwrap_or_else(|e| panic!("{expected}: {e}"));
         assert_eq!(show(value.view()), expected);
 
         // The value must also survive a round trip through our encoder.
         let again = payload::encode(value.view(), &limits);
-        let again = payload::decode(payload::open(&again).unwrap(), &limits).unwrap();
+        let again = payload::decode(payload::strip_known_footer(&again).unwrap(), &limits).unwrap();
         assert_eq!(again.view().fingerprint(), value.view().fingerprint());
     }
 
@@ -132,7 +133,7 @@ fn values_round_trip() {
     let limits = Limits::default();
     for value in samples(&limits) {
         let payload = payload::encode(value.view(), &limits);
-        let again = payload::decode(payload::open(&payload).unwrap(), &limits)
+        let again = payload::decode(payload::strip_known_footer(&payload).unwrap(), &limits)
             .unwrap_or_else(|e| panic!("{e}: {} {}", show(value.view()), hex::encode(&payload)));
         assert_eq!(show(again.view()), show(value.view()));
         assert_eq!(again.view().fingerprint(), value.view().fingerprint());
@@ -148,14 +149,14 @@ fn a_newer_payload_is_not_restored_but_can_be_read() {
     let sum = payload.len() - 8;
     payload[sum - 2] = 15;
     assert!(
-        payload::open_any(&payload).is_none(),
+        payload::strip_footer(&payload).is_none(),
         "the checksum is stale"
     );
 
     let checksum = crc64::extend(0, &payload[..sum]).to_le_bytes();
     payload[sum..].copy_from_slice(&checksum);
-    assert!(payload::open(&payload).is_none());
-    let (version, body) = payload::open_any(&payload).unwrap();
+    assert!(payload::strip_known_footer(&payload).is_none());
+    let (version, body) = payload::strip_footer(&payload).unwrap();
     let again = payload::decode(body, &limits).unwrap();
     assert_eq!((version, show(again.view())), (15, show(value.view())));
 }
@@ -215,14 +216,14 @@ fn corrupt_payloads_decode_to_errors_or_valid_values() {
         .lines()
         .filter(|l| !l.starts_with('#'))
         .map(|l| {
-            payload::open(&bytes(l.split(' ').next().unwrap()))
+            payload::strip_known_footer(&bytes(l.split(' ').next().unwrap()))
                 .unwrap()
                 .to_vec()
         })
         .collect();
     bodies.extend(samples(&limits).iter().map(|v| {
         let payload = payload::encode(v.view(), &limits);
-        payload::open(&payload).unwrap().to_vec()
+        payload::strip_known_footer(&payload).unwrap().to_vec()
     }));
 
     let mut rng = XorShift(0x9e37_79b9_7f4a_7c15);
@@ -246,7 +247,8 @@ fn corrupt_payloads_decode_to_errors_or_valid_values() {
             Ok(value) => {
                 accepted += 1;
                 let again = payload::encode(value.view(), &limits);
-                let again = payload::decode(payload::open(&again).unwrap(), &limits).unwrap();
+                let again =
+                    payload::decode(payload::strip_known_footer(&again).unwrap(), &limits).unwrap();
                 assert_eq!(again.view().fingerprint(), value.view().fingerprint());
             }
         }
@@ -285,7 +287,7 @@ fn files_round_trip() {
         let key = format!("key {i}");
         let payload = payload::encode(value.view(), &limits);
         if i % 2 == 0 {
-            let opened = payload::open(&payload).unwrap();
+            let opened = payload::strip_known_footer(&payload).unwrap();
             writer.key_opened(db, key.as_bytes(), opened, expire_at)
         } else {
             value

@@ -78,7 +78,7 @@ pub(crate) fn get_image(image: &[u8]) -> (usize, &[u8]) {
 /// Whether two field names or members are equal. They often share a prefix, so comparing the last
 /// eight bytes first avoids most calls to `memcmp`.
 #[inline]
-pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn names_equal(a: &[u8], b: &[u8]) -> bool {
     a.last_chunk::<8>() == b.last_chunk::<8>() && a == b
 }
 
@@ -127,12 +127,12 @@ mod tests {
     fn names_are_compared_in_full() {
         for len in 0..20 {
             let name = vec![7u8; len];
-            assert!(same(&name, &name.clone()));
-            assert!(!same(&name, &vec![7; len + 1]));
+            assert!(names_equal(&name, &name.clone()));
+            assert!(!names_equal(&name, &vec![7; len + 1]));
             for at in 0..len {
                 let mut other = name.clone();
                 other[at] = 8;
-                assert!(!same(&name, &other), "byte {at} of {len}");
+                assert!(!names_equal(&name, &other), "byte {at} of {len}");
             }
         }
     }

@@ -57,7 +57,7 @@ fn find_in_pack(buf: &[u8], member: &[u8]) -> Option<(usize, usize)> {
     let mut start = 0;
     while start < buf.len() {
         let (candidate, end) = packed::get(buf, start);
-        if packed::same(candidate, member) {
+        if packed::names_equal(candidate, member) {
             return Some((start, end));
         }
         start = end;

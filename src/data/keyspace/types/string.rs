@@ -241,7 +241,7 @@ impl Str {
     }
 
     /// Whether [`Str::overwrite`] would succeed with these bytes.
-    pub fn takes(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn can_overwrite(&self, bytes: &[u8]) -> bool {
         matches!(&self.0, Repr::Boxed(stored, _) if stored.len() == bytes.len())
     }
 

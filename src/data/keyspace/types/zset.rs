@@ -128,7 +128,7 @@ impl ZSet {
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match &self.0 {
             Repr::Pack { buf, .. } => {
-                Entries::new(buf).position(|entry| packed::same(entry.member, member))
+                Entries::new(buf).position(|entry| packed::names_equal(entry.member, member))
             }
             Repr::Tree(large) => {
                 let score = large.slots.at(large.find(member)? as usize).score;
@@ -500,7 +500,7 @@ fn find(buf: &[u8], member: &[u8]) -> Option<(usize, usize, f64)> {
         }
 
         let (other, end) = packed::get(buf, at + 1);
-        if packed::same(other, member) {
+        if packed::names_equal(other, member) {
             return Some((start, end, decode_score(buf, start).0));
         }
         start = end;

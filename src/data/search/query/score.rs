@@ -170,7 +170,7 @@ impl<'a> Scoring<'a> {
         for child in clause.children() {
             let part = self.clause(child, profile, counts_filters)?;
             score = if matches!(clause.kind, Kind::Or(_)) {
-                self.either(score, part)
+                self.combine_alternatives(score, part)
             } else {
                 score + part
             };
@@ -179,7 +179,7 @@ impl<'a> Scoring<'a> {
     }
 
     /// Combines the scores of two alternatives.
-    fn either(&self, left: f64, right: f64) -> f64 {
+    fn combine_alternatives(&self, left: f64, right: f64) -> f64 {
         if self.scorer == Scorer::DisMax {
             left.max(right)
         } else {
@@ -194,7 +194,7 @@ impl<'a> Scoring<'a> {
             let frequency = tokens.len() as f64 * self.context.index.schema.fields[field].weight;
             if role == Role::Expansion {
                 let documents = postings(self.context, field, tokens[0].term).len();
-                score = self.either(score, self.term(frequency, documents, profile));
+                score = self.combine_alternatives(score, self.term(frequency, documents, profile));
             } else {
                 frequencies[role as usize] += frequency;
             }
@@ -204,7 +204,7 @@ impl<'a> Scoring<'a> {
         for (role, frequency) in WORD_ROLES.into_iter().zip(frequencies) {
             if frequency > 0.0 {
                 let documents = terms.document_count(role, self.context)?;
-                score = self.either(score, self.term(frequency, documents, profile));
+                score = self.combine_alternatives(score, self.term(frequency, documents, profile));
             }
         }
         Ok(score)

@@ -142,7 +142,7 @@ impl Service {
             sync_worst_us: stats.sync_worst_us,
             refuses_at,
             vocabulary,
-            vocabulary_known: version::known(),
+            vocabulary_known: version::supported(),
             certificate_ends_s: group
                 .certificate_ends_s
                 .load(std::sync::atomic::Ordering::Relaxed),

@@ -400,7 +400,7 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
         };
         let core = group.engine.lock();
         let loaded = core.ks.entry_ref(0, b"k").unwrap().access();
-        let new = evict::fresh(core.sequence.time_ms, &lfu);
+        let new = evict::initial_access(core.sequence.time_ms, &lfu);
         let used = |access| evict::lfu_counter(access, core.sequence.time_ms, &lfu);
         assert!(used(new) > 1 && used(loaded) + 1 >= used(new), "{loaded:x}");
         drop(core);
@@ -857,18 +857,23 @@ fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
 
     runtime().block_on(async {
         let group = start(dir.path(), "one").await;
-        assert_eq!(cluster_version(&group), version::known(), "from the start");
+        assert_eq!(
+            cluster_version(&group),
+            version::supported(),
+            "from the start"
+        );
         group.raft.add_learner(2, member(2), false).await.unwrap();
         // Set version 0, so that even version 1 has to wait for the unreachable member.
         set_version(&group, b"0 0.0.1");
-        let has_polled = || group.engine.lock().settings.known == [(1, version::known()), (2, 0)];
+        let has_polled =
+            || group.engine.lock().settings.known == [(1, version::supported()), (2, 0)];
         wait_until("a version poll", has_polled).await;
         assert_eq!(cluster_version(&group), 0);
 
         let gone = ChangeMembers::RemoveNodes(BTreeSet::from([2]));
         group.raft.change_membership(gone, false).await.unwrap();
         wait_until("a new version", || {
-            cluster_version(&group) == version::known()
+            cluster_version(&group) == version::supported()
         })
         .await;
 

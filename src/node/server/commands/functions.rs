@@ -289,7 +289,7 @@ fn dump(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         parts.push(rdb::kind::FUNCTION);
         rdb::output::put_string(&mut parts, code);
     }
-    out.bulk(&rdb::payload::seal(parts));
+    out.bulk(&rdb::payload::add_footer(parts));
     Ok(())
 }
 
@@ -316,7 +316,7 @@ fn restore(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     };
 
     let invalid = CommandError::new("ERR DUMP payload version or checksum are wrong");
-    let parts = rdb::payload::open(args[2]).ok_or(invalid)?;
+    let parts = rdb::payload::strip_known_footer(args[2]).ok_or(invalid)?;
 
     let libraries = with_vm(exec, |vm| {
         let libraries = load_payload(vm, parts)?;

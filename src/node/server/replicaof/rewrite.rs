@@ -169,11 +169,11 @@ fn hsetex_to_hset(words: &mut Vec<Vec<u8>>) {
 /// byte is `known`. Servers write their own RDB version even for an old encoding, so payloads from
 /// newer servers would otherwise be rejected.
 fn downgrade(dump: &mut Vec<u8>, known: impl Fn(u8) -> bool) {
-    if let Some((version, body)) = payload::open_any(dump)
+    if let Some((version, body)) = payload::strip_footer(dump)
         && version > rdb::VERSION
         && body.first().is_none_or(|kind| known(*kind))
     {
-        *dump = payload::seal(body.to_vec());
+        *dump = payload::add_footer(body.to_vec());
     }
 }
 
@@ -257,7 +257,7 @@ mod tests {
         let restored = |dump: &[u8]| {
             let mut words = vec!["RESTORE".into(), "k".into(), "0".into(), dump.to_vec()];
             rewrite(&mut words);
-            payload::open_any(&words[3]).map(|(version, body)| (version, body.to_vec()))
+            payload::strip_footer(&words[3]).map(|(version, body)| (version, body.to_vec()))
         };
         // The string "1" in RDB version 12.
         let mut dump = *b"\x00\xc0\x01\x0c\x00\xed\x0e\xd3v++\x8f\xb5";

@@ -30,7 +30,7 @@ impl Primary {
         tokio::task::spawn_local(forward::wake_on_change(Arc::downgrade(&node.server)));
 
         let mut core = node.server.engine.lock();
-        core.ks.set_cluster_version(version::known());
+        core.ks.set_cluster_version(version::supported());
         durability::set_lag_limit_ms(&mut core, 3_600_000);
         drop(core);
         Primary(node)

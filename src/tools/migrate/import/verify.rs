@@ -185,7 +185,7 @@ impl Samples {
 /// # Errors
 /// Fails if the payload is corrupt.
 pub(crate) fn decode(dump: &[u8]) -> anyhow::Result<Result<Value, String>> {
-    payload::open_any(dump).context("wrong checksum in a DUMP payload")?;
+    payload::strip_footer(dump).context("wrong checksum in a DUMP payload")?;
     // The payload is intact, so a failure concerns only this value.
     let decoded = payload::read(dump, &Limits::default());
     Ok(decoded

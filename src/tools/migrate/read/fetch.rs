@@ -177,6 +177,6 @@ mod tests {
         dump[2] ^= 1;
         assert!(decode(&dump, None).is_none());
         // An intact payload with a type byte that no known server uses.
-        assert!(decode(&payload::seal(vec![200, 0]), None).is_none());
+        assert!(decode(&payload::add_footer(vec![200, 0]), None).is_none());
     }
 }

@@ -127,7 +127,7 @@ pub(super) fn restore(
     }
 
     let ttl = u64::try_from(arg::int(args[2])?).map_err(|_| TTL)?;
-    let (rdb_version, body) = payload::open_any(args[3])
+    let (rdb_version, body) = payload::strip_footer(args[3])
         .filter(|(rdb_version, _)| payload::is_known(*rdb_version))
         .ok_or(WRONG_FOOTER)?;
 
@@ -139,7 +139,7 @@ pub(super) fn restore(
     }
 
     let limits = ctx.ks.limits;
-    let decoded = payload::read_opened(rdb_version, body, &limits);
+    let decoded = payload::read_body(rdb_version, body, &limits);
     let value = decoded.map_err(|error| decoding_failed(&error))?.value;
     if value.view().module_value().is_some() {
         ctx.require_cluster_version(version::MODULES)?;

@@ -74,7 +74,7 @@ pub(super) fn refcount(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let shares = ctx.settings.maxmemory == 0 || !ctx.settings.eviction.policy.goes_by_use();
+    let shares = ctx.settings.maxmemory == 0 || !evict::ranks_by_use(ctx.settings.eviction.policy);
     // A string that was modified in place loses the `int` encoding, even if it is numeric.
     let small = |e: EntryRef<'_>| match e.value() {
         ValueRef::Str(s) if s.encoding() == "int" => {

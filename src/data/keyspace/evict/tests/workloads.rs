@@ -50,7 +50,7 @@ impl Cache {
         let standby = self.standby.iter_mut().map(|(keyspace, _)| keyspace);
         for keyspace in standby.chain([&mut self.keyspace]) {
             let mut effects = Effects {
-                access: fresh(self.now_ms, &self.settings),
+                access: initial_access(self.now_ms, &self.settings),
                 ..Effects::default()
             };
             set_time(keyspace, self.now_ms);

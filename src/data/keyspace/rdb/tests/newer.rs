@@ -57,7 +57,10 @@ fn join(parts: &[&str]) -> Vec<u8> {
 }
 
 fn read(version: u16, parts: &[&str]) -> Result<payload::Decoded, Error> {
-    payload::read(&payload::seal_as(version, join(parts)), &Limits::default())
+    payload::read(
+        &payload::add_footer_as(version, join(parts)),
+        &Limits::default(),
+    )
 }
 
 fn expiring_hash() -> Value {
@@ -117,7 +120,7 @@ fn field_times_are_written_in_each_dialect_that_has_them() {
     let value = expiring_hash();
     let limits = Limits::default();
     let dumped = payload::encode(value.view(), &limits);
-    assert_eq!(dumped, payload::seal_as(80, join(&[HASHES[0].1])));
+    assert_eq!(dumped, payload::add_footer_as(80, join(&[HASHES[0].1])));
     for dialect in [Dialect::Redis72, Dialect::Redis74, Dialect::Redis88] {
         let written = payload::encode_as(dialect, value.view(), &limits);
         let again = payload::read(&written, &limits).unwrap().value;
@@ -150,7 +153,7 @@ fn due_fields_are_removed_on_request() {
     assert_eq!(value.remove_due_fields(AT + 100), 1);
     assert!(!value.view().needs_version_2());
     let dumped = payload::encode(value.view(), &Limits::default());
-    assert_eq!(payload::open_any(&dumped).unwrap().0, 11);
+    assert_eq!(payload::strip_footer(&dumped).unwrap().0, 11);
 }
 
 #[test]
@@ -350,7 +353,7 @@ fn truncated_or_corrupt_new_forms_never_panic() {
     let mut rng = XorShift(28);
     for (version, body) in bodies {
         for len in 0..body.len() {
-            let cut = payload::read_opened(version, &body[..len], &limits);
+            let cut = payload::read_body(version, &body[..len], &limits);
             assert!(matches!(cut, Err(Error::Short)), "{len} of {body:x?}");
         }
 
@@ -358,7 +361,7 @@ fn truncated_or_corrupt_new_forms_never_panic() {
             let mut body = body.clone();
             let at = rng.below(body.len());
             body[at] = rng.below(256) as u8;
-            if let Ok(found) = payload::read_opened(version, &body, &limits) {
+            if let Ok(found) = payload::read_body(version, &body, &limits) {
                 let value = found.value.view();
                 let again = payload::read(&payload::encode(value, &limits), &limits).unwrap();
                 assert_eq!(again.value.view().fingerprint(), value.fingerprint());

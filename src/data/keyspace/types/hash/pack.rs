@@ -88,7 +88,7 @@ impl Pack {
             let (len, value_bytes) = packed::get_len(&self.buf, value);
             let value_end = value_bytes + len as usize;
             let (at, end) = self.time_at(value_end);
-            if packed::same(candidate, field) {
+            if packed::names_equal(candidate, field) {
                 return Some(Offsets {
                     start,
                     value,

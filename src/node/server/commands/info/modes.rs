@@ -6,6 +6,7 @@
 
 use crate::dispatch::Exec;
 use crate::replicaof::{Unapplied, lease::Lease};
+use pontoon_keyspace::Keys;
 
 use super::field;
 
@@ -16,7 +17,10 @@ pub(super) fn fields(exec: &Exec<'_>, text: &mut String) {
     let pause_ms = settings.paused_until.saturating_sub(core.now_ms());
     let modes = [
         ("import", lease.is_active(core)),
-        ("expiry-suspended", core.ks.imports(core.now_ms())),
+        (
+            "expiry-suspended",
+            core.ks.is_expiry_suspended(core.now_ms()),
+        ),
         ("replicaof", settings.follows),
         ("client-pause", pause_ms > 0),
         ("active-expire-off", !settings.active_expire),

@@ -42,7 +42,7 @@ impl Libraries {
     }
 
     fn restore(&mut self, dump: &[u8]) -> Option<()> {
-        let (_, body) = payload::open_any(dump)?;
+        let (_, body) = payload::strip_footer(dump)?;
         let mut input = Input::new(body);
         while input.taken() < body.len() as u64 {
             input.byte().ok().filter(|byte| *byte == kind::FUNCTION)?;

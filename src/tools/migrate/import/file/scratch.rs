@@ -148,7 +148,7 @@ impl Scratch {
     pub(crate) fn new(now: u64) -> anyhow::Result<Scratch> {
         let mut keyspace =
             pontoon_keyspace::new_keyspace(1, Seed::new(rand::random(), rand::random()));
-        keyspace.set_cluster_version(version::known());
+        keyspace.set_cluster_version(version::supported());
 
         let count = DATABASES_MAX.to_string();
         let databases = Mutation::SystemPut {

@@ -74,7 +74,7 @@ fn options_and_errors() {
 
     let mut corrupt = payload.clone();
     corrupt[1] ^= 1;
-    let bad = payload::seal(vec![0x01, 0x00]);
+    let bad = payload::add_footer(vec![0x01, 0x00]);
     let newer = {
         let mut body = payload[..payload.len() - 10].to_vec();
         body.extend_from_slice(&15u16.to_le_bytes());
@@ -191,7 +191,7 @@ fn sanitized_payloads_are_counted_if_enabled() {
 /// Builds a Redis 7.4 DUMP payload for the hash `{a: 1, b: x}`, in which `b` expires at `at`.
 fn redis_hash(at: u64) -> Vec<u8> {
     let fields = b"\x02\x00\x01a\x011\x01\x01b\x01x";
-    payload::seal_as(12, [&b"\x18"[..], &at.to_le_bytes(), fields].concat())
+    payload::add_footer_as(12, [&b"\x18"[..], &at.to_le_bytes(), fields].concat())
 }
 
 #[test]
@@ -201,13 +201,13 @@ fn field_times_are_restored_and_dumped_in_valkeys_form() {
     assert_eq!(shell.call(&[b"RESTORE", b"h", b"0", &redis_hash(at)]), "OK");
 
     let dumped = dump(&mut shell, b"h");
-    assert_eq!(payload::open_any(&dumped).expect("intact").0, 80);
+    assert_eq!(payload::strip_footer(&dumped).expect("intact").0, 80);
     assert_eq!(shell.call(&[b"RESTORE", b"copy", b"0", &dumped]), "OK");
     assert_eq!(shell.run("HPTTL copy FIELDS 2 a b"), "[-1, 5000]");
 
     shell.now = at + 1;
     let dumped = dump(&mut shell, b"h");
-    assert_eq!(payload::open_any(&dumped).expect("intact").0, 11);
+    assert_eq!(payload::strip_footer(&dumped).expect("intact").0, 11);
     assert_eq!(
         shell.call(&[b"RESTORE", b"due", b"0", &redis_hash(at)]),
         "OK"
@@ -246,7 +246,7 @@ fn a_payload_that_needs_cluster_version_2_changes_nothing_before_it() {
     let refused = shell.call(&[b"RESTORE", b"h", b"0", &payload, b"REPLACE"]);
     assert!(refused.contains("newer cluster version"), "{refused}");
     assert_eq!(shell.run("GET h"), "\"kept\"");
-    let plain = payload::seal_as(80, b"\x00\x01v".to_vec());
+    let plain = payload::add_footer_as(80, b"\x00\x01v".to_vec());
     assert_eq!(shell.call(&[b"RESTORE", b"s", b"0", &plain]), "OK");
 }
 
