@@ -4,6 +4,5 @@
 mod allocator;
 
 fn main() -> std::process::ExitCode {
-    pontoon_keyspace::Layout::Compact.select();
     pontoon::cli::main()
 }

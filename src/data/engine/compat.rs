@@ -1,16 +1,20 @@
 //! Items that exist only because a past release exported them.
 
-use pontoon_keyspace::{Entry, Keys};
+pub mod data;
+
+use pontoon_keyspace::Layout;
 
 use crate::clock::ClockAnchor;
-use crate::command::Ctx;
+use crate::command::acl::Users;
+use crate::state::{self, EngineState};
 
-impl Ctx<'_> {
-    /// Like [`Ctx::lookup`], without recording an access.
+impl EngineState {
+    /// Like [`state::placeholder`], in the classic layout.
     #[doc(hidden)]
-    pub fn lookup_untouched(&mut self, key: &[u8]) -> Option<&Entry> {
-        let position = self.locate_untouched(key)?;
-        Some(self.ks.unpack(self.db, position))
+    pub fn without_data(users: Users) -> EngineState {
+        let mut state = state::placeholder(users);
+        state.ks = Layout::Classic.keyspace(state.ks.configured(), state.ks.seed);
+        state
     }
 }
 

@@ -1,5 +1,6 @@
 //! Eviction and active expiry. Both run on the primary and use ordinary mutations.
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::Mutation;
 
@@ -117,7 +118,7 @@ impl EngineState {
             };
 
             let mut ctx = self.ctx(db);
-            if ctx.apply(Mutation::Del { db, key: &key }).is_err() {
+            if ctx.mutate(Mutation::Del { db, key: &key }).is_err() {
                 return false;
             }
             ctx.notify(notify::EVICTED, "evicted", &key);
@@ -157,8 +158,9 @@ impl EngineState {
             return None;
         }
         let now = self.tick();
-        let suspended =
-            now < self.settings.paused_until || self.settings.follows || self.ks.imports(now);
+        let suspended = now < self.settings.paused_until
+            || self.settings.follows
+            || self.ks.is_expiry_suspended(now);
         (!suspended).then_some(now)
     }
 

@@ -7,6 +7,8 @@ use bytes::Bytes;
 
 use pontoon_common::clock::{Manual, Source};
 use pontoon_common::limits::TURN_LEN_MAX;
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::Mutate;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::mutation::{Mutation, version};
@@ -17,9 +19,12 @@ use super::*;
 use crate::command::Settings;
 
 fn engine() -> Arc<Engine> {
-    let engine = Engine::new(Keyspace::new(2, Seed::new(1, 2)), Settings::default());
+    let engine = Engine::new(
+        pontoon_keyspace::new_keyspace(2, Seed::new(1, 2)),
+        Settings::default(),
+    );
     engine.lock().reset(
-        Keyspace::new(2, Seed::new(1, 2)),
+        pontoon_keyspace::new_keyspace(2, Seed::new(1, 2)),
         Default::default(),
         (0, 0),
     );
@@ -46,7 +51,7 @@ fn leader(term: u64) -> (Arc<Engine>, Bytes) {
 fn set(engine: &Engine, key: &[u8], value: &[u8]) -> u64 {
     let mut state = engine.lock();
     let mut ctx = state.ctx(0);
-    ctx.apply(Mutation::StrSet {
+    ctx.mutate(Mutation::StrSet {
         db: 0,
         key,
         value,
@@ -60,8 +65,8 @@ fn get(engine: &Engine, key: &[u8]) -> Option<Vec<u8>> {
     let state = engine.lock();
     state
         .ks
-        .entry(0, key)?
-        .value
+        .entry_ref(0, key)?
+        .value()
         .as_str()
         .map(|s| s.as_bytes().to_vec())
 }
@@ -164,7 +169,7 @@ fn entries_of_an_older_epoch_do_not_cancel_an_opening() {
 #[test]
 fn commits_during_an_opening_do_not_reset_time_to_the_wall_clock() {
     let at = |boot_ms, wall_ms| {
-        let keyspace = || Keyspace::new(1, Seed::new(1, 2));
+        let keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
         let time = Clock::new(Manual::new(boot_ms, wall_ms));
         let engine = Engine::with_clock(keyspace(), Settings::default(), time);
         engine.lock().reset(keyspace(), Default::default(), (0, 0));
@@ -286,7 +291,7 @@ fn a_follower_with_other_data_stops() {
     follower
         .lock()
         .ks
-        .apply(&stray, &mut effects)
+        .mutate(&stray, &mut effects)
         .expect("fits");
 
     set(&engine, b"k", b"v");
@@ -310,7 +315,7 @@ impl Source for SteppingClock {
 
 #[test]
 fn slow_cycles_are_reported_to_the_latency_monitor() {
-    let keyspace = || Keyspace::new(1, Seed::new(1, 2));
+    let keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
     let time = Clock::new(Arc::new(SteppingClock(AtomicU64::new(1 << 50))));
     let engine = Engine::with_clock(keyspace(), Settings::default(), time);
     engine.lock().reset(keyspace(), Default::default(), (0, 0));
@@ -356,11 +361,11 @@ fn a_batch_emptied_by_rollback_is_still_proposed() {
 
 /// Writes the cluster version to the system table.
 fn set_cluster_version(engine: &Engine, entry: &[u8]) {
-    let table = Table::Vocabulary as u8;
+    let table = Table::ClusterVersion as u8;
     let name = version::NAME;
     let value = entry;
     let put = Mutation::SystemPut { table, name, value };
-    engine.lock().ctx(0).apply(put).expect("the engine leads");
+    engine.lock().ctx(0).mutate(put).expect("the engine leads");
 }
 
 #[test]
@@ -372,7 +377,7 @@ fn small_but_expensive_entries_are_detected() {
 
     let mut index = 1;
     let mut is_much = |m: Mutation<'_>| {
-        engine.lock().ctx(0).apply(m).expect("the engine leads");
+        engine.lock().ctx(0).mutate(m).expect("the engine leads");
         let proposal = propose(&engine);
         let payload = &proposal.payloads[0];
         let is_much = follower.lock().is_much(1000, payload);
@@ -451,7 +456,10 @@ fn a_mutation_newer_than_the_cluster_version_is_refused() {
         expire_at: 0,
     };
 
-    let refused = state.ctx(0).apply(set).expect_err("the version is too old");
+    let refused = state
+        .ctx(0)
+        .mutate(set)
+        .expect_err("the version is too old");
     assert!(refused.is_vocabulary());
     assert!(state.take_version_refused() && !state.take_version_refused());
     assert!(refused.as_str().contains("upgrade node 2,"), "{refused:?}");
@@ -462,7 +470,7 @@ fn a_mutation_newer_than_the_cluster_version_is_refused() {
     engine
         .lock()
         .ctx(0)
-        .apply(set)
+        .mutate(set)
         .expect("the version is supported");
 }
 
@@ -480,7 +488,7 @@ fn a_node_stops_at_a_version_that_it_does_not_know() {
 /// A standby needs access times to choose eviction victims after it is promoted.
 #[test]
 fn a_standby_notes_when_keys_were_written() {
-    let keyspace = || Keyspace::new(1, Seed::new(1, 2));
+    let keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
     let time = Manual::new(1_000, 1_000_000_000);
     let clock = Clock::new(time.clone());
     let engine = Engine::with_clock(keyspace(), Settings::default(), clock);
@@ -521,7 +529,7 @@ fn expiry_waits_while_the_pending_batch_is_full() {
         value: b"v",
         expire_at: 1,
     };
-    engine.lock().ctx(0).apply(set).expect("the engine leads");
+    engine.lock().ctx(0).mutate(set).expect("the engine leads");
     engine.lock().publish(Event::Publish {
         channel: Bytes::new(),
         payload: vec![0; TURN_LEN_MAX].into(),
@@ -556,7 +564,7 @@ async fn readers_are_woken_when_loading_ends() {
     let reads = tokio::spawn(async move { reader.loaded().await });
     tokio::task::yield_now().await;
     assert!(!reads.is_finished());
-    let ks = Keyspace::new(2, Seed::new(1, 2));
+    let ks = pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
     engine.lock().reset(ks, Default::default(), (0, 0));
     let woken = tokio::time::timeout(Duration::from_secs(10), reads).await;
     woken.expect("it is woken").expect("the task finishes");

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::mutation::Mutation;
 use crate::types::Small;
-use crate::{Diverged, Effects, Keys, Keyspace, Value};
+use crate::{Diverged, Effects, Keys, Keyspace, Mutate};
 
 /// The hashes of one database that have expiring fields, soonest first.
 pub(super) type Hashes = BTreeSet<(u64, Small)>;
@@ -41,10 +41,12 @@ impl Keyspace {
         }
         let hashes = self.indexed_hashes_mut(db);
         if let Some(old) = old {
-            hashes.remove(&(old, Small::new(key)));
+            let was_listed = hashes.remove(&(old, Small::new(key)));
+            debug_assert!(was_listed, "the index lacks a hash with expiring fields");
         }
         if let Some(at) = at {
-            hashes.insert((at, Small::new(key)));
+            let is_new = hashes.insert((at, Small::new(key)));
+            debug_assert!(is_new, "the index lists a hash twice");
         }
     }
 
@@ -88,10 +90,10 @@ impl Keyspace {
         let keys: Vec<Small> = keys.cloned().collect();
 
         for key in &keys {
-            let Some(Value::Hash(hash)) = self.entry(db, key).map(|entry| &entry.value) else {
+            let Some(hash) = self.entry_ref(db, key).and_then(|e| e.value().as_hash()) else {
                 continue;
             };
-            let fields = hash.data.iter_with_expiry().filter(|(_, _, at)| *at != 0);
+            let fields = hash.iter_with_expiry().filter(|(_, _, at)| *at != 0);
             let mut fields: Vec<(u64, Small)> = fields.map(|(f, _, at)| (at, f.into())).collect();
             // Shift the latest times first. Changing the earliest time in a hash bucket makes the
             // hash's expiry index rescan that bucket.
@@ -99,7 +101,7 @@ impl Keyspace {
 
             for (at, field) in &fields {
                 let at = at.saturating_add(by_ms);
-                self.apply(&Mutation::HashExpire { db, key, field, at }, effects)?;
+                self.mutate(&Mutation::HashExpire { db, key, field, at }, effects)?;
             }
         }
         Ok(())

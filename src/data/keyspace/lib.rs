@@ -1,10 +1,10 @@
 //! The data set in memory: databases of keys that only mutations can change. This crate also has
 //! the data structures (`types`), the mutations (`mutation`) and Redis's serialization (`rdb`).
 //!
-//! Invariant: every change goes through [`Keyspace::apply`]; commands only read. The primary and
+//! Invariant: every change goes through [`Mutate::mutate`]; commands only read. The primary and
 //! its standbys therefore run the same code, and equal mutations produce equal data, digests and
 //! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
-//! the cluster time ([`Entry::expired`]).
+//! the cluster time ([`EntryRef::expired`]).
 
 pub mod apply;
 pub mod clock_offset;
@@ -48,19 +48,20 @@ use std::collections::BTreeSet;
 
 use pontoon_common::limits::DATABASES_MAX;
 use pontoon_common::write_batch::WriteBatch;
-use pontoon_resp::number::parse_u64;
 
 use crate::compact::Compact;
-use crate::types::{Keyed, Limits, Seed, Small, Table};
+use crate::compat::value::Entry as ClassicEntry;
+use crate::types::{Limits, Seed, Small, Table};
+use crate::undo::Undo;
 
-pub use apply::Diverged;
+pub use apply::{Diverged, Mutate};
 pub use compact::defrag::DefragPass;
 pub use keys::{KeyRef, Keys, Layout, Position};
 pub use lazyfree::{Freed, Garbage};
 pub use sequence::Sequence;
-pub use system::System;
-pub use undo::{Undo, Undos};
-pub use value::{Coll, Entry, Value};
+pub use system::{System, SystemTables};
+pub use undo::Undos;
+pub use value::{Coll, Entry, EntryRef, Value, ValueRef};
 
 /// The key in database 0 in which `pontoon import` saves its progress. The server treats it like
 /// any other key.
@@ -115,8 +116,8 @@ impl Effects {
 
 /// One database. In the compact layout `table` and `expires` stay empty; see [`keys`].
 pub struct Db {
-    /// Keys in hash order.
-    pub table: Table<Box<Entry>>,
+    /// Keys in hash order. This field is released, so it holds the released form of an entry.
+    pub table: Table<Box<ClassicEntry>>,
     /// The keys that expire, soonest first.
     pub expires: BTreeSet<(u64, Small)>,
     /// Sum of the keys' digests, wrapping.
@@ -186,18 +187,12 @@ pub struct Keyspace {
     change_log: indexing::ChangeLog,
 }
 
-impl Keyed for Box<Entry> {
-    fn key(&self) -> &[u8] {
-        self.key.as_bytes()
-    }
+/// Creates an empty data set. The `databases` setting can override the number of databases.
+pub fn new_keyspace(databases: u32, seed: Seed) -> Keyspace {
+    Keyspace::with_layout(Layout::Compact, databases, seed)
 }
 
 impl Keyspace {
-    /// Creates an empty data set. The `databases` setting can override the number of databases.
-    pub fn new(databases: u32, seed: Seed) -> Self {
-        Keyspace::with_layout(Layout::of_process(), databases, seed)
-    }
-
     fn with_layout(layout: Layout, databases: u32, seed: Seed) -> Self {
         let mut keyspace = Keyspace {
             seed,
@@ -246,7 +241,10 @@ impl Keyspace {
 
     /// The number of databases that clients can use with SELECT, MOVE and similar commands.
     pub fn selectable(&self) -> u32 {
-        let setting = self.system.get(system::Table::Settings, DATABASES_SETTING);
+        let setting = self
+            .system
+            .table(system::Table::Settings)
+            .get(DATABASES_SETTING);
         let setting = setting.and_then(|v| std::str::from_utf8(v).ok()?.parse().ok());
         setting.unwrap_or(self.configured).min(DATABASES_MAX)
     }
@@ -267,30 +265,17 @@ impl Keyspace {
         self.dbs.get(db as usize).unwrap_or(&self.empty_db)
     }
 
-    /// Returns the entry of a key, even if it has expired.
-    pub fn entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
-        Some(self.unpack(db, self.locate(db, key)?))
-    }
-
-    /// Whether a running import has suspended key expiry. In that case a key is deleted only when
-    /// it expires on the server that is being imported.
-    pub fn imports(&self, now_ms: u64) -> bool {
-        let lease = self.system.get(system::Table::Source, IMPORT_LEASE);
-        let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
-        until.is_some_and(|until| until > now_ms)
-    }
-
     /// Whether a key or field with the expiry time `expire_at` has expired at the cluster time
     /// `now_ms`. Returns false if `expire_at` is 0 (no expiry), or while an import suspends expiry.
     pub fn is_past(&self, expire_at: u64, now_ms: u64) -> bool {
-        expire_at != 0 && expire_at <= now_ms && !self.imports(now_ms)
+        expire_at != 0 && expire_at <= now_ms && !self.is_expiry_suspended(now_ms)
     }
 
     /// Whether a key is still stored but has expired at the cluster time `now_ms`. Returns false
     /// while an import suspends expiry.
     pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
         let entry = self.key(db, key);
-        entry.is_some_and(|e| e.expired(now_ms) && !self.imports(now_ms))
+        entry.is_some_and(|e| e.expired(now_ms) && !self.is_expiry_suspended(now_ms))
     }
 
     /// Prefetches the keys with these hashes and their values, so that the cache misses overlap.
@@ -302,10 +287,10 @@ impl Keyspace {
         let table = &self.classic(db).table;
         let places = table.guess(hashes);
         for place in &places {
-            pontoon_common::prefetch::prefetch::<Entry>(table.at(*place));
+            pontoon_common::prefetch::prefetch::<ClassicEntry>(table.at(*place));
         }
         for place in &places {
-            if let Value::Str(value) = &table.at(*place).value {
+            if let Some(value) = table.at(*place).value.as_str() {
                 value.prefetch();
             }
         }

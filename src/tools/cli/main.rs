@@ -3,6 +3,5 @@
 mod allocator;
 
 fn main() -> std::process::ExitCode {
-    pontoon_keyspace::Layout::Compact.select();
     pontoon_cli::main::<pontoon_cli::Reduced>()
 }

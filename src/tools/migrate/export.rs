@@ -234,7 +234,7 @@ fn write(
     match service.ask(&[b"FUNCTION", b"DUMP"]) {
         Ok(dump) => {
             let dump = dump.as_bytes().unwrap_or_default();
-            writer.functions(payload::open(dump).context("FUNCTION DUMP")?)?;
+            writer.functions(payload::strip_known_footer(dump).context("FUNCTION DUMP")?)?;
         }
         // The service does not support functions, or the user lacks the permission.
         Err(reason) => eprintln!("warning: functions were not exported: {reason:#}"),
@@ -273,8 +273,14 @@ fn write(
 
     large::read(connect, large_keys, |key| {
         let value = key.value.view();
-        writer.key(key.db, &key.key, value, key.expire_at, &Limits::default())?;
-        report.add(key.db, &key.key, dialect.loss(value));
+        value.write_to(
+            &mut writer,
+            key.db,
+            &key.key,
+            key.expire_at,
+            &Limits::default(),
+        )?;
+        report.add(key.db, &key.key, value.loss_in(dialect));
         Ok(())
     })?;
 

@@ -8,6 +8,7 @@ mod read;
 mod tests;
 mod waiting;
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
@@ -119,7 +120,7 @@ fn push(
 
 /// Pushes an element without raising a keyspace notification.
 fn push_element(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), CommandError> {
-    ctx.apply(Mutation::ListPush {
+    ctx.mutate(Mutation::ListPush {
         db: ctx.db,
         key,
         front: end.is_front(),
@@ -137,7 +138,7 @@ fn drop_elements(
     if count == 0 {
         return Ok(());
     }
-    ctx.apply(Mutation::ListPop {
+    ctx.mutate(Mutation::ListPop {
         db: ctx.db,
         key,
         front: end.is_front(),
@@ -149,7 +150,7 @@ fn drop_elements(
 /// is now empty.
 fn notify_removed(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
     ctx.notify(notify::LIST, event, key);
-    if ctx.ks.entry(ctx.db, key).is_none() {
+    if ctx.ks.key(ctx.db, key).is_none() {
         ctx.notify(notify::GENERIC, "del", key);
     }
 }

@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_keyspace::{Effects, Keyspace, Mutate};
 use pontoon_keyspace::{Keys, Layout};
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, Value, parse_value};
 
@@ -65,14 +65,14 @@ impl Shell {
             value: until.as_bytes(),
         };
         for ks in [&mut self.ks, &mut self.follower] {
-            ks.apply(&lease, &mut Default::default()).expect("applies");
+            ks.mutate(&lease, &mut Default::default()).expect("applies");
         }
     }
 
     /// Creates a shell with 16 empty databases at the newest cluster version, and the clock at
     /// 1,000,000,000,000 ms.
     pub fn new() -> Shell {
-        Shell::at_version(version::known())
+        Shell::at_version(version::supported())
     }
 
     /// Like [`Shell::new`], at the given cluster version.
@@ -128,9 +128,9 @@ impl Shell {
     }
 
     /// Applies a mutation directly, without a command.
-    pub fn apply(&mut self, mutation: Mutation<'_>) {
+    pub(crate) fn mutate(&mut self, mutation: Mutation<'_>) {
         for ks in [&mut self.ks, &mut self.follower] {
-            ks.apply(&mutation, &mut Effects::default())
+            ks.mutate(&mutation, &mut Effects::default())
                 .expect("a mutation that fits");
         }
     }
@@ -138,7 +138,10 @@ impl Shell {
     /// Whether `run` triggers a WATCH on `key` in database 0.
     pub fn watched<R>(&mut self, key: &[u8], run: impl FnOnce(&mut Shell) -> R) -> bool {
         let dirty = Arc::new(AtomicBool::new(false));
-        let expired = self.ks.entry(0, key).is_some_and(|e| e.expired(self.now));
+        let expired = self
+            .ks
+            .entry_ref(0, key)
+            .is_some_and(|e| e.expired(self.now));
         self.watches.add_since(0, key, expired, self.now, &dirty);
         run(self);
         dirty.load(Ordering::Relaxed)
@@ -313,7 +316,7 @@ impl Shell {
         for ks in [&mut self.ks, &mut self.follower] {
             let mut effects = Effects::default();
             for mutation in Reader::new(pending.mutations.bytes()) {
-                ks.apply(&mutation.expect("a mutation"), &mut effects)
+                ks.mutate(&mutation.expect("a mutation"), &mut effects)
                     .expect("applies");
             }
             assert_eq!(ks.digest(), after, "{name}: applied from its mutations");

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use pontoon_common::clock::{Clock, Manual};
 use pontoon_common::write_batch::RowOp;
 use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::load;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Layout, load};
 use pontoon_module::testing::{render, reply_of};
 use pontoon_resp::{Proto, Value};
 
@@ -33,12 +33,12 @@ struct Service {
 
 impl Service {
     fn new() -> Service {
-        Service::at_version(version::known())
+        Service::at_version(version::supported())
     }
 
     fn at_version(cluster_version: u32) -> Service {
         let clock = Manual::new(0, 1_000_000);
-        let keyspace = || Layout::Compact.keyspace(2, Seed::new(1, 2));
+        let keyspace = || pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
         let engine = || {
             let clock = Clock::new(clock.clone());
             let engine = Engine::with_clock(keyspace(), Settings::default(), clock);
@@ -58,11 +58,11 @@ impl Service {
 
         let entry = version::entry(cluster_version);
         let raise = Mutation::SystemPut {
-            table: Table::Vocabulary as u8,
+            table: Table::ClusterVersion as u8,
             name: version::NAME,
             value: entry.as_bytes(),
         };
-        service.primary.lock().ctx(0).apply(raise).unwrap();
+        service.primary.lock().ctx(0).mutate(raise).unwrap();
         service.commit();
         service
     }

@@ -42,7 +42,7 @@ impl Item<'_> {
     pub(crate) fn view(&self) -> KeyRef<'_> {
         match self {
             Item::Record(record) => KeyRef::Record(*record),
-            Item::Entry(entry) => KeyRef::Entry(entry),
+            Item::Entry(entry) => KeyRef::Entry(entry.view()),
         }
     }
 }
@@ -122,7 +122,7 @@ impl Slab {
                 let expire_at = self.class.expires.then(|| *self.times.at(index));
                 KeyRef::Record(Record::read(pages.slot(index), expire_at.unwrap_or(0)))
             }
-            Slots::Entries(entries) => KeyRef::Entry(entries.at(index)),
+            Slots::Entries(entries) => KeyRef::Entry(entries.at(index).view()),
         }
     }
 
@@ -186,6 +186,7 @@ impl Slab {
     /// Appends a key, which must have this slab's [`Class`]: the same slot size, and an expiry time
     /// only if the other keys have one.
     pub(crate) fn push(&mut self, item: Item<'_>) {
+        debug_assert_eq!(Class::of(item.view()), self.class);
         if self.class.expires {
             self.times.push(item.view().expire_at());
         }
@@ -199,6 +200,7 @@ impl Slab {
     /// Replaces the key in slot `index` with `item`, which must have this slab's [`Class`].
     #[inline]
     pub(crate) fn overwrite(&mut self, index: usize, item: Item<'_>) {
+        debug_assert_eq!(Class::of(item.view()), self.class);
         if self.class.expires {
             self.times.set(index, item.view().expire_at());
         }

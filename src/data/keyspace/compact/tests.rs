@@ -12,7 +12,7 @@ use crate::evict::{self, Policy};
 use crate::mutation::{Mutation, version};
 use crate::testing::Rows;
 use crate::types::Seed;
-use crate::{DefragPass, Effects, Keys, Keyspace, Layout};
+use crate::{DefragPass, Effects, Keys, Keyspace, Layout, Mutate};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -117,13 +117,13 @@ impl Element<'_> {
 
 fn empty(layout: Layout) -> Keyspace {
     let mut keyspace = layout.keyspace(1, Seed::new(1, 2));
-    keyspace.set_cluster_version(version::known());
+    keyspace.set_cluster_version(version::supported());
     keyspace
 }
 
 fn apply(keyspace: &mut Keyspace, mutation: Mutation<'_>) {
     keyspace
-        .apply(&mutation, &mut Effects::default())
+        .mutate(&mutation, &mut Effects::default())
         .expect("the mutation applies");
 }
 
@@ -227,7 +227,7 @@ fn a_load_counts_no_more_than_the_data_did_before() {
                 };
                 element.add(|m| {
                     keyspace
-                        .apply(&m, &mut effects)
+                        .mutate(&m, &mut effects)
                         .expect("the mutation applies")
                 });
             }
@@ -249,10 +249,10 @@ fn describe(keyspace: &Keyspace) -> Vec<(Vec<u8>, u64, u32, &'static str, &'stat
 
     loop {
         cursor = keyspace.scan(0, cursor, 100, |key| {
-            let entry = keyspace.entry(0, key.name()).expect("SCAN returned it");
-            let encoding = entry.value.encoding();
+            let entry = keyspace.entry_ref(0, key.name()).expect("SCAN returned it");
+            let encoding = entry.value().encoding();
             keys.push((
-                entry.key.to_vec(),
+                entry.key().to_vec(),
                 key.expire_at(),
                 key.access(),
                 key.type_name(),
@@ -281,7 +281,7 @@ fn thousands_of_changing_keys_match_the_classic_layout() {
                     ..Effects::default()
                 };
                 keyspace
-                    .apply(&mutation, &mut effects)
+                    .mutate(&mutation, &mut effects)
                     .ok()
                     .map(|()| effects.rows)
             });

@@ -1,16 +1,20 @@
-//! Cluster versions: which version introduced each kind of mutation, and the system table entry
-//! that stores the current version.
+//! Cluster versions: what each version introduced, and the system table entry that stores the
+//! current version.
 //!
 //! Invariants: a mutation is written to the log only if the current cluster version includes its
 //! kind. The version is raised only when every member supports the new one
 //! (`raft/cluster_version.rs`). A service without the system table entry is at version 1.
 
 use pontoon_common::fault_injection::staged;
+use pontoon_module::ValueType;
 
-use super::kind;
+use super::Mutation;
 
 /// The newest version that this build supports. Each version includes all earlier mutation kinds.
 const NEWEST: u32 = 4;
+/// The version of the mutations of system tables. They are always allowed, because they write the
+/// cluster version itself.
+pub(super) const ANY: u32 = 0;
 /// The version that introduced expiry times for hash fields.
 pub const FIELD_EXPIRY: u32 = 2;
 /// The version that introduced pending stream entries without a consumer.
@@ -39,23 +43,22 @@ pub const NAME: &[u8] = b"in force";
 const NEXT_VERSION_FAILPOINT: &str = "next-vocabulary";
 
 /// The newest version that this node supports.
-pub fn known() -> u32 {
+pub fn supported() -> u32 {
     NEWEST + u32::from(staged(NEXT_VERSION_FAILPOINT))
 }
 
-/// Returns the cluster version that introduced a kind of mutation. For an unlisted kind it returns
-/// `u32::MAX`, so that the kind is never written.
-#[inline]
-pub(super) fn since(kind: u8) -> u32 {
-    match kind {
-        kind::COPY if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
-        kind::STR_SET..=kind::STREAM_ACK => 1,
-        kind::HASH_EXPIRE => FIELD_EXPIRY,
-        kind::STREAM_NACK => UNOWNED_PENDING,
-        kind::MODULE_SET => MODULES,
-        // System table mutations are always allowed, because they write the cluster version itself.
-        kind::SYSTEM_PUT | kind::SYSTEM_DEL => 0,
-        _ => u32::MAX,
+impl Mutation<'_> {
+    /// The lowest cluster version at which this mutation may be written to the log.
+    #[inline]
+    pub fn min_version(&self) -> u32 {
+        match self {
+            Mutation::Copy { .. } if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
+            // A node stops at a type that it does not know, so each type has a version too.
+            Mutation::ModuleSet { value, .. } => match ValueType::of(value) {
+                Some(ValueType::Json | ValueType::Bloom) | None => MODULES,
+            },
+            _ => self.kind().since(),
+        }
     }
 }
 
@@ -88,7 +91,7 @@ pub fn of_entry(entry: &[u8]) -> u32 {
     "cluster version {version} was set by Pontoon {build}; this binary ({}) supports up to \
      version {}: start this node with Pontoon {build} or later",
     env!("CARGO_PKG_VERSION"),
-    known()
+    supported()
 )]
 pub struct TooOld {
     version: u32,
@@ -102,7 +105,7 @@ pub struct TooOld {
 /// release.
 pub fn check(entry: &[u8]) -> Result<(), TooOld> {
     match parse_entry(entry) {
-        (version, _) if version <= known() => Ok(()),
+        (version, _) if version <= supported() => Ok(()),
         (version, build) => Err(TooOld { version, build }),
     }
 }
@@ -110,14 +113,16 @@ pub fn check(entry: &[u8]) -> Result<(), TooOld> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mutation::Kind;
     use crate::mutation::codec::{Error, Reader};
 
     #[test]
     fn every_kind_has_a_version_and_old_versions_get_no_more() {
+        let since = |number| Kind::from_number(number).map_or(u32::MAX, Kind::since);
         for kind in 0..0x80 {
             let unknown = Some(Err(Error::UnknownKind(kind)));
             let read = Reader::new(&[kind]).next() != unknown;
-            assert_eq!(read, since(kind) <= known(), "kind {kind}");
+            assert_eq!(read, since(kind) <= supported(), "kind {kind}");
         }
         let kinds = [1, 2].map(|version| (0..0x80).filter(|k| since(*k) <= version).count());
         assert_eq!(kinds, [31, 33], "a new kind belongs to a new version");
@@ -125,7 +130,7 @@ mod tests {
 
     #[test]
     fn an_unsupported_version_names_the_required_release() {
-        assert_eq!(check(entry(known()).as_bytes()), Ok(()));
+        assert_eq!(check(entry(supported()).as_bytes()), Ok(()));
         let message = check(b"7 2.5.0").unwrap_err().to_string();
         assert!(
             message.contains("version 7 ") && message.contains("Pontoon 2.5.0;"),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::types::Seed;
+use crate::{Mutate, SystemTables};
 
 const END: LogId = LogId { term: 2, index: 50 };
 
@@ -20,7 +21,7 @@ fn rules(users: &[(&str, &str)], settings: &[(&str, &str)]) -> Rules {
 
 /// Returns a keyspace with the given users and settings, and one key in database `db`.
 fn keyspace_with(rules: &Rules, db: u32) -> Keyspace {
-    let mut keyspace = Keyspace::new(16, Seed::default());
+    let mut keyspace = crate::new_keyspace(16, Seed::default());
     let mut effects = Effects::default();
     rules.write(&mut keyspace, &mut effects).unwrap();
     let set = Mutation::StrSet {
@@ -29,7 +30,7 @@ fn keyspace_with(rules: &Rules, db: u32) -> Keyspace {
         value: b"value",
         expire_at: 0,
     };
-    keyspace.apply(&set, &mut effects).unwrap();
+    keyspace.mutate(&set, &mut effects).unwrap();
     keyspace
 }
 
@@ -97,7 +98,10 @@ fn a_service_that_stopped_replicating_forgets_its_source() {
         .unwrap();
         install(&mut keyspace, &Rules::default(), None);
         assert_eq!(
-            (keyspace.len(), keyspace.system.size(Table::Source).0),
+            (
+                keyspace.len(),
+                keyspace.system.table(Table::Source).size().0
+            ),
             (keys, 0)
         );
     }

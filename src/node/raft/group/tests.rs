@@ -14,10 +14,13 @@ mod flush;
 use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
+use pontoon_engine::command::ctx::DataAccess;
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::SystemTables;
+use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Keyspace, evict};
 use pontoon_net::tls::ca::Authority;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
@@ -101,7 +104,10 @@ async fn start_with(
     };
     let credentials = Credentials::open(cluster, files).unwrap();
 
-    let engine = Engine::new(Keyspace::new(16, Seed::default()), Settings::default());
+    let engine = Engine::new(
+        pontoon_keyspace::new_keyspace(16, Seed::default()),
+        Settings::default(),
+    );
     let log = Log::open(dir.join("log"), log_options).unwrap();
     let options = store::Options::new(dir.join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
@@ -299,7 +305,7 @@ fn set(group: &Group, key: &str, value: &str) -> (u64, u64) {
     let mut core = group.engine.lock();
     let era = core.era();
     let mut ctx = core.ctx(0);
-    ctx.apply(Mutation::StrSet {
+    ctx.mutate(Mutation::StrSet {
         db: 0,
         key: key.as_bytes(),
         value: value.as_bytes(),
@@ -311,7 +317,12 @@ fn set(group: &Group, key: &str, value: &str) -> (u64, u64) {
 
 fn get(group: &Group, key: &str) -> Option<String> {
     let core = group.engine.lock();
-    let bytes = core.ks.entry(0, key.as_bytes())?.value.as_str()?.as_bytes();
+    let bytes = core
+        .ks
+        .entry_ref(0, key.as_bytes())?
+        .value()
+        .as_str()?
+        .as_bytes();
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -375,7 +386,7 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             name: b"maxmemory-policy",
             value: b"allkeys-lfu",
         };
-        group.engine.lock().ctx(0).apply(policy).unwrap();
+        group.engine.lock().ctx(0).mutate(policy).unwrap();
         wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
         group.store.flush().await.unwrap();
         group.stop().await;
@@ -388,8 +399,8 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             ..Default::default()
         };
         let core = group.engine.lock();
-        let loaded = core.ks.entry(0, b"k").unwrap().access;
-        let new = evict::fresh(core.sequence.time_ms, &lfu);
+        let loaded = core.ks.entry_ref(0, b"k").unwrap().access();
+        let new = evict::initial_access(core.sequence.time_ms, &lfu);
         let used = |access| evict::lfu_counter(access, core.sequence.time_ms, &lfu);
         assert!(used(new) > 1 && used(loaded) + 1 >= used(new), "{loaded:x}");
         drop(core);
@@ -837,27 +848,32 @@ fn a_survivor_continues_from_its_store_if_that_is_ahead_of_its_log() {
 fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
     let dir = TempDir::new().unwrap();
     let set_version = |group: &Group, value: &[u8]| {
-        let table = Table::Vocabulary as u8;
+        let table = Table::ClusterVersion as u8;
         let name = version::NAME;
         let put = Mutation::SystemPut { table, name, value };
-        group.engine.lock().ctx(0).apply(put).unwrap();
+        group.engine.lock().ctx(0).mutate(put).unwrap();
     };
-    let cluster_version = |group: &Group| group.engine.lock().ks.system.vocabulary();
+    let cluster_version = |group: &Group| group.engine.lock().ks.system.cluster_version();
 
     runtime().block_on(async {
         let group = start(dir.path(), "one").await;
-        assert_eq!(cluster_version(&group), version::known(), "from the start");
+        assert_eq!(
+            cluster_version(&group),
+            version::supported(),
+            "from the start"
+        );
         group.raft.add_learner(2, member(2), false).await.unwrap();
         // Set version 0, so that even version 1 has to wait for the unreachable member.
         set_version(&group, b"0 0.0.1");
-        let has_polled = || group.engine.lock().settings.known == [(1, version::known()), (2, 0)];
+        let has_polled =
+            || group.engine.lock().settings.known == [(1, version::supported()), (2, 0)];
         wait_until("a version poll", has_polled).await;
         assert_eq!(cluster_version(&group), 0);
 
         let gone = ChangeMembers::RemoveNodes(BTreeSet::from([2]));
         group.raft.change_membership(gone, false).await.unwrap();
         wait_until("a new version", || {
-            cluster_version(&group) == version::known()
+            cluster_version(&group) == version::supported()
         })
         .await;
 
@@ -869,7 +885,10 @@ fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
 
     let options = store::Options::new(dir.path().join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
-    let engine = Engine::new(Keyspace::new(16, Seed::default()), Settings::default());
+    let engine = Engine::new(
+        pontoon_keyspace::new_keyspace(16, Seed::default()),
+        Settings::default(),
+    );
     let store = Arc::new(store);
     let snapshots = dir.path().join("snapshots");
     let opened = StateMachine::open(engine, store, position, &snapshots, 16, 1, false);

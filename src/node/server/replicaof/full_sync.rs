@@ -14,10 +14,10 @@ use std::time::Instant;
 use anyhow::{Context, anyhow, ensure};
 
 use pontoon_engine::command::batch::Savepoint;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::generic;
 use pontoon_engine::{EngineState, Guard};
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{Item, Reader, indexes};
 use pontoon_keyspace::types::Limits;
@@ -80,7 +80,7 @@ impl Follower {
                 // Expired keys are loaded too, because the source sends their deletion.
                 Item::Key(key) => {
                     let at = (key.db, &key.key[..]);
-                    generic::build(at, &key.value, key.expire_at, &mut |mutation| {
+                    generic::build(at, key.value.view(), key.expire_at, &mut |mutation| {
                         source.alive()?;
                         writer.write(&mutation)
                     })?;
@@ -260,7 +260,7 @@ impl<'a> BatchWriter<'a> {
     fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
         let apply = |core: &mut EngineState| {
             let mutation = ClockOffset::of(&core.ks).mutation_to_internal(*mutation);
-            core.ctx(0).apply(mutation)
+            core.ctx(0).mutate(mutation)
         };
         self.core_with_room()?
             .within_budget(apply)

@@ -13,9 +13,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use pontoon_keyspace::clock_offset::{self, ClockOffset};
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::deltas::{self, DELTA, Overlay};
-use pontoon_keyspace::indexing::DEFINITIONS;
 use pontoon_keyspace::owners::{Owner, Owners, generation_of};
 use pontoon_keyspace::rdb::budget::Growth;
 use pontoon_keyspace::rdb::hash::ExpiringForm;
@@ -94,7 +93,7 @@ impl<'a> Dump<'a> {
         sort_limit: usize,
         out: &mut dyn Output,
     ) -> io::Result<Dump<'a>> {
-        let entry = Scan::of(checkpoint, &[rows::SYSTEM, clock_offset::TABLE])?;
+        let entry = Scan::of(checkpoint, &[rows::SYSTEM, Table::ClockOffset as u8])?;
         let offset = entry.row().map(|(_, value)| ClockOffset::parse(value));
         drop(entry);
 
@@ -182,7 +181,6 @@ impl<'a> Dump<'a> {
             name,
             expire_at,
             kind,
-            is_module: rows::holds_module_value(value),
         })
     }
 
@@ -226,13 +224,13 @@ impl<'a> Dump<'a> {
 
     /// Whether any database has a search index.
     pub(super) fn has_indexes(&self) -> io::Result<bool> {
-        let definitions = Scan::of(self.checkpoint, &[rows::SYSTEM, DEFINITIONS])?;
+        let definitions = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Indexes as u8])?;
         Ok(definitions.row().is_some())
     }
 
     /// Writes the definitions of indexes and aliases, for one database at a time.
     fn write_definitions(&self, file: &mut Encoder<'_, '_>) -> io::Result<()> {
-        let mut scan = Scan::of(self.checkpoint, &[rows::SYSTEM, DEFINITIONS])?;
+        let mut scan = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Indexes as u8])?;
         while let Some((name, _)) = scan.row() {
             let slot: [u8; 4] = *name.first_chunk().ok_or_else(corrupt)?;
             let mut owned = Vec::new();
@@ -265,12 +263,11 @@ impl<'a> Dump<'a> {
                 file.writer.database(key.db, len, expires)?;
             }
             if let Kind::Str(value) = key.kind {
-                if key.is_module {
-                    file.module_value(&key, value.to_vec())?;
-                } else {
-                    file.begin(&key, kind::STRING)?;
-                    file.string(value)?;
-                }
+                file.begin(&key, kind::STRING)?;
+                file.string(value)?;
+                file.flush()?;
+            } else if let Kind::Module(value) = key.kind {
+                file.module_value(&key, value.to_vec())?;
                 file.flush()?;
             }
             file.step()
@@ -309,8 +306,6 @@ struct Key<'a> {
     name: &'a [u8],
     expire_at: u64,
     kind: Kind<'a>,
-    /// Whether the string is the stored form of a document or a filter.
-    is_module: bool,
 }
 
 fn corrupt() -> io::Error {
@@ -464,8 +459,8 @@ impl Elements<'_> {
     ) -> io::Result<()> {
         self.rows.enter_elements(generation)?;
         let kind = match key.kind {
-            Kind::Str(_) => return Err(corrupt()),
-            Kind::Long { len, .. } if key.is_module => {
+            Kind::Str(_) | Kind::Module(_) => return Err(corrupt()),
+            Kind::LongModule { len, .. } => {
                 return self.write_long_module_value(key, len as usize, file);
             }
             Kind::Long { len, .. } => return self.write_long_string(key, len, file),

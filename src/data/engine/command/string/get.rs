@@ -84,7 +84,11 @@ pub(super) fn getex(
             remove(ctx, key)?;
         }
         (_, Some(at)) => set_expiry(ctx, key, at, "expire")?,
-        (ExpiryOption::Persist, _) if ctx.peek(ctx.db, key).is_some_and(|e| e.expire_at != 0) => {
+        (ExpiryOption::Persist, _)
+            if ctx
+                .peek_entry(ctx.db, key)
+                .is_some_and(|e| e.expire_at() != 0) =>
+        {
             set_expiry(ctx, key, 0, "persist")?;
         }
         _ => {}
@@ -93,7 +97,7 @@ pub(super) fn getex(
 }
 
 fn remove(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), CommandError> {
-    ctx.apply(Mutation::Del { db: ctx.db, key })?;
+    ctx.mutate(Mutation::Del { db: ctx.db, key })?;
     ctx.notify(notify::GENERIC, "del", key);
     Ok(())
 }
@@ -104,7 +108,7 @@ fn set_expiry(
     at: u64,
     event: &'static str,
 ) -> Result<(), CommandError> {
-    ctx.apply(Mutation::Expire {
+    ctx.mutate(Mutation::Expire {
         db: ctx.db,
         key,
         at,
