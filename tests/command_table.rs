@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use pontoon_engine::command::table::{
-    Argument, Begin, COUNT, Find, Flags, KeySpec, SPECS, Spec, by_full_name, key,
+    self, Argument, Begin, Find, Flags, KeySpec, Origin, Spec, by_full_name, key,
 };
-use pontoon_testkit::{ADDITIONS, EXTENSIONS};
 
 /// The replies of Redis 7.2.6 to COMMAND and COMMAND DOCS.
 const REFERENCE: &str = include_str!("compat/redis-7.2-commands.json");
@@ -23,6 +22,11 @@ fn entries(reference: &Value) -> Vec<(&String, &Value)> {
         .iter()
         .flat_map(|part| reference[part].as_object().expect("an object of commands"))
         .collect()
+}
+
+fn names(origin: Origin) -> impl Iterator<Item = &'static str> {
+    let specs = table::all().filter(move |spec| spec.origin() == origin);
+    specs.map(|spec| spec.full_name)
 }
 
 fn set<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
@@ -110,21 +114,21 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
     );
 
     assert_eq!(
-        i64::from(spec.first_key),
+        i64::from(spec.key_range().first),
         number("first_key"),
         "{name}: first key"
     );
     assert_eq!(
-        i64::from(spec.last_key),
+        i64::from(spec.key_range().last),
         number("last_key"),
         "{name}: last key"
     );
     assert_eq!(
-        i64::from(spec.key_step),
+        i64::from(spec.key_range().step),
         number("key_step"),
         "{name}: key step"
     );
-    assert_eq!(json!(spec.tips), expected["tips"], "{name}: tips");
+    assert_eq!(json!(spec.tips()), expected["tips"], "{name}: tips");
     let key_specs: Vec<_> = spec.key_specs.iter().map(key_spec).collect();
     assert_eq!(
         Value::from(key_specs),
@@ -132,8 +136,8 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
         "{name}: key specs"
     );
 
-    assert_eq!(spec.group.name(), expected["group"], "{name}: group");
-    assert_eq!(spec.since, expected["since"], "{name}: since");
+    assert_eq!(spec.group().name(), expected["group"], "{name}: group");
+    assert_eq!(spec.since(), expected["since"], "{name}: since");
     let documentation = strings(&expected["doc_flags"]);
     assert_eq!(
         spec.has(Flags::DEPRECATED),
@@ -174,7 +178,8 @@ fn the_table_matches_the_reference_servers() {
     let added = later.iter().map(|(name, _)| name.as_str());
     assert_eq!(
         set(added.filter(|name| !expected.contains_key(name))),
-        set(ADDITIONS.iter().copied())
+        set(names(Origin::Later)),
+        "describe the commands that Redis 7.2 lacks in tests/compat/later-commands.json"
     );
 
     for (name, fields) in later {
@@ -185,25 +190,14 @@ fn the_table_matches_the_reference_servers() {
     }
 
     assert_eq!(
-        COUNT,
-        expected.len() + EXTENSIONS.len(),
-        "list a command that Redis 7.2 lacks in ADDITIONS or EXTENSIONS, in tests/testkit/lib.rs"
+        set(names(Origin::Redis72).chain(names(Origin::Later))),
+        set(expected.keys().copied()),
+        "omit `since` from the declaration of a command that only Pontoon has"
     );
     for (name, expected) in &expected {
         let spec =
             by_full_name(name.as_bytes()).unwrap_or_else(|| panic!("{name} is not in the table"));
         check(name, spec, expected);
-    }
-}
-
-/// The commands that were added after Redis 7.2 need a later cluster version, because an older node
-/// cannot parse an ACL rule that names one of them.
-#[test]
-fn only_additions_need_a_later_cluster_version() {
-    for spec in &SPECS {
-        let name = spec.full_name;
-        let is_later = spec.cluster_version() > 1;
-        assert_eq!(is_later, ADDITIONS.contains(&name), "{name}");
     }
 }
 
@@ -213,17 +207,4 @@ fn only_additions_need_a_later_cluster_version() {
 fn a_wrong_entry_is_noticed() {
     let spec = by_full_name(b"get").unwrap();
     check("get", spec, &json!({"arity": 3}));
-}
-
-#[test]
-fn indexes_match_ids() {
-    for (index, spec) in SPECS.iter().enumerate() {
-        assert_eq!(spec.id as usize, index);
-        assert!(
-            spec.subcommands()
-                .iter()
-                .all(|sub| sub.container == Some(spec.id))
-        );
-        assert_eq!(spec.full_name, spec.full_name.to_lowercase());
-    }
 }

@@ -14,8 +14,9 @@ pub mod clock {
 pub mod command {
     pub use pontoon_engine::command::{
         Args, Block, Blocking, CommandError, Ctx, Cursor, Handler, PendingBatch, REPLY_TOO_LONG,
-        Settings, Tracking, UncommittedKeys, handler, quoted,
+        Settings, Tracking, UncommittedKeys, quoted,
     };
+    pub use pontoon_engine::compat::command::handler;
     pub mod acl {
         pub use pontoon_engine::command::acl::{
             Denied, Operator, RuleError, Selector, User, Users, Why, has_spaces, merged,
@@ -30,13 +31,14 @@ pub mod command {
         pub use pontoon_engine::command::batch::{Event, PendingBatch, Savepoint};
     }
     pub mod bitmap {
-        pub use pontoon_engine::command::bitmap::COMMANDS;
+        pub use pontoon_engine::compat::command::BITMAP as COMMANDS;
     }
     pub mod blocking {
         pub use pontoon_engine::command::blocking::{
-            Block, BlockedReply, Blocking, Kind, Ran, ReplySlot, UnservedRequest, Waiter, own,
-            timeout_ms, timeout_seconds,
+            Block, BlockedReply, Blocking, Kind, Ran, ReplySlot, UnservedRequest, own, timeout_ms,
+            timeout_seconds,
         };
+        pub use pontoon_engine::compat::blocking::Waiter;
     }
     pub mod ctx {
         pub use pontoon_engine::command::ctx::{
@@ -47,22 +49,25 @@ pub mod command {
         pub use pontoon_engine::command::error::{CommandError, REPLY_TOO_LONG, quoted};
     }
     pub mod generic {
-        pub use pontoon_engine::command::generic::{COMMANDS, build, used, view};
+        pub use pontoon_engine::command::generic::{build, used, view};
+        pub use pontoon_engine::compat::command::GENERIC as COMMANDS;
     }
     pub mod geo {
-        pub use pontoon_engine::command::geo::COMMANDS;
+        pub use pontoon_engine::compat::command::GEO as COMMANDS;
     }
     pub mod hash {
-        pub use pontoon_engine::command::hash::{COMMANDS, LiveHash, REDIS_EXPIRE_AT_MAX};
+        pub use pontoon_engine::command::hash::{LiveHash, REDIS_EXPIRE_AT_MAX};
+        pub use pontoon_engine::compat::command::HASH as COMMANDS;
     }
     pub mod help {
         pub use pontoon_engine::command::help::reply;
     }
     pub mod hyperloglog {
-        pub use pontoon_engine::command::hyperloglog::COMMANDS;
+        pub use pontoon_engine::compat::command::HYPERLOGLOG as COMMANDS;
     }
     pub mod list {
-        pub use pontoon_engine::command::list::{COMMANDS, End};
+        pub use pontoon_engine::command::list::End;
+        pub use pontoon_engine::compat::command::LIST as COMMANDS;
         pub mod pop {
             pub use pontoon_engine::command::list::pop::{
                 Multi, lmove, lmpop, move_one, pop, pop_first, rpoplpush, take,
@@ -70,7 +75,8 @@ pub mod command {
         }
     }
     pub mod propagate {
-        pub use pontoon_engine::command::propagate::{Done, Op, Record, Unit};
+        pub use pontoon_engine::command::propagate::{Op, Record, Unit};
+        pub use pontoon_engine::compat::command::Done;
     }
     pub mod random {
         pub use pontoon_engine::command::random::{Count, distinct, repeated};
@@ -81,7 +87,7 @@ pub mod command {
         };
     }
     pub mod set {
-        pub use pontoon_engine::command::set::COMMANDS;
+        pub use pontoon_engine::compat::command::SET as COMMANDS;
     }
     pub mod settings {
         pub use pontoon_engine::command::settings::Settings;
@@ -93,15 +99,18 @@ pub mod command {
         }
     }
     pub mod stream {
-        pub use pontoon_engine::command::stream::COMMANDS;
+        pub use pontoon_engine::compat::command::STREAM as COMMANDS;
     }
     pub mod string {
-        pub use pontoon_engine::command::string::{COMMANDS, byte_range};
+        pub use pontoon_engine::command::string::byte_range;
+        pub use pontoon_engine::compat::command::STRING as COMMANDS;
     }
     pub mod table {
         pub use pontoon_engine::command::table::{
-            Argument, Begin, COUNT, Categories, Channels, CommandId, Find, Flags, Group, Key,
-            KeySpec, Keys, SPECS, Spec, Unknown, by_full_name, by_name, channels, handlers, keys,
+            Argument, Begin, Categories, Channels, Find, Flags, Group, Key, KeySpec, Keys, Unknown,
+        };
+        pub use pontoon_engine::compat::table::{
+            COUNT, CommandId, SPECS, Spec, by_full_name, by_name, channels, handlers, keys,
             resolve, routed_keys, wrong_arity,
         };
         pub mod key {
@@ -124,7 +133,8 @@ pub mod command {
         pub use pontoon_engine::command::watch::{State, Watches};
     }
     pub mod zset {
-        pub use pontoon_engine::command::zset::{COMMANDS, Member, Shape, emit, put, replace};
+        pub use pontoon_engine::command::zset::{Member, Shape, emit, put, replace};
+        pub use pontoon_engine::compat::command::ZSET as COMMANDS;
         pub mod add {
             pub use pontoon_engine::command::zset::add::{Options, add, zadd, zincrby};
         }

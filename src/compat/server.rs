@@ -6,7 +6,8 @@ pub use pontoon_server::{
     Server, Session, Stats,
 };
 pub mod access {
-    pub use pontoon_server::authorize::{Identity, check, fail, note, note_denied};
+    pub use pontoon_server::authorize::{Identity, note};
+    pub use pontoon_server::compat::commands::{check, fail, note_denied};
 }
 pub mod acks {
     pub use pontoon_server::wait::{Acks, Target, WaitTarget, WaitTarget as Wanted};
@@ -17,7 +18,8 @@ pub mod acllog {
 pub mod allow {}
 pub mod allowlist {}
 pub mod authorize {
-    pub use pontoon_server::authorize::{Identity, check, fail, note, note_denied};
+    pub use pontoon_server::authorize::{Identity, note};
+    pub use pontoon_server::compat::commands::{check, fail, note_denied};
 }
 pub mod buffers {
     pub use pontoon_server::client_eviction::{bound, watch};
@@ -32,7 +34,7 @@ pub mod clients {
     pub use pontoon_server::clients::{About, Bounds, Client, Clients, OUTPUT_LIMITS};
 }
 pub mod commands {
-    pub use pontoon_server::commands::{handler, is_local, is_of_handshake};
+    pub use pontoon_server::compat::commands::{handler, is_local, is_of_handshake};
     pub mod acl {
         pub use pontoon_server::commands::acl::COMMANDS;
     }
@@ -52,7 +54,8 @@ pub mod commands {
         pub use pontoon_server::commands::connection::{COMMANDS, credentials};
     }
     pub mod debug {
-        pub use pontoon_server::commands::debug::{COMMANDS, falls_asleep};
+        pub use pontoon_server::commands::debug::COMMANDS;
+        pub use pontoon_server::compat::commands::falls_asleep;
     }
     pub mod functions {
         pub use pontoon_server::commands::functions::{COMMANDS, write_stats};
@@ -100,16 +103,20 @@ pub mod conn {
     pub use pontoon_server::conn::Conn;
 }
 pub mod dispatch {
+    pub use pontoon_server::compat::commands::{
+        Blocked, DispatchResult, DispatchResult as Step, execute, is_restricted, refuse,
+        restricted, run, served,
+    };
     pub use pontoon_server::dispatch::{
-        Blocked, CROSS_SLOT, DispatchResult, DispatchResult as Step, Exec, Handler, execute,
-        held_back, is_restricted, multi, no_replicas, no_room, refuse, restricted, run, served,
-        suppress_reply as hush, suppress_reply, wall_us,
+        CROSS_SLOT, Exec, Handler, held_back, multi, no_replicas, no_room, suppress_reply as hush,
+        suppress_reply, wall_us,
     };
 }
 pub mod follow {
+    pub use pontoon_server::compat::commands::refusal;
     pub use pontoon_server::replicaof::{
         Follow, Link, SETTING, State, Upstream as Aim, Upstream, dropped, end, has_no_effect,
-        refusal, rewrite, run, script_refusal, stale,
+        rewrite, run, script_refusal, stale,
     };
     pub mod lease {
         pub use pontoon_server::replicaof::lease::{BUSY, LEASE_TTL, Lease, command};
@@ -181,8 +188,9 @@ pub mod relay {
     };
 }
 pub mod replicaof {
+    pub use pontoon_server::compat::commands::refusal;
     pub use pontoon_server::replicaof::{
-        Follow, Link, SETTING, State, Upstream, dropped, end, has_no_effect, refusal, rewrite, run,
+        Follow, Link, SETTING, State, Upstream, dropped, end, has_no_effect, rewrite, run,
         script_refusal, stale,
     };
     pub mod lease {
@@ -198,8 +206,9 @@ pub mod runtime_config {
     pub use pontoon_server::runtime_config::{Restricted, RuntimeConfig};
 }
 pub mod scripts {
+    pub use pontoon_server::compat::commands::flags_of;
     pub use pontoon_server::scripts::{
-        CachedVm, CachedVm as Machine, Library, Running, Scripts, flags_of, shebang,
+        CachedVm, CachedVm as Machine, Library, Running, Scripts, shebang,
     };
     pub mod busy {
         pub use pontoon_server::scripts::busy::{answer, since};

@@ -76,7 +76,7 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
 pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
     // At `maxmemory`, a command that may allocate is refused before its arguments are parsed, so
     // placeholder arguments suffice.
-    let allocating = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
+    let allocating = table::all().filter(|spec| spec.has(Flags::DENYOOM));
     let allocating = allocating.filter(|spec| grammar.names().any(|name| name == spec.full_name));
     let allocating = allocating.map(|spec| {
         let mut request: Request = spec.full_name.split('|').map(Into::into).collect();

@@ -27,9 +27,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use pontoon_engine::command::table;
+use pontoon_engine::command::table::{self, Origin};
 use pontoon_keyspace::rdb;
-use pontoon_testkit::{ADDITIONS, EXTENSIONS};
 
 use super::peer::Peer;
 use super::wire::Request;
@@ -128,8 +127,8 @@ pub(crate) fn command(request: &[Vec<u8>]) -> &'static str {
 
 /// Whether this command was added in Redis 7.2.
 pub(crate) fn is_new(command: &str) -> bool {
-    let new = |spec: &table::Spec| spec.full_name == command && spec.since > "7.0.9";
-    table::SPECS.iter().any(new) && !ADDITIONS.contains(&command)
+    let spec = table::by_full_name(command.as_bytes());
+    spec.is_some_and(|spec| spec.origin() == Origin::Redis72 && spec.since() > "7.0.9")
 }
 
 /// Returns the name of the command that a request pattern tests. For a scenario with several steps,
@@ -156,8 +155,12 @@ pub(crate) fn is_write(request: &[Vec<u8>]) -> bool {
 
 /// The names of the commands that both Pontoon and Redis 7.2 have.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    let all = table::SPECS.iter().map(|spec| spec.full_name);
-    all.filter(|name| !EXTENSIONS.contains(name) && !ADDITIONS.contains(name))
+    names_from(Origin::Redis72)
+}
+
+fn names_from(origin: Origin) -> impl Iterator<Item = &'static str> {
+    let specs = table::all().filter(move |spec| spec.origin() == origin);
+    specs.map(|spec| spec.full_name)
 }
 
 /// Returns the commands in the command table for which there is no request pattern.
@@ -165,7 +168,7 @@ pub(crate) fn uncovered_commands() -> Vec<&'static str> {
     let shapes = FAMILIES.iter().flat_map(|(_, shapes)| shapes.iter());
     let shapes = shapes.chain(additions().flat_map(|addition| addition.shapes));
     let drawn: Vec<&str> = shapes.flat_map(|s| s.split(';').map(owner)).collect();
-    let all = names().chain(ADDITIONS.iter().copied());
+    let all = names().chain(names_from(Origin::Later));
     all.filter(|name| !drawn.contains(name)).collect()
 }
 

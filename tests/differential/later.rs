@@ -4,8 +4,7 @@
 //! about a newer feature, it follows Valkey. Each exception (a [`Rule`]) applies only to the
 //! servers that it lists, so a reply must still exactly match the server that Pontoon follows.
 
-use pontoon_engine::command::table;
-use pontoon_testkit::ADDITIONS;
+use pontoon_engine::command::table::{self, Origin};
 
 use crate::peer::Peer;
 use crate::wire::Reply;
@@ -105,8 +104,8 @@ fn only_commands(reply: &Reply, keep: &impl Fn(&str) -> bool) -> Reply {
 
 /// Whether Pontoon has this command or ACL category in addition to those of Redis 7.2.
 fn is_addition(name: &str) -> bool {
-    let module = table::by_name(name.as_bytes()).and_then(table::module_of);
-    ADDITIONS.contains(&name) || MODULE_CATEGORIES.contains(&name) || module.is_some()
+    let spec = table::by_full_name(name.as_bytes());
+    spec.is_some_and(|spec| spec.origin() != Origin::Redis72) || MODULE_CATEGORIES.contains(&name)
 }
 
 /// Whether a reply to MODULE LIST names exactly the built-in modules.

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use pontoon_module::{Args, Error, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType, command};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
@@ -20,6 +20,17 @@ use crate::update;
 
 const HEADER_ITERATOR: usize = 1;
 const DUMP_LAYER_LEN: usize = 53;
+
+pub(crate) const BF_SCANDUMP: Command = command! {
+    name: "bf.scandump",
+    summary: "Returns the next part of a Bloom filter, for BF.LOADCHUNK.",
+    arguments: "key cursor",
+    arity: 3,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: scandump,
+};
 
 /// `BF.SCANDUMP key iterator`
 pub(crate) fn scandump(
@@ -49,6 +60,17 @@ pub(crate) fn scandump(
     }
     Ok(())
 }
+
+pub(crate) const BF_LOADCHUNK: Command = command! {
+    name: "bf.loadchunk",
+    summary: "Restores a part of a Bloom filter from BF.SCANDUMP.",
+    arguments: "key cursor data",
+    arity: 4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: loadchunk,
+};
 
 /// `BF.LOADCHUNK key iterator data`
 pub(crate) fn loadchunk(

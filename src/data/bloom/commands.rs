@@ -1,12 +1,23 @@
 //! The commands that create a filter, add items and look them up.
 
-use pontoon_module::{Args, Error, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType, command};
 use pontoon_resp::ReplyBuffer;
 
 use crate::format::{Layout, NOT_FOUND};
 use crate::hash::ItemHash;
 use crate::options::Options;
 use crate::update;
+
+pub(crate) const BF_RESERVE: Command = command! {
+    name: "bf.reserve",
+    summary: "Creates an empty Bloom filter.",
+    arguments: "key error:double capacity:integer [EXPANSION expansion:integer] [NONSCALING]",
+    arity: -4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: reserve,
+};
 
 /// `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`
 pub(crate) fn reserve(
@@ -25,6 +36,17 @@ pub(crate) fn reserve(
     Ok(())
 }
 
+pub(crate) const BF_ADD: Command = command! {
+    name: "bf.add",
+    summary: "Adds an item to a Bloom filter, which is created if necessary.",
+    arguments: "key item",
+    arity: 3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: add,
+};
+
 /// `BF.ADD key item`
 pub(crate) fn add(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
     let [_, key, item] = args else {
@@ -38,6 +60,17 @@ pub(crate) fn add(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) ->
     Ok(())
 }
 
+pub(crate) const BF_MADD: Command = command! {
+    name: "bf.madd",
+    summary: "Adds several items to a Bloom filter.",
+    arguments: "key item...",
+    arity: -3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: madd,
+};
+
 /// `BF.MADD key item [item ...]`
 pub(crate) fn madd(
     host: &mut dyn Host,
@@ -50,6 +83,18 @@ pub(crate) fn madd(
 
     add_many(host, key, &Options::default(), &args[2..], out)
 }
+
+pub(crate) const BF_INSERT: Command = command! {
+    name: "bf.insert",
+    summary: "Adds items to a Bloom filter, with the options to create it.",
+    arguments: "key [CAPACITY capacity:integer] [ERROR error:double] [EXPANSION expansion:integer] \
+        [NOCREATE] [NONSCALING] ITEMS item...",
+    arity: -4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: insert,
+};
 
 /// `BF.INSERT key [option ...] ITEMS item [item ...]`
 pub(crate) fn insert(
@@ -65,6 +110,17 @@ pub(crate) fn insert(
     add_many(host, key, &options, items, out)
 }
 
+pub(crate) const BF_EXISTS: Command = command! {
+    name: "bf.exists",
+    summary: "Returns whether a Bloom filter may contain an item.",
+    arguments: "key item",
+    arity: 3,
+    since: "8.0.0",
+    flags: READONLY | FAST,
+    keys: [one(1, RO | ACCESS)],
+    run: exists,
+};
+
 /// `BF.EXISTS key item`
 pub(crate) fn exists(
     host: &mut dyn Host,
@@ -77,6 +133,17 @@ pub(crate) fn exists(
 
     look_up(host, key, &[item], out)
 }
+
+pub(crate) const BF_MEXISTS: Command = command! {
+    name: "bf.mexists",
+    summary: "Returns whether a Bloom filter may contain each item.",
+    arguments: "key item...",
+    arity: -3,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: mexists,
+};
 
 /// `BF.MEXISTS key item [item ...]`
 pub(crate) fn mexists(

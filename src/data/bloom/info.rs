@@ -1,9 +1,20 @@
 //! The commands that describe a filter.
 
-use pontoon_module::{Args, Error, Host};
+use pontoon_module::{Args, Command, Error, Host, command};
 use pontoon_resp::ReplyBuffer;
 
 use crate::format::{Layout, NOT_FOUND, StoredLayer};
+
+pub(crate) const BF_CARD: Command = command! {
+    name: "bf.card",
+    summary: "Returns the number of items that were added to a Bloom filter.",
+    arguments: "key",
+    arity: 2,
+    since: "8.0.0",
+    flags: READONLY | FAST,
+    keys: [one(1, RO | ACCESS)],
+    run: card,
+};
 
 /// `BF.CARD key`
 pub(crate) fn card(
@@ -19,6 +30,17 @@ pub(crate) fn card(
     out.int(items as i64);
     Ok(())
 }
+
+pub(crate) const BF_INFO: Command = command! {
+    name: "bf.info",
+    summary: "Returns the capacity and size of a Bloom filter.",
+    arguments: "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY | FAST,
+    keys: [one(1, RO | ACCESS)],
+    run: info,
+};
 
 /// `BF.INFO key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]`
 pub(crate) fn info(
@@ -68,6 +90,17 @@ pub(crate) fn info(
     }
     Ok(())
 }
+
+pub(crate) const BF_DEBUG: Command = command! {
+    name: "bf.debug",
+    summary: "Describes the layers of a Bloom filter.",
+    arguments: "key",
+    arity: 2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: debug,
+};
 
 /// `BF.DEBUG key`
 pub(crate) fn debug(

@@ -23,22 +23,22 @@ mod testing;
 mod tests;
 mod update;
 
-use pontoon_module::Handler;
+use pontoon_module::Command;
 
 pub use hash::murmur64a;
 pub use parts::{Part, from_parts, to_parts};
 
-/// The commands by name. Each checks its own arity, and its first argument is its only key.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("bf.add", commands::add),
-    ("bf.card", info::card),
-    ("bf.debug", info::debug),
-    ("bf.exists", commands::exists),
-    ("bf.info", info::info),
-    ("bf.insert", commands::insert),
-    ("bf.loadchunk", chunks::loadchunk),
-    ("bf.madd", commands::madd),
-    ("bf.mexists", commands::mexists),
-    ("bf.reserve", commands::reserve),
-    ("bf.scandump", chunks::scandump),
+/// Each command checks its own arity, and its first argument is its only key.
+pub const COMMANDS: &[Command] = &[
+    commands::BF_ADD,
+    info::BF_CARD,
+    info::BF_DEBUG,
+    commands::BF_EXISTS,
+    info::BF_INFO,
+    commands::BF_INSERT,
+    chunks::BF_LOADCHUNK,
+    commands::BF_MADD,
+    commands::BF_MEXISTS,
+    commands::BF_RESERVE,
+    chunks::BF_SCANDUMP,
 ];

@@ -1,7 +1,7 @@
 //! A host for tests and fuzzing. Like the engine, it undoes a command that runs out of memory.
 
 use pontoon_module::testing::{MemoryHost, reply_of};
-use pontoon_module::{Args, Error, Host, ScratchCheck, ValueType};
+use pontoon_module::{Args, Error, Host, ScratchCheck, ValueType, find_handler};
 use pontoon_resp::{Proto, Value};
 
 use crate::COMMANDS;
@@ -25,10 +25,7 @@ impl LimitedHost {
     }
 
     pub(crate) fn call(&mut self, args: Args<'_>) -> Value {
-        let (_, handler) = COMMANDS
-            .iter()
-            .find(|(name, _)| name.as_bytes() == args[0])
-            .expect("the command exists");
+        let handler = find_handler(COMMANDS, args[0]).expect("the command exists");
         let before = self.memory.values.clone();
         self.writes = 0;
 

@@ -18,9 +18,11 @@ use pontoon_resp::ReplyBuffer;
 
 use super::state::EngineState;
 use crate::budget;
-use crate::command::acl::Denied;
-use crate::command::blocking::{BlockedReply, Kind, Ran, Waiter};
+use crate::command::acl::{self, Denied};
+use crate::command::blocking::{self, BlockedReply, Kind, Ran, Waiter};
+use crate::command::tracking::track_reads;
 use crate::command::{self, CommandError};
+use crate::propagate::record_command;
 
 /// Maximum length in bytes of a reply to a blocked stream read while memory is low. A longer reply
 /// is replaced by an OOM error.
@@ -37,7 +39,7 @@ impl EngineState {
                 if !self.should_wake(client, db, &key) {
                     continue;
                 }
-                if let Some(waiter) = self.blocking.remove(client) {
+                if let Some(waiter) = blocking::remove(&mut self.blocking, client) {
                     self.serve(waiter);
                 }
             }
@@ -60,7 +62,7 @@ impl EngineState {
         let now = self.now_ms();
         let present = |e: &&Entry| !e.expired(now) || self.ks.imports(now);
         let entry = self.ks.entry(db, key).filter(present);
-        self.blocking.get(client).is_some_and(|waiter| {
+        blocking::get(&self.blocking, client).is_some_and(|waiter| {
             let is_ready =
                 waiter.block.on_gone || entry.is_some_and(|e| waiter.block.kind.is(&e.value));
             is_ready && !waiter.gone.load(Ordering::Acquire)
@@ -68,7 +70,8 @@ impl EngineState {
     }
 
     fn serve(&mut self, waiter: Waiter) {
-        let Some(handler) = command::handler(waiter.command) else {
+        let spec = waiter.command.spec();
+        let Some(handler) = command::handler_of(spec) else {
             return;
         };
 
@@ -78,9 +81,8 @@ impl EngineState {
 
         // Check the user's current permissions, which may have changed during the wait.
         self.refresh_users();
-        let spec = waiter.command.spec();
         let allowed = match self.users.get(&waiter.user) {
-            Some(user) => user.check(spec, &args),
+            Some(user) => acl::check_request(user, spec, &args),
             None => Err(Denied::COMMAND),
         };
         let user = self
@@ -102,7 +104,7 @@ impl EngineState {
                 Ok(()) => handler(&mut ctx, &args, &mut out),
                 Err(denied) => Err(CommandError::text(format!(
                     "NOPERM {}",
-                    denied.message(&waiter.user, spec)
+                    acl::denial_message(denied, &waiter.user, spec)
                 ))),
             };
             (result, ctx.wait.max(acl_batch), ctx.block.take())
@@ -128,11 +130,16 @@ impl EngineState {
         }
 
         if let Some(record_start) = &record_start {
-            self.record_done(record_start, spec, &args, waiter.db, out.as_slice());
+            record_command(self, record_start, spec, &args, waiter.db, out.as_slice());
             self.end_unit(true);
         }
-        self.tracking
-            .read(waiter.client, waiter.caching, spec, &args);
+        track_reads(
+            &mut self.tracking,
+            waiter.client,
+            waiter.caching,
+            spec,
+            &args,
+        );
         self.tracking.bound(&mut self.rng);
         drop(args);
 
@@ -143,7 +150,7 @@ impl EngineState {
                 out.error(error.as_str());
             }
             (Ok(()), Some(block)) => {
-                self.blocking.add(Waiter { block, ..waiter });
+                blocking::add(&mut self.blocking, Waiter { block, ..waiter });
                 return;
             }
             (Ok(()), None) => {}
@@ -174,7 +181,7 @@ impl EngineState {
         wait: u64,
         reply: impl FnOnce(&mut ReplyBuffer),
     ) -> bool {
-        let Some(waiter) = self.blocking.remove(client) else {
+        let Some(waiter) = blocking::remove(&mut self.blocking, client) else {
             return false;
         };
 
@@ -208,7 +215,7 @@ impl EngineState {
     }
 
     fn release_all(&mut self, can_retry: impl Fn(&Waiter) -> bool) {
-        for waiter in self.blocking.drain() {
+        for waiter in self.blocking.remove_all() {
             let mut out = ReplyBuffer::new(waiter.proto);
             out.error(CommandError::UNBLOCKED.as_str());
             let reply_slot = waiter.parcel.clone();

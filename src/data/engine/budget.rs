@@ -8,21 +8,16 @@ use bytes::Bytes;
 use pontoon_common::memory::{self, Freeing, STEP, pressure};
 
 use crate::Engine;
-use crate::command::table::{CommandId, Flags, Spec};
+use crate::command::table::{Flags, Properties, Spec};
 
 /// Whether a command is exempt from the memory budget, because it only removes data or changes
 /// expiry times.
 #[inline]
 pub fn frees_memory(spec: &Spec) -> bool {
-    use CommandId::*;
-    match spec.id {
-        ScriptFlush => true,
-        // These commands lack the DENYOOM flag, as in Redis, but they move or add data rather than
-        // free it.
-        Move | Rename | Renamenx | Smove | Swapdb | Xautoclaim | Xclaim | XgroupSetid | Xnack
-        | Xreadgroup => false,
-        _ => spec.has(Flags::WRITE) && !spec.has(Flags::DENYOOM),
-    }
+    let only_removes = spec.has(Flags::WRITE)
+        && !spec.has(Flags::DENYOOM)
+        && !spec.has_property(Properties::KEEPS_MEMORY);
+    only_removes || spec.has_property(Properties::FREES_MEMORY)
 }
 
 /// Exempts a command that frees memory from the memory budget, until the returned guard is dropped.

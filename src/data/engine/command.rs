@@ -5,9 +5,8 @@
 //! is in the log. It runs once, on the primary; reads can also run on a standby. Time, randomness
 //! and settings come from the context.
 //!
-//! To add a command, add its row to `table/data.rs` and `table/docs.rs`, a function in its family's
-//! directory, and its name to the family's `COMMANDS`. Commands about connections and the server
-//! are in the `server` crate.
+//! To add a command, declare it with `command!` beside its function, and list it in its family's
+//! `COMMANDS`. For commands about connections and the server, see `server_commands`.
 
 pub mod acl;
 pub mod args;
@@ -27,6 +26,7 @@ pub mod propagate;
 pub mod random;
 pub mod scan;
 mod scratch;
+pub(crate) mod server_commands;
 pub mod set;
 pub mod settings;
 pub mod stream;
@@ -41,8 +41,6 @@ pub mod tracking;
 pub mod watch;
 pub mod zset;
 
-use std::sync::LazyLock;
-
 pub use args::Cursor;
 pub use batch::PendingBatch;
 pub use blocking::{Block, Blocking};
@@ -54,6 +52,8 @@ pub use uncommitted::UncommittedKeys;
 
 use pontoon_resp::ReplyBuffer;
 
+use table::{Command, Runner, Spec};
+
 /// A command's arguments; the first is its name.
 pub type Args<'a> = &'a [&'a [u8]];
 
@@ -61,29 +61,26 @@ pub type Args<'a> = &'a [&'a [u8]];
 /// partial reply but keeps the mutations, so a handler must validate before it applies any.
 pub type Handler = fn(&mut Ctx<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
 
-/// The handlers indexed by command ID; `None` for commands that the `server` crate implements.
-static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
-    table::handlers(&[
-        string::COMMANDS,
-        bitmap::COMMANDS,
-        hyperloglog::COMMANDS,
-        hash::COMMANDS,
-        set::COMMANDS,
-        zset::COMMANDS,
-        list::COMMANDS,
-        stream::COMMANDS,
-        generic::COMMANDS,
-        geo::COMMANDS,
-    ])
-});
+pub(crate) const FAMILIES: &[&[Command]] = &[
+    bitmap::COMMANDS,
+    generic::COMMANDS,
+    geo::COMMANDS,
+    hash::COMMANDS,
+    hyperloglog::COMMANDS,
+    list::COMMANDS,
+    set::COMMANDS,
+    stream::COMMANDS,
+    string::COMMANDS,
+    zset::COMMANDS,
+];
 
-/// Returns the handler of a data command.
-pub fn handler(id: table::CommandId) -> Option<Handler> {
-    HANDLERS[id as usize]
-}
-
-/// Like [`handler`], but also finds the commands for JSON and Bloom filters, which have no ID.
+/// Returns the handler of a command that runs on a [`Ctx`]: a data command, or a command for JSON
+/// or Bloom filters.
 #[inline]
-pub fn handler_of(spec: &table::Spec) -> Option<Handler> {
-    handler(spec.id).or_else(|| modules::handles(spec).then_some(modules::run))
+pub fn handler_of(spec: &Spec) -> Option<Handler> {
+    match spec.runner? {
+        Runner::Data(handler) => Some(handler),
+        Runner::Module(_) => Some(modules::run),
+        Runner::Search(_) => None,
+    }
 }

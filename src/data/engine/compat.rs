@@ -1,5 +1,10 @@
 //! Items that exist only because a past release exported them.
 
+pub mod blocking;
+pub mod command;
+mod ids;
+pub mod table;
+
 use pontoon_keyspace::{Entry, Keys};
 
 use crate::clock::ClockAnchor;

@@ -23,7 +23,8 @@ pub mod blocked;
 pub mod budget;
 pub mod clock;
 pub mod command;
-mod compat;
+#[doc(hidden)]
+pub mod compat;
 mod data_limit;
 pub mod defrag;
 pub mod durability;

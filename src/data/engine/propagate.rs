@@ -12,7 +12,7 @@ use crate::command::table::Spec;
 
 impl EngineState {
     /// Starts recording a command for external Redis replicas, and returns the savepoint to pass to
-    /// [`Self::record_done`]. Returns `None` if no replica needs the stream or this node is not the
+    /// [`record_command`]. Returns `None` if no replica needs the stream or this node is not the
     /// primary.
     pub fn begin_record(&mut self) -> Option<Savepoint> {
         if !self.record.on || !self.leading_role() {
@@ -23,39 +23,6 @@ impl EngineState {
         Some(self.mark())
     }
 
-    /// Records a finished command and the mutations that it made since `mark`.
-    pub fn record_done(
-        &mut self,
-        mark: &Savepoint,
-        spec: &'static Spec,
-        args: Args<'_>,
-        db: u32,
-        reply: &[u8],
-    ) {
-        let bytes = self.pending.mutations.bytes();
-        let changes = bytes.get(mark.mutations..).unwrap_or_default();
-        let first = args.get(1).and_then(|key| self.ks.entry(db, key));
-        let stream_len = match first.map(|entry| &entry.value) {
-            Some(Value::Stream(stream)) => stream.data.len(),
-            _ => 0,
-        };
-
-        let offset = ClockOffset::of(&self.ks);
-        let changes = Reader::new(changes).map_while(Result::ok);
-        let done = Done {
-            spec,
-            args,
-            db,
-            changes: changes.map(|m| offset.mutation_to_cluster(m)).collect(),
-            reply,
-            unlink_expired: self.settings.is_on("lazyfree-lazy-expire"),
-            unlink_replaced: self.settings.is_on("lazyfree-lazy-server-del"),
-            stream_len,
-            expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at)),
-        };
-        self.record.add(&done);
-    }
-
     /// Queues the commands recorded since the last call, to be sent to Redis replicas after the
     /// commit. If `atomic` is set, several commands are wrapped in MULTI and EXEC.
     pub fn end_unit(&mut self, atomic: bool) {
@@ -63,4 +30,37 @@ impl EngineState {
             self.pending.events.push(Event::Propagate(unit));
         }
     }
+}
+
+/// Records a finished command and the mutations that it made since `mark`.
+pub fn record_command(
+    state: &mut EngineState,
+    mark: &Savepoint,
+    spec: &'static Spec,
+    args: Args<'_>,
+    db: u32,
+    reply: &[u8],
+) {
+    let bytes = state.pending.mutations.bytes();
+    let changes = bytes.get(mark.mutations..).unwrap_or_default();
+    let first = args.get(1).and_then(|key| state.ks.entry(db, key));
+    let stream_len = match first.map(|entry| &entry.value) {
+        Some(Value::Stream(stream)) => stream.data.len(),
+        _ => 0,
+    };
+
+    let offset = ClockOffset::of(&state.ks);
+    let changes = Reader::new(changes).map_while(Result::ok);
+    let done = Done {
+        spec,
+        args,
+        db,
+        changes: changes.map(|m| offset.mutation_to_cluster(m)).collect(),
+        reply,
+        unlink_expired: state.settings.is_on("lazyfree-lazy-expire"),
+        unlink_replaced: state.settings.is_on("lazyfree-lazy-server-del"),
+        stream_len,
+        expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at)),
+    };
+    state.record.add_command(&done);
 }

@@ -1,4 +1,4 @@
-//! The table of JSON commands, and the steps that they share.
+//! The list of JSON commands, and the steps that they share.
 //!
 //! With a JSONPath, a command replies with an array that has one item for each match, and null for
 //! a match of the wrong type. With a legacy path, it replies with one item, or fails if there is
@@ -12,7 +12,7 @@ mod remove;
 mod scalar;
 mod set;
 
-use pontoon_module::{Args, Error, Handler, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
@@ -21,33 +21,33 @@ use crate::node::{Node, View};
 use crate::path::{Match, Path, Selection, is_legacy};
 use crate::plan::Plan;
 
-/// The handlers by lower-case name. Each accepts any number of arguments without panicking.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("json.arrappend", array::append),
-    ("json.arrindex", array::index),
-    ("json.arrinsert", array::insert),
-    ("json.arrlen", inspect::array_len),
-    ("json.arrpop", array::pop),
-    ("json.arrtrim", array::trim),
-    ("json.clear", remove::clear),
-    ("json.debug", inspect::debug),
-    ("json.del", remove::delete),
-    ("json.forget", remove::delete),
-    ("json.get", get::get),
-    ("json.merge", merge::merge),
-    ("json.mget", get::get_many),
-    ("json.mset", set::set_many),
-    ("json.numincrby", scalar::increment),
-    ("json.nummultby", scalar::multiply),
-    ("json.numpowby", scalar::power),
-    ("json.objkeys", inspect::object_keys),
-    ("json.objlen", inspect::object_len),
-    ("json.resp", get::resp),
-    ("json.set", set::set),
-    ("json.strappend", scalar::append_string),
-    ("json.strlen", inspect::string_len),
-    ("json.toggle", scalar::toggle),
-    ("json.type", inspect::type_name),
+/// Each command accepts any number of arguments without panicking.
+pub const COMMANDS: &[Command] = &[
+    array::JSON_ARRAPPEND,
+    array::JSON_ARRINDEX,
+    array::JSON_ARRINSERT,
+    inspect::JSON_ARRLEN,
+    array::JSON_ARRPOP,
+    array::JSON_ARRTRIM,
+    remove::JSON_CLEAR,
+    inspect::JSON_DEBUG,
+    remove::JSON_DEL,
+    remove::JSON_FORGET,
+    get::JSON_GET,
+    merge::JSON_MERGE,
+    get::JSON_MGET,
+    set::JSON_MSET,
+    scalar::JSON_NUMINCRBY,
+    scalar::JSON_NUMMULTBY,
+    scalar::JSON_NUMPOWBY,
+    inspect::JSON_OBJKEYS,
+    inspect::JSON_OBJLEN,
+    get::JSON_RESP,
+    set::JSON_SET,
+    scalar::JSON_STRAPPEND,
+    inspect::JSON_STRLEN,
+    scalar::JSON_TOGGLE,
+    inspect::JSON_TYPE,
 ];
 
 /// The path of a command that names none.

@@ -1,4 +1,5 @@
 //! The interface between the engine and its built-in modules: JSON, Bloom filters and search.
+//! It includes the [`declaration`] of a command, which the engine uses for its own commands too.
 //!
 //! A module's value is a byte string whose first byte is its [`ValueType`]. The module defines the
 //! rest of the format, and changes a value by overwriting ranges of it through a [`Host`]. The
@@ -7,11 +8,13 @@
 //! Invariant: a standby never runs a module's code to apply a write, so a value has the same bytes
 //! on every node.
 
+pub mod declaration;
 mod error;
 pub mod testing;
 
 use pontoon_resp::ReplyBuffer;
 
+pub use declaration::{Command, find_handler};
 pub use error::Error;
 
 /// The maximum length of a value, in bytes.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use pontoon_resp::{Proto, ReplyBuffer, Value, parse_value};
 
-use crate::{Args, Error, Handler, Host, ScratchCheck, ValueType};
+use crate::{Args, Command, Error, Host, ScratchCheck, ValueType, find_handler};
 
 /// The largest value or temporary buffer for which a [`MemoryHost`] has memory.
 const ALLOCATION_MAX: usize = 64 << 20;
@@ -25,11 +25,8 @@ pub struct MemoryHost {
 
 impl MemoryHost {
     /// Runs one of `commands`, without checking its arity.
-    pub fn call(&mut self, commands: &[(&str, Handler)], proto: Proto, args: Args<'_>) -> Value {
-        let (_, handler) = commands
-            .iter()
-            .find(|(name, _)| args[0].eq_ignore_ascii_case(name.as_bytes()))
-            .expect("the command exists");
+    pub fn call(&mut self, commands: &[Command], proto: Proto, args: Args<'_>) -> Value {
+        let handler = find_handler(commands, args[0]).expect("the command exists");
         reply_of(proto, |out| handler(self, args, out))
     }
 }

@@ -9,15 +9,26 @@ mod reducer;
 mod request;
 mod stage;
 
-use pontoon_module::{Args, Error};
+use pontoon_module::{Args, Error, command};
 use pontoon_resp::ReplyBuffer;
 
+use crate::commands::Command;
 use crate::commands::{split, with_index, write_properties, write_results};
 use crate::query::{Query, Scoring};
 use crate::{Catalog, Host};
 use plan::Plan;
 use request::Request;
 use stage::Pipeline;
+
+pub(crate) const FT_AGGREGATE: Command = command! {
+    name: "ft.aggregate",
+    summary: "Groups, computes and sorts the results of a query.",
+    arguments: "index:string query [step...]",
+    arity: -3,
+    since: "8.0.0",
+    flags: READONLY,
+    run: aggregate,
+};
 
 pub(crate) fn aggregate(
     catalog: &mut Catalog,

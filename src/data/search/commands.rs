@@ -1,4 +1,4 @@
-//! The table of search commands, and the steps that they share.
+//! The list of search commands, and the steps that they share.
 
 mod info;
 mod manage;
@@ -21,19 +21,21 @@ use crate::{Catalog, Host};
 /// Runs a command with any number of arguments. After an error, the caller discards the reply.
 pub type Handler = fn(&mut Catalog, &mut dyn Host, Args<'_>, &mut ReplyBuffer) -> Result<(), Error>;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("ft.create", manage::create),
-    ("ft.alter", manage::alter),
-    ("ft.dropindex", manage::drop_index),
-    ("ft.drop", manage::drop_with_documents),
-    ("ft.info", info::info),
-    ("ft._list", info::list),
-    ("ft.aliasadd", manage::add_alias),
-    ("ft.aliasupdate", manage::update_alias),
-    ("ft.aliasdel", manage::delete_alias),
-    ("ft.tagvals", info::tag_values),
-    ("ft.search", search::search),
-    ("ft.aggregate", crate::aggregate::aggregate),
+pub(crate) type Command = pontoon_module::Command<Handler>;
+
+pub const COMMANDS: &[Command] = &[
+    info::FT_LIST,
+    crate::aggregate::FT_AGGREGATE,
+    manage::FT_ALIASADD,
+    manage::FT_ALIASDEL,
+    manage::FT_ALIASUPDATE,
+    manage::FT_ALTER,
+    manage::FT_CREATE,
+    manage::FT_DROP,
+    manage::FT_DROPINDEX,
+    info::FT_INFO,
+    search::FT_SEARCH,
+    info::FT_TAGVALS,
 ];
 
 /// Splits a command into its required arguments and its options.

@@ -5,7 +5,7 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 use pontoon_module::testing::{MemoryHost, reply_of};
-use pontoon_module::{Args, Error, ScratchCheck};
+use pontoon_module::{Args, Error, ScratchCheck, find_handler};
 use pontoon_resp::{Proto, ReplyBuffer, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -194,10 +194,7 @@ impl Harness {
 
     pub fn execute(&mut self, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
         let name = args.first().copied().unwrap_or_default();
-        let command = COMMANDS
-            .iter()
-            .find(|(other, _)| name.eq_ignore_ascii_case(other.as_bytes()));
-        let (_, handler) = command.ok_or(Error::new("ERR unknown command"))?;
+        let handler = find_handler(COMMANDS, name).ok_or(Error::new("ERR unknown command"))?;
         self.database.used.clear();
         self.database.observed_expiry = false;
 

@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use pontoon_engine::EngineState;
-use pontoon_engine::command::acl::{Denied, User, Users, Why};
+use pontoon_engine::command::acl::{self, Denied, User, Users, Why};
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
 
@@ -67,7 +67,12 @@ impl Identity {
 
     /// Checks a request against the user's current ACL rules.
     #[inline]
-    pub fn check(&mut self, users: &Users, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+    pub(crate) fn authorize(
+        &mut self,
+        users: &Users,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Result<(), Denied> {
         if self.unrestricted_version == users.version() {
             return Ok(());
         }
@@ -90,7 +95,7 @@ impl Identity {
                 self.unrestricted_version = self.rules_version;
                 Ok(())
             }
-            Some(user) => user.check(spec, args),
+            Some(user) => acl::check_request(user, spec, args),
         }
     }
 }
@@ -123,7 +128,7 @@ pub fn check(
     }
 
     core.refresh_users();
-    let denied = match session.identity.check(&core.users, spec, args) {
+    let denied = match session.identity.authorize(&core.users, spec, args) {
         Ok(()) => return Ok(()),
         Err(denied) => denied,
     };
@@ -210,7 +215,7 @@ pub fn note(
 pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
     CommandError::text(format!(
         "NOPERM {}",
-        denied.message(session.identity.user(), spec)
+        acl::denial_message(denied, session.identity.user(), spec)
     ))
 }
 

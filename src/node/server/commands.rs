@@ -1,4 +1,7 @@
 //! Commands about connections, transactions, subscriptions and the server itself.
+//!
+//! Each file's `COMMANDS` gives a function to the commands that the file of the same name in the
+//! engine's `command/server_commands/` declares.
 
 pub mod acl;
 pub mod client;
@@ -27,7 +30,7 @@ mod tests;
 
 use std::sync::LazyLock;
 
-use pontoon_engine::command::table;
+use pontoon_engine::command::table::{self, Spec};
 
 use super::dispatch::Handler;
 
@@ -58,48 +61,6 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
 
 /// Returns the handler of a connection or server command. The handlers of data commands are in the
 /// engine crate.
-pub fn handler(id: table::CommandId) -> Option<Handler> {
-    HANDLERS[id as usize]
-}
-
-/// Whether a command closes the connection or only sets its user, protocol or read mode. A standby
-/// runs these commands itself instead of forwarding the session.
-pub fn is_of_handshake(name: &str) -> bool {
-    matches!(
-        name,
-        "auth" | "hello" | "quit" | "reset" | "readonly" | "readwrite" | "asking"
-    )
-}
-
-/// Whether a standby can run a command without the primary. Such commands concern the connection or
-/// the node rather than the data.
-pub fn is_local(name: &str) -> bool {
-    let top = name.split('|').next().unwrap_or(name);
-    // Settings belong to the whole service, so they go through the primary's log.
-    name != "config|set"
-        && matches!(
-            top,
-            "auth"
-                | "hello"
-                | "ping"
-                | "echo"
-                | "select"
-                | "quit"
-                | "reset"
-                | "client"
-                | "readonly"
-                | "readwrite"
-                | "asking"
-                | "command"
-                | "cluster"
-                | "info"
-                | "time"
-                | "config"
-                | "debug"
-                | "slowlog"
-                | "commandlog"
-                | "latency"
-                | "role"
-                | "lolwut"
-        )
+pub(crate) fn handler_of(spec: &Spec) -> Option<Handler> {
+    HANDLERS[spec.id.index()]
 }

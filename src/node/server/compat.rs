@@ -1,17 +1,17 @@
 //! Items that exist only because a past release exported them. Product code must not use them.
 
+pub mod commands;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use pontoon_engine::command::table::CommandId;
 use pontoon_net::transport::Stream;
 
+use crate::Server;
 use crate::clients::Client;
 use crate::forward::{After, Preamble, forward};
-use crate::{Server, Stats};
 
 /// Like [`forward`], but returns only the state of the session.
 pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
@@ -32,12 +32,5 @@ impl Server {
             .iter()
             .filter(|(_, matched, _)| *matched >= index)
             .count()
-    }
-}
-
-impl Stats {
-    /// Records the latency of one command.
-    pub fn took(&self, id: CommandId, elapsed: Duration) {
-        self.record_latencies(&[(id as usize, elapsed.as_nanos() as u64)]);
     }
 }

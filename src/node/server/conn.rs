@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 use pontoon_common::memory::pressure;
-use pontoon_engine::command::blocking::{BlockedReply, ReplySlot, UnservedRequest};
+use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
@@ -238,7 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         if self.blocked.is_some() {
             let id = self.session.client.id;
-            self.server.engine.locked().await.blocking.remove(id);
+            blocking::remove(&mut self.server.engine.locked().await.blocking, id);
         }
         if self.session.tracking.on {
             self.session
@@ -739,7 +739,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // With `async` durability, only a data command such as BLPOP may reply before its commit.
         // Server commands such as WAIT and MIGRATE always wait.
         let may_leave_early =
-            self.early.was_async() && pontoon_engine::command::handler(command).is_some();
+            self.early.was_async() && pontoon_engine::command::handler_of(command.spec()).is_some();
         self.replies
             .mark_as(delivery.era, delivery.wait, may_leave_early);
         self.uncounted.push((command, delivery));

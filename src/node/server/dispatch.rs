@@ -22,7 +22,7 @@ use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::blocking::ReplySlot;
-use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
+use pontoon_engine::command::table::{self, CommandId, Flags, Properties, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{self, Args, CommandError};
 use pontoon_engine::{EngineState, Role, durability, indexes};
@@ -338,15 +338,7 @@ fn check_and_execute(
         }
     }
 
-    let controls_transaction = matches!(
-        spec.id,
-        CommandId::Exec
-            | CommandId::Discard
-            | CommandId::Multi
-            | CommandId::Watch
-            | CommandId::Quit
-            | CommandId::Reset
-    );
+    let controls_transaction = spec.has_property(Properties::NEVER_QUEUED);
     let flags = effective_flags(server, core, session, spec, args);
     if let Some(until) = server.live.asleep() {
         return DispatchResult::Held { until };
@@ -477,12 +469,10 @@ fn check_cross_database(
         pairs.any(|pair| is(pair[0], "db") && pair[1] != b"0")
     };
 
-    let text = match spec.id {
-        CommandId::Move => "ERR MOVE is not allowed in cluster mode",
-        CommandId::Swapdb => "ERR SWAPDB is not allowed in cluster mode",
-        CommandId::Copy if to_other() => {
-            "ERR Copying to another database is not allowed in cluster mode"
-        }
+    let text = match spec.full_name {
+        "move" => "ERR MOVE is not allowed in cluster mode",
+        "swapdb" => "ERR SWAPDB is not allowed in cluster mode",
+        "copy" if to_other() => "ERR Copying to another database is not allowed in cluster mode",
         _ => return None,
     };
     // The replication source may use any database.
@@ -550,7 +540,7 @@ fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
     let stays_here = session.readonly || session.operator || server.live.redirects();
     let view = server.view.borrow();
     let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
-    !stays_here && has_other_primary && !commands::is_of_handshake(spec.full_name)
+    !stays_here && has_other_primary && !spec.has_property(Properties::HANDSHAKE)
 }
 
 /// Decides whether a command at a node that is not the primary must be forwarded, be redirected, or
@@ -567,7 +557,7 @@ fn route_at_standby(
         return None;
     }
 
-    if commands::is_local(spec.full_name) {
+    if spec.has_property(Properties::LOCAL) {
         let primary_unreachable = std::mem::take(&mut session.alone);
         if !primary_unreachable && should_forward(server, session, spec) {
             return Some(DispatchResult::WantsPrimary);
@@ -657,22 +647,14 @@ pub fn restricted(
 /// the read-only subcommands of CLUSTER.
 pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     let top = spec.container.map_or(spec, |id| id.spec());
-    let is_disabled = match top.id {
-        CommandId::Script
-        | CommandId::Eval
-        | CommandId::EvalRo
-        | CommandId::Evalsha
-        | CommandId::EvalshaRo => !server.live.scripting.load(Relaxed),
-        CommandId::Function | CommandId::Fcall | CommandId::FcallRo => {
-            !server.live.functions.load(Relaxed)
-        }
-        _ => false,
-    };
+    let is_disabled = spec.has_property(Properties::NEEDS_SCRIPTING)
+        && !server.live.scripting.load(Relaxed)
+        || spec.has_property(Properties::NEEDS_FUNCTIONS) && !server.live.functions.load(Relaxed);
     if is_disabled {
         return true;
     }
 
-    if !server.live.restricted.has(spec) {
+    if !server.live.restricted.contains(spec) {
         return false;
     }
     // Outside redirect mode, let CLUSTER through to its handler, which refuses with the error of a

@@ -266,27 +266,23 @@ pub struct Counters {
     pub calls: CommandCounters,
 }
 
-/// The counters of INFO commandstats, indexed by row of the command table.
+/// The counters of INFO commandstats, indexed by command ID.
 pub struct CommandCounters(Vec<[AtomicU64; 4]>);
 
 impl Default for CommandCounters {
     fn default() -> Self {
-        CommandCounters((0..table::ROWS).map(|_| Default::default()).collect())
+        CommandCounters((0..table::COUNT).map(|_| Default::default()).collect())
     }
 }
 
 impl CommandCounters {
     /// Returns the counters of a command: calls, microseconds, failed calls, rejected calls.
-    pub fn of(&self, id: table::CommandId) -> &[AtomicU64; 4] {
-        self.at(id as usize)
-    }
-
-    fn at(&self, row: usize) -> &[AtomicU64; 4] {
-        &self.0[row]
+    fn at(&self, id: table::CommandId) -> &[AtomicU64; 4] {
+        &self.0[id.index()]
     }
 
     fn count_rejected(&self, spec: &table::Spec) {
-        let [.., rejected] = self.at(table::row(spec));
+        let [.., rejected] = self.at(spec.id);
         rejected.fetch_add(1, Relaxed);
     }
 

@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 
 use pontoon_common::telemetry;
 use pontoon_engine::clock::ClusterClock;
-use pontoon_engine::command::table::{self, runs_as};
+use pontoon_engine::command::table;
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::{EngineState, Guard, Role, indexes};
 use pontoon_keyspace::evict::{self, Estimate};
@@ -526,8 +526,8 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
 fn command_latencies(out: &mut Families<'_>, server: &Server) -> fmt::Result {
     let help = "Execution time on this node by command, excluding commit time.";
     let mut family = out.start("pontoon_command_seconds", help, MetricType::Histogram)?;
-    for (id, spec) in table::all().map(runs_as).enumerate() {
-        if let Some(nanoseconds) = server.stats.latency_of(id) {
+    for spec in table::all() {
+        if let Some(nanoseconds) = server.stats.histogram(spec.id) {
             let labels = [("command", spec.full_name)];
             Buckets::of(&nanoseconds, 1000).encode(family.encode_family(&labels)?)?;
         }

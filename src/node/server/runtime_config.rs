@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use pontoon_common::limits::{BULK_LEN_MAX, REQUEST_LEN_MAX};
-use pontoon_engine::command::table::{self, Spec, runs_as};
+use pontoon_engine::command::table::{self, Spec};
 use pontoon_net::allowlist::Allow;
 
 use super::Options;
@@ -21,7 +21,7 @@ use super::tls_policy::TlsPolicy;
 pub struct Restricted {
     /// The configured names, in lower case.
     names: Mutex<BTreeSet<String>>,
-    /// For each table row, whether the command or its parent (CONFIG for CONFIG GET) is
+    /// For each command, whether it or its parent (CONFIG for CONFIG GET) is
     /// restricted. Every request checks this, and an atomic flag is cheaper to read than a table
     /// behind an `ArcSwap`.
     ids: Vec<AtomicBool>,
@@ -46,7 +46,7 @@ impl Restricted {
     /// Replaces the set of restricted commands, and exempts the subcommands in `allowed`.
     pub(crate) fn set_except(&self, names: BTreeSet<String>, allowed: &[&str]) {
         let top = |spec: &Spec| spec.container.map(|id| id.spec().full_name);
-        for (spec, flag) in table::all().map(runs_as).zip(&self.ids) {
+        for (spec, flag) in table::all().zip(&self.ids) {
             // COMMANDLOG shows the slow log too, so restricting SLOWLOG restricts it as well.
             let is_named = |name: &str| {
                 names.contains(name) || names.contains(&name.replace("commandlog", "slowlog"))
@@ -63,8 +63,8 @@ impl Restricted {
     }
 
     /// Whether a command is restricted.
-    pub fn has(&self, spec: &Spec) -> bool {
-        self.ids[table::row(spec)].load(Relaxed)
+    pub(crate) fn contains(&self, spec: &Spec) -> bool {
+        self.ids[spec.id.index()].load(Relaxed)
     }
 }
 
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_command_removed_from_the_list_is_allowed_again() {
         let restricted = Restricted::new(["config".to_string()].into());
-        let has = |name: &str| restricted.has(by_full_name(name.as_bytes()).unwrap());
+        let has = |name: &str| restricted.contains(by_full_name(name.as_bytes()).unwrap());
         assert!(has("config") && has("config|get") && !has("save"));
         restricted.set(["save".to_string()].into());
         assert!(!has("config") && !has("config|get") && has("save"));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
-use pontoon_engine::command::table::{CommandId, ROWS};
+use pontoon_engine::command::table::{COUNT, CommandId};
 
 use crate::commands::commandlog::SizeLog;
 use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
@@ -64,7 +64,7 @@ impl Default for Stats {
     fn default() -> Self {
         Stats {
             errors: Mutex::default(),
-            latencies: Mutex::new(vec![None; ROWS]),
+            latencies: Mutex::new(vec![None; COUNT]),
             tracking: AtomicBool::new(true),
             events: Mutex::default(),
             samples: Mutex::default(),
@@ -99,14 +99,14 @@ impl Stats {
     }
 
     /// Records how long each call took, in nanoseconds.
-    pub(crate) fn record_latencies(&self, calls: &[(usize, u64)]) {
+    pub(crate) fn record_latencies(&self, calls: &[(CommandId, u64)]) {
         if !self.tracking.load(Relaxed) {
             return;
         }
 
         let mut all = self.latencies.lock();
-        for &(row, nanos) in calls {
-            let histogram = &mut all[row];
+        for &(id, nanos) in calls {
+            let histogram = &mut all[id.index()];
             if histogram.is_none() {
                 *histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).ok();
             }
@@ -117,13 +117,8 @@ impl Stats {
     }
 
     /// Returns a command's latencies in nanoseconds, if it has been called.
-    pub fn latency(&self, id: CommandId) -> Option<Histogram<u64>> {
-        self.latency_of(id as usize)
-    }
-
-    /// Like [`Stats::latency`], by the command's index in the table.
-    pub fn latency_of(&self, id: usize) -> Option<Histogram<u64>> {
-        self.latencies.lock().get(id)?.clone()
+    pub(crate) fn histogram(&self, id: CommandId) -> Option<Histogram<u64>> {
+        self.latencies.lock()[id.index()].clone()
     }
 
     /// Records a latency event. Only the highest sample of each second is kept.

@@ -12,7 +12,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use pontoon_engine::command::blocking::{Block, Kind, ReplySlot};
+use pontoon_engine::command::blocking::{self, Block, Kind, ReplySlot};
 use pontoon_engine::{EngineState, Outcome, apply};
 use pontoon_resp::ReplyBuffer;
 
@@ -110,7 +110,7 @@ struct Waiter {
 
 impl Waiter {
     fn is_blocked(&self, core: &EngineState) -> bool {
-        let waiter = core.blocking.get(self.client);
+        let waiter = blocking::get(&core.blocking, self.client);
         waiter.is_some_and(|waiter| Arc::ptr_eq(&waiter.parcel, &self.reply_slot))
     }
 }

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use anyhow::{Context, bail};
 
 use pontoon_keyspace::{modules, rdb};
-use pontoon_module::{Args, Error, Host, ScratchCheck, ValueType};
+use pontoon_module::{Args, Error, Host, ScratchCheck, ValueType, find_handler};
 use pontoon_resp::{Proto, ReplyBuffer, Value, parse_value};
 
 /// The stored bytes of one filter. They are empty until the first chunk is loaded.
@@ -43,9 +43,8 @@ impl<'a> Filter<'a> {
     }
 
     fn run(&mut self, args: Args<'_>) -> anyhow::Result<Value> {
-        let mut commands = pontoon_bloom::COMMANDS.iter();
-        let command = commands.find(|(name, _)| name.as_bytes() == args[0]);
-        let (_, handler) = command.context("unknown Bloom filter command")?;
+        let handler = find_handler(pontoon_bloom::COMMANDS, args[0]);
+        let handler = handler.context("unknown Bloom filter command")?;
 
         let mut out = ReplyBuffer::new(Proto::Resp2);
         handler(self, args, &mut out)?;

@@ -104,8 +104,8 @@ fn errors_write_nothing() {
 
 #[test]
 fn every_command_checks_its_arity_and_the_type() {
-    for (name, _) in COMMANDS {
-        let rest = match *name {
+    for name in COMMANDS.iter().map(|command| command.declaration.name) {
+        let rest = match name {
             "bf.card" | "bf.info" | "bf.debug" => "",
             "bf.reserve" => " 0.1 1",
             "bf.insert" => " items a",

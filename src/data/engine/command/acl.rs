@@ -13,7 +13,7 @@ mod tests;
 mod user;
 mod users;
 
-pub use check::{Denied, Why};
+pub use check::{Denied, Why, check_request, denial_details, denial_message};
 pub use selector::Selector;
 pub use user::{Operator, User, durability_of};
 pub use users::Users;

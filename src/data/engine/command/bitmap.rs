@@ -8,15 +8,14 @@ mod combine;
 mod count;
 mod field;
 
-use super::Handler;
+use super::table::Command;
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("bitcount", count::bitcount),
-    ("bitfield", field::bitfield),
-    ("bitfield_ro", field::bitfield_ro),
-    ("bitop", combine::bitop),
-    ("bitpos", count::bitpos),
-    ("getbit", bit::getbit),
-    ("setbit", bit::setbit),
+pub(crate) const COMMANDS: &[Command] = &[
+    count::BITCOUNT,
+    field::BITFIELD,
+    field::BITFIELD_RO,
+    combine::BITOP,
+    count::BITPOS,
+    bit::GETBIT,
+    bit::SETBIT,
 ];

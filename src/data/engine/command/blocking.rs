@@ -12,8 +12,8 @@
 //! reply to its [`ReplySlot`].
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -161,6 +161,7 @@ impl ReplySlot {
 }
 
 /// A blocked client and its request.
+#[derive(Clone)]
 pub struct Waiter {
     pub client: u64,
     pub command: CommandId,
@@ -196,7 +197,7 @@ impl Waiter {
     /// Returns what a blocked XREADGROUP CLAIM waits for on each of its keys. The result is empty
     /// for any other command.
     fn claims(&self) -> Vec<Claim> {
-        if self.command != CommandId::Xreadgroup {
+        if self.command.spec().full_name != "xreadgroup" {
             return Vec::new();
         }
 
@@ -228,11 +229,19 @@ struct Claim {
 /// The clients blocked on one key, in FIFO order: maps an arrival sequence number to a client ID.
 type Queue = BTreeMap<u64, u64>;
 
+pub(crate) struct Entry {
+    /// The waiter's sequence number in the order of arrival.
+    arrival: u64,
+    pub(crate) waiter: Waiter,
+    /// Stays empty, unless the released `Blocking::get` has to return a reference.
+    pub(crate) released_view: OnceLock<Box<crate::compat::blocking::Waiter>>,
+}
+
 /// All blocked clients.
 #[derive(Default)]
 pub struct Blocking {
-    /// Maps each blocked client's ID to its arrival sequence number and its request.
-    waiters: HashMap<u64, (u64, Waiter)>,
+    /// Maps each blocked client's ID to its request.
+    pub(crate) waiters: HashMap<u64, Entry>,
     /// The queue for each database and key.
     queues: HashMap<(u32, Box<[u8]>), Queue>,
     /// Changed keys that have waiters, in order. `ready_set` holds the same keys, to prevent
@@ -257,7 +266,7 @@ impl Blocking {
 
     /// The number of blocked clients that have a timeout.
     pub fn timed(&self) -> usize {
-        let timed = |(_, waiter): &&(u64, Waiter)| waiter.block.timeout_ms > 0;
+        let timed = |entry: &&Entry| entry.waiter.block.timeout_ms > 0;
         self.waiters.values().filter(timed).count()
     }
 
@@ -272,7 +281,7 @@ impl Blocking {
             queue.values().any(|c| {
                 self.waiters
                     .get(c)
-                    .is_some_and(|(_, waiter)| waiter.block.on_gone)
+                    .is_some_and(|entry| entry.waiter.block.on_gone)
             })
         };
         self.queues.values().filter(on_gone).count()
@@ -282,51 +291,15 @@ impl Blocking {
         self.waiters.contains_key(&client)
     }
 
-    /// Appends a waiter to the queue of each of its keys.
-    pub fn add(&mut self, waiter: Waiter) {
-        self.arrivals += 1;
-        for key in &waiter.block.keys {
-            self.queues
-                .entry((waiter.db, key.clone()))
-                .or_default()
-                .insert(self.arrivals, waiter.client);
-        }
-        for claim in waiter.claims() {
-            *self.claims.entry(claim).or_default() += 1;
-        }
-        self.waiters.insert(waiter.client, (self.arrivals, waiter));
-    }
-
-    /// Removes a client from all queues. Returns `None` if it is not blocked.
-    pub fn remove(&mut self, client: u64) -> Option<Waiter> {
-        let (arrival, waiter) = self.waiters.remove(&client)?;
-        for key in &waiter.block.keys {
-            let id = (waiter.db, key.clone());
-            if let Some(queue) = self.queues.get_mut(&id) {
-                queue.remove(&arrival);
-                if queue.is_empty() {
-                    self.queues.remove(&id);
-                }
-            }
-        }
-
-        for claim in waiter.claims() {
-            if let Some(count @ 2..) = self.claims.remove(&claim) {
-                self.claims.insert(claim, count - 1);
-            }
-        }
-        Some(waiter)
-    }
-
     /// Removes all waiters and returns them in arrival order.
-    pub fn drain(&mut self) -> Vec<Waiter> {
+    pub(crate) fn remove_all(&mut self) -> Vec<Waiter> {
         self.queues.clear();
         self.claims.clear();
         self.ready.clear();
         self.ready_set.clear();
-        let mut all: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
-        all.sort_by_key(|(arrival, _)| *arrival);
-        all.into_iter().map(|(_, waiter)| waiter).collect()
+        let mut all: Vec<_> = self.waiters.drain().map(|(_, entry)| entry).collect();
+        all.sort_by_key(|entry| entry.arrival);
+        all.into_iter().map(|entry| entry.waiter).collect()
     }
 
     /// Queues a changed key for [`Self::next_ready`], if any client is blocked on it.
@@ -388,10 +361,56 @@ impl Blocking {
             .map_or_else(Vec::new, |queue| queue.values().copied().collect());
         Some((id.0, id.1, clients))
     }
+}
 
-    pub fn get(&self, client: u64) -> Option<&Waiter> {
-        self.waiters.get(&client).map(|(_, waiter)| waiter)
+/// Appends a waiter to the queue of each of its keys.
+pub fn add(blocking: &mut Blocking, waiter: Waiter) {
+    blocking.arrivals += 1;
+    for key in &waiter.block.keys {
+        blocking
+            .queues
+            .entry((waiter.db, key.clone()))
+            .or_default()
+            .insert(blocking.arrivals, waiter.client);
     }
+    for claim in waiter.claims() {
+        *blocking.claims.entry(claim).or_default() += 1;
+    }
+
+    let entry = Entry {
+        arrival: blocking.arrivals,
+        waiter,
+        released_view: OnceLock::new(),
+    };
+    blocking.waiters.insert(entry.waiter.client, entry);
+}
+
+/// Removes a client from all queues. Returns `None` if it is not blocked.
+pub fn remove(blocking: &mut Blocking, client: u64) -> Option<Waiter> {
+    let Entry {
+        arrival, waiter, ..
+    } = blocking.waiters.remove(&client)?;
+    for key in &waiter.block.keys {
+        let id = (waiter.db, key.clone());
+        if let Some(queue) = blocking.queues.get_mut(&id) {
+            queue.remove(&arrival);
+            if queue.is_empty() {
+                blocking.queues.remove(&id);
+            }
+        }
+    }
+
+    for claim in waiter.claims() {
+        if let Some(count @ 2..) = blocking.claims.remove(&claim) {
+            blocking.claims.insert(claim, count - 1);
+        }
+    }
+    Some(waiter)
+}
+
+/// Returns a client's blocked request, if it has one.
+pub fn get(blocking: &Blocking, client: u64) -> Option<&Waiter> {
+    blocking.waiters.get(&client).map(|entry| &entry.waiter)
 }
 
 /// Maximum blocking timeout in milliseconds. Adding the Unix time in milliseconds, which is below
@@ -429,13 +448,12 @@ pub fn own(args: Args<'_>) -> Vec<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::table::by_name;
 
     fn waiter(client: u64, keys: &[&str]) -> Waiter {
         Waiter {
             client,
-            command: super::super::table::resolve(&[b"blpop", b"k", b"0"])
-                .unwrap()
-                .id,
+            command: by_name(b"blpop").unwrap().id,
             args: Vec::new(),
             db: 0,
             proto: Proto::Resp2,
@@ -460,8 +478,8 @@ mod tests {
     #[test]
     fn queues_are_fifo_and_removal_covers_all_keys() {
         let mut blocking = Blocking::default();
-        blocking.add(waiter(7, &["x", "y"]));
-        blocking.add(waiter(5, &["y", "y"]));
+        add(&mut blocking, waiter(7, &["x", "y"]));
+        add(&mut blocking, waiter(5, &["y", "y"]));
 
         blocking.touch(0, b"y");
         blocking.touch(0, b"y");
@@ -472,13 +490,13 @@ mod tests {
         );
         assert_eq!(blocking.next_ready(), None);
 
-        assert_eq!(blocking.remove(7).map(|w| w.client), Some(7));
+        assert_eq!(remove(&mut blocking, 7).map(|w| w.client), Some(7));
         assert_eq!((blocking.keys(), blocking.len()), (1, 1));
         blocking.touch_db(0);
         assert_eq!(blocking.next_ready(), Some((0, b"y"[..].into(), vec![5])));
 
-        assert!(blocking.remove(7).is_none());
-        assert_eq!(blocking.drain().len(), 1);
+        assert!(remove(&mut blocking, 7).is_none());
+        assert_eq!(blocking.remove_all().len(), 1);
         assert!(blocking.is_empty() && blocking.keys() == 0);
     }
 
@@ -492,11 +510,12 @@ mod tests {
         let mut blocking = Blocking::default();
         for client in [1, 2] {
             let line = "xreadgroup group g d block 0 claim 100 streams s >";
-            blocking.add(Waiter {
-                command: CommandId::Xreadgroup,
+            let waiter = Waiter {
+                command: by_name(b"xreadgroup").unwrap().id,
                 args: line.split(' ').map(Bytes::from).collect(),
                 ..waiter(client, &["s"])
-            });
+            };
+            add(&mut blocking, waiter);
         }
 
         let ready = |blocking: &mut Blocking, after| {
@@ -505,9 +524,9 @@ mod tests {
         };
         assert_eq!(ready(&mut blocking, 99), None);
         assert_eq!(ready(&mut blocking, 100), Some(vec![1, 2]));
-        blocking.remove(1);
+        remove(&mut blocking, 1);
         assert_eq!(ready(&mut blocking, 100), Some(vec![2]));
-        blocking.remove(2);
+        remove(&mut blocking, 2);
         assert!(blocking.claims.is_empty());
     }
 

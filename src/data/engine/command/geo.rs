@@ -15,39 +15,40 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};
 
 use super::args::{float, is};
+use super::table::{Command, command};
 use super::zset::add::{self, Options};
-use super::{Args, CommandError, Ctx, Cursor, Handler};
+use super::{Args, CommandError, Ctx, Cursor};
 use cell::{LATITUDE, LONGITUDE, Position};
-use search::{Form, search};
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("geoadd", geoadd),
-    ("geodist", geodist),
-    ("geohash", geohash),
-    ("geopos", geopos),
-    ("georadius", |c, a, o| {
-        search(c, a, o, Form::Radius { read_only: false })
-    }),
-    ("georadius_ro", |c, a, o| {
-        search(c, a, o, Form::Radius { read_only: true })
-    }),
-    ("georadiusbymember", |c, a, o| {
-        search(c, a, o, Form::RadiusByMember { read_only: false })
-    }),
-    ("georadiusbymember_ro", |c, a, o| {
-        search(c, a, o, Form::RadiusByMember { read_only: true })
-    }),
-    ("geosearch", |c, a, o| search(c, a, o, Form::Search)),
-    ("geosearchstore", |c, a, o| {
-        search(c, a, o, Form::SearchStore)
-    }),
+pub(crate) const COMMANDS: &[Command] = &[
+    GEOADD,
+    GEODIST,
+    GEOHASH,
+    GEOPOS,
+    search::GEORADIUS,
+    search::GEORADIUS_RO,
+    search::GEORADIUSBYMEMBER,
+    search::GEORADIUSBYMEMBER_RO,
+    search::GEOSEARCH,
+    search::GEOSEARCHSTORE,
 ];
 
 const MISSING_MEMBER: CommandError =
     CommandError::new("ERR could not decode requested zset member");
 
-/// GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]
+const GEOADD: Command = command! {
+    name: "geoadd",
+    summary: "Adds members with their coordinates to a geospatial index.",
+    arguments: "key [NX | XX] [CH] (longitude latitude member)...",
+    arity: -5,
+    group: Geo,
+    since: "3.2.0",
+    flags: WRITE | DENYOOM,
+    categories: GEO,
+    keys: [one(1, RW | UPDATE)],
+    run: geoadd,
+};
+
 fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut options = Options::default();
     let mut cursor = Cursor::from(args, 2);
@@ -64,7 +65,19 @@ fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     add::add(ctx, args[1], options, &pairs, out)
 }
 
-/// GEODIST key member1 member2 [unit]
+const GEODIST: Command = command! {
+    name: "geodist",
+    summary: "Computes the distance between two members.",
+    arguments: "key member1 member2 [M | KM | FT | MI]",
+    arity: -4,
+    group: Geo,
+    since: "3.2.0",
+    flags: READONLY,
+    categories: GEO,
+    keys: [one(1, RO | ACCESS)],
+    run: geodist,
+};
+
 fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let unit = match args {
         [_, _, _, _] => 1.0,
@@ -80,7 +93,19 @@ fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-/// GEOHASH key [member ...]
+const GEOHASH: Command = command! {
+    name: "geohash",
+    summary: "Returns the positions of members as geohash strings.",
+    arguments: "key [member...]",
+    arity: -2,
+    group: Geo,
+    since: "3.2.0",
+    flags: READONLY,
+    categories: GEO,
+    keys: [one(1, RO | ACCESS)],
+    run: geohash,
+};
+
 fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let zset = ctx.zset(args[1])?;
     out.array(args.len() - 2);
@@ -93,7 +118,19 @@ fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-/// GEOPOS key [member ...]
+const GEOPOS: Command = command! {
+    name: "geopos",
+    summary: "Returns the positions of members as longitude and latitude.",
+    arguments: "key [member...]",
+    arity: -2,
+    group: Geo,
+    since: "3.2.0",
+    flags: READONLY,
+    categories: GEO,
+    keys: [one(1, RO | ACCESS)],
+    run: geopos,
+};
+
 fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let zset = ctx.zset(args[1])?;
     out.array(args.len() - 2);

@@ -15,40 +15,39 @@ mod write;
 
 pub use live::LiveHash;
 
-use super::Handler;
+use super::table::Command;
 
 /// The latest expiry time of a field that Redis accepts, in the year 4199. Valkey and Pontoon
 /// accept later ones.
 pub const REDIS_EXPIRE_AT_MAX: u64 = (1 << 46) - 1;
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("hdel", write::hdel),
-    ("hexists", read::hexists),
-    ("hexpire", expire::hexpire),
-    ("hexpireat", expire::hexpireat),
-    ("hexpiretime", expire::hexpiretime),
-    ("hget", read::hget),
-    ("hgetall", read::hgetall),
-    ("hgetdel", combined::hgetdel),
-    ("hgetex", combined::hgetex),
-    ("hincrby", write::hincrby),
-    ("hincrbyfloat", write::hincrbyfloat),
-    ("hkeys", read::hkeys),
-    ("hlen", read::hlen),
-    ("hmget", read::hmget),
-    ("hmset", write::hmset),
-    ("hpersist", expire::hpersist),
-    ("hpexpire", expire::hpexpire),
-    ("hpexpireat", expire::hpexpireat),
-    ("hpexpiretime", expire::hpexpiretime),
-    ("hpttl", expire::hpttl),
-    ("hrandfield", read::hrandfield),
-    ("hscan", read::hscan),
-    ("hset", write::hset),
-    ("hsetex", combined::hsetex),
-    ("hsetnx", write::hsetnx),
-    ("hstrlen", read::hstrlen),
-    ("httl", expire::httl),
-    ("hvals", read::hvals),
+pub(crate) const COMMANDS: &[Command] = &[
+    write::HDEL,
+    read::HEXISTS,
+    expire::HEXPIRE,
+    expire::HEXPIREAT,
+    expire::HEXPIRETIME,
+    read::HGET,
+    read::HGETALL,
+    combined::HGETDEL,
+    combined::HGETEX,
+    write::HINCRBY,
+    write::HINCRBYFLOAT,
+    read::HKEYS,
+    read::HLEN,
+    read::HMGET,
+    write::HMSET,
+    expire::HPERSIST,
+    expire::HPEXPIRE,
+    expire::HPEXPIREAT,
+    expire::HPEXPIRETIME,
+    expire::HPTTL,
+    read::HRANDFIELD,
+    read::HSCAN,
+    write::HSET,
+    combined::HSETEX,
+    write::HSETNX,
+    read::HSTRLEN,
+    expire::HTTL,
+    read::HVALS,
 ];

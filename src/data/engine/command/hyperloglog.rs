@@ -17,23 +17,31 @@ use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
 use super::string::bytes_of;
-use super::{Args, CommandError, Ctx, Handler};
+use super::table::{Command, command};
+use super::{Args, CommandError, Ctx};
 use estimate::Histogram;
 use sketch::{Encoding, REGISTERS, Sketch};
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("pfadd", pfadd),
-    ("pfcount", pfcount),
-    ("pfdebug", debug::pfdebug),
-    ("pfmerge", pfmerge),
-    ("pfselftest", debug::pfselftest),
-];
+pub(crate) const COMMANDS: &[Command] =
+    &[PFADD, PFCOUNT, debug::PFDEBUG, PFMERGE, debug::PFSELFTEST];
 
 /// Changed bytes that are at most this many bytes apart are written by a single mutation.
 const GAP_MAX: usize = 256;
 /// The size of the blocks that are compared to find changed bytes.
 const DIFF_BLOCK_LEN: usize = 128;
+
+const PFADD: Command = command! {
+    name: "pfadd",
+    summary: "Records elements in a HyperLogLog.",
+    arguments: "key [element...]",
+    arity: -2,
+    group: Hyperloglog,
+    since: "2.8.9",
+    flags: WRITE | DENYOOM | FAST,
+    categories: HYPERLOGLOG,
+    keys: [one(1, RW | INSERT)],
+    run: pfadd,
+};
 
 /// PFADD key [element ...]. Replies with 1 if the estimate may have changed.
 fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -74,6 +82,24 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
+const PFCOUNT: Command = command! {
+    name: "pfcount",
+    summary: "Estimates the number of distinct elements in HyperLogLogs.",
+    arguments: "key...",
+    arity: -2,
+    group: Hyperloglog,
+    since: "2.8.9",
+    flags: READONLY | MAY_REPLICATE,
+    categories: HYPERLOGLOG,
+    keys: [
+        with_notes(
+            range(1, -1, 1, RW | ACCESS),
+            "RW because the cached count within the key may be renewed",
+        ),
+    ],
+    run: pfcount,
+};
+
 /// PFCOUNT key [key ...]. For a single key, the count is cached in the HyperLogLog's header. For
 /// several keys, the count of their union is computed each time.
 fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -106,6 +132,19 @@ fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     out.int(count as i64);
     Ok(())
 }
+
+const PFMERGE: Command = command! {
+    name: "pfmerge",
+    summary: "Merges several HyperLogLogs into one.",
+    arguments: "destkey [sourcekey...]",
+    arity: -2,
+    group: Hyperloglog,
+    since: "2.8.9",
+    flags: WRITE | DENYOOM,
+    categories: HYPERLOGLOG,
+    keys: [one(1, RW | ACCESS | INSERT), range(2, -1, 1, RO | ACCESS)],
+    run: pfmerge,
+};
 
 /// PFMERGE destination [key ...]. Stores the union of the destination and the source keys in the
 /// destination.

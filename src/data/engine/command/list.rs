@@ -12,46 +12,32 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{Args, CommandError, Ctx, Handler, args};
+use super::table::{Command, command};
+use super::{Args, CommandError, Ctx, args};
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("blmove", waiting::blmove),
-    ("blmpop", waiting::blmpop),
-    ("blpop", |ctx, args, out| {
-        waiting::bpop(ctx, args, out, End::Left)
-    }),
-    ("brpop", |ctx, args, out| {
-        waiting::bpop(ctx, args, out, End::Right)
-    }),
-    ("brpoplpush", waiting::brpoplpush),
-    ("lindex", read::lindex),
-    ("linsert", edit::linsert),
-    ("llen", read::llen),
-    ("lmove", pop::lmove),
-    ("lmpop", pop::lmpop),
-    ("lpop", |ctx, args, out| pop::pop(ctx, args, End::Left, out)),
-    ("lpos", read::lpos),
-    ("lpush", |ctx, args, out| {
-        push(ctx, args, End::Left, false, out)
-    }),
-    ("lpushx", |ctx, args, out| {
-        push(ctx, args, End::Left, true, out)
-    }),
-    ("lrange", read::lrange),
-    ("lrem", edit::lrem),
-    ("lset", edit::lset),
-    ("ltrim", edit::ltrim),
-    ("rpop", |ctx, args, out| {
-        pop::pop(ctx, args, End::Right, out)
-    }),
-    ("rpoplpush", pop::rpoplpush),
-    ("rpush", |ctx, args, out| {
-        push(ctx, args, End::Right, false, out)
-    }),
-    ("rpushx", |ctx, args, out| {
-        push(ctx, args, End::Right, true, out)
-    }),
+pub(crate) const COMMANDS: &[Command] = &[
+    waiting::BLMOVE,
+    waiting::BLMPOP,
+    waiting::BLPOP,
+    waiting::BRPOP,
+    waiting::BRPOPLPUSH,
+    read::LINDEX,
+    edit::LINSERT,
+    read::LLEN,
+    pop::LMOVE,
+    pop::LMPOP,
+    pop::LPOP,
+    read::LPOS,
+    LPUSH,
+    LPUSHX,
+    read::LRANGE,
+    edit::LREM,
+    edit::LSET,
+    edit::LTRIM,
+    pop::RPOP,
+    pop::RPOPLPUSH,
+    RPUSH,
+    RPUSHX,
 ];
 
 /// An end of a list.
@@ -92,6 +78,58 @@ impl End {
         }
     }
 }
+
+const LPUSH: Command = command! {
+    name: "lpush",
+    summary: "Pushes elements onto the head of a list.",
+    arguments: "key element...",
+    arity: -3,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: LIST,
+    keys: [one(1, RW | INSERT)],
+    run: |ctx, args, out| push(ctx, args, End::Left, false, out),
+};
+
+const LPUSHX: Command = command! {
+    name: "lpushx",
+    summary: "Pushes elements onto the head of an existing list.",
+    arguments: "key element...",
+    arity: -3,
+    group: List,
+    since: "2.2.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: LIST,
+    keys: [one(1, RW | INSERT)],
+    run: |ctx, args, out| push(ctx, args, End::Left, true, out),
+};
+
+const RPUSH: Command = command! {
+    name: "rpush",
+    summary: "Pushes elements onto the tail of a list.",
+    arguments: "key element...",
+    arity: -3,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: LIST,
+    keys: [one(1, RW | INSERT)],
+    run: |ctx, args, out| push(ctx, args, End::Right, false, out),
+};
+
+const RPUSHX: Command = command! {
+    name: "rpushx",
+    summary: "Pushes elements onto the tail of an existing list.",
+    arguments: "key element...",
+    arity: -3,
+    group: List,
+    since: "2.2.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: LIST,
+    keys: [one(1, RW | INSERT)],
+    run: |ctx, args, out| push(ctx, args, End::Right, true, out),
+};
 
 fn push(
     ctx: &mut Ctx<'_>,

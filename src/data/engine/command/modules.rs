@@ -1,28 +1,20 @@
 //! Runs the JSON and Bloom filter commands, which their own crates implement, on a [`Ctx`].
 //! `crate::indexes` does the same for the search commands.
 
-use std::sync::LazyLock;
-
 use pontoon_common::memory;
 use pontoon_common::prefetch::prefetch;
 use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::modules::{self, AsModule};
 use pontoon_keyspace::mutation::{Mutation, version};
-use pontoon_module::{Error, Handler, Host, ScratchCheck, ValueType};
+use pontoon_module::{Error, Host, ScratchCheck, ValueType};
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{Args, CommandError, Ctx, table};
+use super::table::{self, Runner};
+use super::{Args, CommandError, Ctx};
 
 /// A command jumps around in its value, so a value up to this size is prefetched whole.
 const PREFETCH_LEN_MAX: usize = 2048;
-
-static HANDLERS: LazyLock<Vec<Option<Handler>>> =
-    LazyLock::new(|| table::handlers_by_row(&[pontoon_json::COMMANDS, pontoon_bloom::COMMANDS]));
-
-pub(super) fn handles(spec: &table::Spec) -> bool {
-    HANDLERS[table::row(spec)].is_some()
-}
 
 pub(super) fn run(
     ctx: &mut Ctx<'_>,
@@ -30,8 +22,9 @@ pub(super) fn run(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     ctx.require_cluster_version(version::MODULES)?;
-    let handler = table::by_name(args[0]).and_then(|spec| HANDLERS[table::row(spec)]);
-    let handler = handler.ok_or(CommandError::SYNTAX)?;
+    let Some(Runner::Module(handler)) = table::by_name(args[0]).and_then(|spec| spec.runner) else {
+        return Err(CommandError::SYNTAX);
+    };
     handler(&mut Values(ctx), args, out).map_err(to_command_error)
 }
 

@@ -158,7 +158,7 @@ impl Record {
     }
 
     /// Records a finished command, in a form that a replica can run deterministically.
-    pub fn add(&mut self, done: &Done<'_>) {
+    pub(crate) fn add_command(&mut self, done: &Done<'_>) {
         let mut expired = std::mem::take(&mut self.expired);
         let changes: Vec<Mutation<'_>> = done
             .changes
@@ -248,7 +248,7 @@ fn delete_command(unlink: bool) -> &'static [u8] {
 
 /// An executed command with its mutations and reply, from which the commands for Redis replicas are
 /// derived.
-pub struct Done<'a> {
+pub(crate) struct Done<'a> {
     pub spec: &'static Spec,
     pub args: Args<'a>,
     pub db: u32,

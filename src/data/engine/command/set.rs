@@ -6,25 +6,24 @@ mod random;
 #[cfg(test)]
 mod tests;
 
-use super::Handler;
+use super::table::Command;
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("sadd", members::sadd),
-    ("scard", members::scard),
-    ("sdiff", algebra::sdiff),
-    ("sdiffstore", algebra::sdiffstore),
-    ("sinter", algebra::sinter),
-    ("sintercard", algebra::sintercard),
-    ("sinterstore", algebra::sinterstore),
-    ("sismember", members::sismember),
-    ("smembers", members::smembers),
-    ("smismember", members::smismember),
-    ("smove", members::smove),
-    ("spop", random::spop),
-    ("srandmember", random::srandmember),
-    ("srem", members::srem),
-    ("sscan", members::sscan),
-    ("sunion", algebra::sunion),
-    ("sunionstore", algebra::sunionstore),
+pub(crate) const COMMANDS: &[Command] = &[
+    members::SADD,
+    members::SCARD,
+    algebra::SDIFF,
+    algebra::SDIFFSTORE,
+    algebra::SINTER,
+    algebra::SINTERCARD,
+    algebra::SINTERSTORE,
+    members::SISMEMBER,
+    members::SMEMBERS,
+    members::SMISMEMBER,
+    members::SMOVE,
+    random::SPOP,
+    random::SRANDMEMBER,
+    members::SREM,
+    members::SSCAN,
+    algebra::SUNION,
+    algebra::SUNIONSTORE,
 ];

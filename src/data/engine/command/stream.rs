@@ -29,37 +29,39 @@ use pontoon_keyspace::types::stream::{Group, Id};
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{CommandError, Ctx, Handler, quoted};
+use super::table::Command;
+use super::{CommandError, Ctx, quoted};
 pub(super) use read::parse_claim;
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("xack", pending::xack),
-    ("xackdel", delete::xackdel),
-    ("xadd", add::xadd),
-    ("xautoclaim", pending::xautoclaim),
-    ("xclaim", pending::xclaim),
-    ("xdel", delete::xdel),
-    ("xdelex", delete::xdelex),
-    ("xgroup|create", group::create),
-    ("xgroup|createconsumer", group::createconsumer),
-    ("xgroup|delconsumer", group::delconsumer),
-    ("xgroup|destroy", group::destroy),
-    ("xgroup|help", group::help),
-    ("xgroup|setid", group::setid),
-    ("xinfo|consumers", info::consumers),
-    ("xinfo|groups", info::groups),
-    ("xinfo|help", info::help),
-    ("xinfo|stream", info::stream),
-    ("xlen", range::xlen),
-    ("xnack", release::xnack),
-    ("xpending", pending::xpending),
-    ("xrange", |c, a, o| range::range(c, a, o, false)),
-    ("xread", |c, a, o| read::read(c, a, o, false)),
-    ("xreadgroup", |c, a, o| read::read(c, a, o, true)),
-    ("xrevrange", |c, a, o| range::range(c, a, o, true)),
-    ("xsetid", add::xsetid),
-    ("xtrim", add::xtrim),
+pub(crate) const COMMANDS: &[Command] = &[
+    pending::XACK,
+    delete::XACKDEL,
+    add::XADD,
+    pending::XAUTOCLAIM,
+    pending::XCLAIM,
+    delete::XDEL,
+    delete::XDELEX,
+    group::XGROUP,
+    group::XGROUP_CREATE,
+    group::XGROUP_CREATECONSUMER,
+    group::XGROUP_DELCONSUMER,
+    group::XGROUP_DESTROY,
+    group::XGROUP_HELP,
+    group::XGROUP_SETID,
+    info::XINFO,
+    info::XINFO_CONSUMERS,
+    info::XINFO_GROUPS,
+    info::XINFO_HELP,
+    info::XINFO_STREAM,
+    range::XLEN,
+    release::XNACK,
+    pending::XPENDING,
+    range::XRANGE,
+    read::XREAD,
+    read::XREADGROUP,
+    range::XREVRANGE,
+    add::XSETID,
+    add::XTRIM,
 ];
 
 /// Decodes an entry into alternating field names and values.

@@ -14,38 +14,37 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-use super::Handler;
+use super::table::Command;
 
 pub use range::byte_range;
 pub(crate) use range::bytes_of;
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("append", range::append),
-    ("decr", incr::decr),
-    ("decrby", incr::decrby),
-    ("delex", compare::delex),
-    ("delifeq", compare::delifeq),
-    ("digest", compare::digest),
-    ("get", get::get),
-    ("getdel", get::getdel),
-    ("getex", get::getex),
-    ("getrange", range::getrange),
-    ("getset", set::getset),
-    ("incr", incr::incr),
-    ("incrby", incr::incrby),
-    ("incrbyfloat", incr::incrbyfloat),
-    ("increx", increx::increx),
-    ("lcs", lcs::lcs),
-    ("mget", get::mget),
-    ("mset", set::mset),
-    ("msetex", set::msetex),
-    ("msetnx", set::msetnx),
-    ("psetex", set::psetex),
-    ("set", set::set),
-    ("setex", set::setex),
-    ("setnx", set::setnx),
-    ("setrange", range::setrange),
-    ("strlen", range::strlen),
-    ("substr", range::getrange),
+pub(crate) const COMMANDS: &[Command] = &[
+    range::APPEND,
+    incr::DECR,
+    incr::DECRBY,
+    compare::DELEX,
+    compare::DELIFEQ,
+    compare::DIGEST,
+    get::GET,
+    get::GETDEL,
+    get::GETEX,
+    range::GETRANGE,
+    set::GETSET,
+    incr::INCR,
+    incr::INCRBY,
+    incr::INCRBYFLOAT,
+    increx::INCREX,
+    lcs::LCS,
+    get::MGET,
+    set::MSET,
+    set::MSETEX,
+    set::MSETNX,
+    set::PSETEX,
+    set::SET,
+    set::SETEX,
+    set::SETNX,
+    range::SETRANGE,
+    range::STRLEN,
+    range::SUBSTR,
 ];

@@ -171,8 +171,7 @@ impl Tracking {
         }
     }
 
-    /// Tracks the keys that a client's command has read. `caching` is set after CLIENT CACHING.
-    pub fn read(&mut self, client: u64, caching: bool, spec: &Spec, args: Args<'_>) {
+    fn add_reads(&mut self, client: u64, caching: bool, spec: &Spec, args: Args<'_>) {
         let Some(options) = self.clients.get(&client) else {
             return;
         };
@@ -355,6 +354,17 @@ impl Tracking {
     }
 }
 
+/// Tracks the keys that a client's command has read. `caching` is set after CLIENT CACHING.
+pub fn track_reads(
+    tracking: &mut Tracking,
+    client: u64,
+    caching: bool,
+    spec: &Spec,
+    args: Args<'_>,
+) {
+    tracking.add_reads(client, caching, spec, args);
+}
+
 #[cfg(test)]
 mod tests {
     use rand::SeedableRng;
@@ -370,7 +380,7 @@ mod tests {
     fn read(tracking: &mut Tracking, client: u64, request: &str) {
         let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
         let spec = table::resolve(&args).expect("a command");
-        tracking.read(client, false, spec, &args);
+        tracking.add_reads(client, false, spec, &args);
     }
 
     fn drain_as_text(tracking: &mut Tracking) -> Vec<String> {

@@ -22,64 +22,45 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{CommandError, Ctx, Handler};
-use algebra::Op;
-use query::By;
-use remove::End;
+use super::table::Command;
+use super::{CommandError, Ctx};
 
-/// The name and handler of each command in this family.
-pub const COMMANDS: &[(&str, Handler)] = &[
-    ("bzmpop", waiting::bzmpop),
-    ("bzpopmax", |c, a, o| waiting::bzpop(c, a, o, End::Max)),
-    ("bzpopmin", |c, a, o| waiting::bzpop(c, a, o, End::Min)),
-    ("zadd", add::zadd),
-    ("zcard", read::zcard),
-    ("zcount", query::zcount),
-    ("zdiff", |c, a, o| algebra::reply(c, a, o, Op::Diff)),
-    ("zdiffstore", |c, a, o| algebra::store(c, a, o, Op::Diff)),
-    ("zincrby", add::zincrby),
-    ("zinter", |c, a, o| algebra::reply(c, a, o, Op::Inter)),
-    ("zintercard", algebra::zintercard),
-    ("zinterstore", |c, a, o| algebra::store(c, a, o, Op::Inter)),
-    ("zlexcount", query::zlexcount),
-    ("zmpop", remove::zmpop),
-    ("zmscore", read::zmscore),
-    ("zpopmax", |c, a, o| remove::zpop(c, a, o, End::Max)),
-    ("zpopmin", |c, a, o| remove::zpop(c, a, o, End::Min)),
-    ("zrandmember", random::zrandmember),
-    ("zrange", query::zrange),
-    ("zrangebylex", |c, a, o| {
-        query::legacy_range(c, a, o, By::Lex, false)
-    }),
-    ("zrangebyscore", |c, a, o| {
-        query::legacy_range(c, a, o, By::Score, false)
-    }),
-    ("zrangestore", query::zrangestore),
-    ("zrank", |c, a, o| read::rank(c, a, o, false)),
-    ("zrem", remove::zrem),
-    ("zremrangebylex", |c, a, o| {
-        remove::range(c, a, o, By::Lex, "zremrangebylex")
-    }),
-    ("zremrangebyrank", |c, a, o| {
-        remove::range(c, a, o, By::Rank, "zremrangebyrank")
-    }),
-    ("zremrangebyscore", |c, a, o| {
-        remove::range(c, a, o, By::Score, "zremrangebyscore")
-    }),
-    ("zrevrange", |c, a, o| {
-        query::legacy_range(c, a, o, By::Rank, true)
-    }),
-    ("zrevrangebylex", |c, a, o| {
-        query::legacy_range(c, a, o, By::Lex, true)
-    }),
-    ("zrevrangebyscore", |c, a, o| {
-        query::legacy_range(c, a, o, By::Score, true)
-    }),
-    ("zrevrank", |c, a, o| read::rank(c, a, o, true)),
-    ("zscan", read::zscan),
-    ("zscore", read::zscore),
-    ("zunion", |c, a, o| algebra::reply(c, a, o, Op::Union)),
-    ("zunionstore", |c, a, o| algebra::store(c, a, o, Op::Union)),
+pub(crate) const COMMANDS: &[Command] = &[
+    waiting::BZMPOP,
+    waiting::BZPOPMAX,
+    waiting::BZPOPMIN,
+    add::ZADD,
+    read::ZCARD,
+    query::ZCOUNT,
+    algebra::ZDIFF,
+    algebra::ZDIFFSTORE,
+    add::ZINCRBY,
+    algebra::ZINTER,
+    algebra::ZINTERCARD,
+    algebra::ZINTERSTORE,
+    query::ZLEXCOUNT,
+    remove::ZMPOP,
+    read::ZMSCORE,
+    remove::ZPOPMAX,
+    remove::ZPOPMIN,
+    random::ZRANDMEMBER,
+    query::ZRANGE,
+    query::ZRANGEBYLEX,
+    query::ZRANGEBYSCORE,
+    query::ZRANGESTORE,
+    read::ZRANK,
+    remove::ZREM,
+    remove::ZREMRANGEBYLEX,
+    remove::ZREMRANGEBYRANK,
+    remove::ZREMRANGEBYSCORE,
+    query::ZREVRANGE,
+    query::ZREVRANGEBYLEX,
+    query::ZREVRANGEBYSCORE,
+    read::ZREVRANK,
+    read::ZSCAN,
+    read::ZSCORE,
+    algebra::ZUNION,
+    algebra::ZUNIONSTORE,
 ];
 
 /// An owned copy of a member, with its score.

@@ -17,7 +17,7 @@ use pontoon_resp::{Proto, ReplyBuffer, parse_value};
 use super::*;
 use crate::command::batch::Event;
 use crate::command::testing::render;
-use crate::command::{Settings, handler, table};
+use crate::command::{Settings, handler_of, table};
 
 const START_MS: u64 = 1_000_000;
 const SLICE: usize = EXPIRE_FIELDS_PER_SLICE_MAX;
@@ -105,11 +105,11 @@ fn run(engine: &Engine, line: &str) -> (String, u64) {
 
     let mut out = ReplyBuffer::new(Proto::Resp2);
     let mut ctx = state.ctx(0);
-    handler(spec.id).expect("a data command")(&mut ctx, &args, &mut out).expect(line);
+    handler_of(spec).expect("a data command")(&mut ctx, &args, &mut out).expect(line);
     let wait = ctx.wait;
 
     if let Some(mark) = mark {
-        state.record_done(&mark, spec, &args, 0, out.as_slice());
+        crate::propagate::record_command(&mut state, &mark, spec, &args, 0, out.as_slice());
     }
     state.end_unit(true);
     let (reply, _) = parse_value(out.as_slice()).unwrap().expect("a reply");

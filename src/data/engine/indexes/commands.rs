@@ -2,7 +2,6 @@
 //!
 //! Invariant: a reply waits for the commit of every change that could affect it.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use pontoon_common::fault_injection;
@@ -12,26 +11,23 @@ use pontoon_keyspace::indexing::{self, DEFINITIONS};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::ReplyBuffer;
-use pontoon_search::{Document, Handler, Host, Source};
+use pontoon_search::{Document, Host, Source};
 
 use super::FIRST_SLICE;
 use super::database::Database;
 use crate::EngineState;
 use crate::command::modules::{check_scratch, to_command_error, to_module_error};
 use crate::command::settings::notify;
-use crate::command::table::{self, Categories, Spec};
+use crate::command::table::{Runner, Spec};
 use crate::command::{Args, CommandError, Ctx};
 
 /// The default of the setting `search-timeout`.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
-static HANDLERS: LazyLock<Vec<Option<Handler>>> =
-    LazyLock::new(|| table::handlers_by_row(&[pontoon_search::COMMANDS]));
-
 /// Whether [`execute`] runs this command.
 #[inline]
 pub fn handles(spec: &Spec) -> bool {
-    spec.categories.contains(Categories::SEARCH)
+    matches!(spec.runner, Some(Runner::Search(_)))
 }
 
 /// Whether a command can run now. If it needs an index that is still being built, the caller should
@@ -66,6 +62,10 @@ pub fn execute(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> (u64, Result<(), CommandError>) {
+    let Some(Runner::Search(handler)) = spec.runner else {
+        unreachable!("{} is not a search command", spec.full_name);
+    };
+
     state.activate_indexes();
     state.update_indexes();
     let used_bytes = state.memory();
@@ -95,7 +95,6 @@ pub fn execute(
         used_bytes,
         observed_expiry: false,
     };
-    let handler = HANDLERS[table::row(spec)].expect("a test compares the table with the handlers");
     let result = request
         .ctx
         .require_cluster_version(version::MODULES)

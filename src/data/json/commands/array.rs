@@ -1,6 +1,6 @@
 //! The commands that search and change arrays.
 
-use pontoon_module::{Args, Error, Host};
+use pontoon_module::{Args, Command, Error, Host, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::{Expected, Target, arity, integer, no_path};
@@ -13,6 +13,17 @@ use crate::parse::encode_argument;
 use crate::path::clamp_index;
 use crate::plan::Action;
 use crate::text::{Printer, Style};
+
+pub(super) const JSON_ARRAPPEND: Command = command! {
+    name: "json.arrappend",
+    summary: "Appends values to arrays.",
+    arguments: "key path value...",
+    arity: -3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: append,
+};
 
 /// `JSON.ARRAPPEND key path value [value ...]`
 pub(super) fn append(
@@ -32,6 +43,17 @@ pub(super) fn append(
         out,
     )
 }
+
+pub(super) const JSON_ARRINSERT: Command = command! {
+    name: "json.arrinsert",
+    summary: "Inserts values into arrays.",
+    arguments: "key path index value...",
+    arity: -5,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: insert,
+};
 
 /// `JSON.ARRINSERT key path index value [value ...]`
 pub(super) fn insert(
@@ -83,6 +105,17 @@ fn insert_values(
     })
 }
 
+pub(super) const JSON_ARRPOP: Command = command! {
+    name: "json.arrpop",
+    summary: "Removes and returns an element of arrays.",
+    arguments: "key [path [index]]",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: pop,
+};
+
 /// `JSON.ARRPOP key [path [index]]`
 pub(super) fn pop(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
     let (target, index) = match *args {
@@ -109,6 +142,17 @@ pub(super) fn pop(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) ->
         },
     )
 }
+
+pub(super) const JSON_ARRTRIM: Command = command! {
+    name: "json.arrtrim",
+    summary: "Keeps only a range of arrays.",
+    arguments: "key path start stop",
+    arity: 5,
+    since: "8.0.0",
+    flags: WRITE,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: trim,
+};
 
 /// `JSON.ARRTRIM key path start stop`, where `stop` is inclusive.
 pub(super) fn trim(
@@ -143,6 +187,17 @@ pub(super) fn trim(
         },
     )
 }
+
+pub(super) const JSON_ARRINDEX: Command = command! {
+    name: "json.arrindex",
+    summary: "Returns the first position of a value in arrays.",
+    arguments: "key path value [start [stop]]",
+    arity: -4,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: index,
+};
 
 /// `JSON.ARRINDEX key path value [start [stop]]`, where `stop` is exclusive and 0 means the end.
 pub(super) fn index(

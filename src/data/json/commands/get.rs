@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use pontoon_module::{Args, Error, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType, command};
 use pontoon_resp::ReplyBuffer;
 use smallvec::SmallVec;
 
@@ -14,6 +14,17 @@ use crate::text::{Printer, Style};
 
 /// About the length of a RESP item without the contents of a string.
 pub(super) const ITEM_OVERHEAD: usize = 16;
+
+pub(super) const JSON_GET: Command = command! {
+    name: "json.get",
+    summary: "Returns JSON values as text.",
+    arguments: "key [INDENT indent] [NEWLINE newline] [SPACE space] [path...]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: get,
+};
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [NOESCAPE] [path ...]`
 pub(super) fn get(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
@@ -81,6 +92,17 @@ fn parse_options(options: Args<'_>) -> Result<(Style<'_>, Paths<'_>), Error> {
     Ok((style, paths))
 }
 
+pub(super) const JSON_MGET: Command = command! {
+    name: "json.mget",
+    summary: "Returns the values at one path in several documents.",
+    arguments: "key... path",
+    arity: -3,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [range(1, -2, 1, RO | ACCESS)],
+    run: get_many,
+};
+
 /// `JSON.MGET key [key ...] path`
 pub(super) fn get_many(
     host: &mut dyn Host,
@@ -118,6 +140,17 @@ pub(super) fn get_many(
     }
     Ok(())
 }
+
+pub(super) const JSON_RESP: Command = command! {
+    name: "json.resp",
+    summary: "Returns JSON values as nested replies.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: resp,
+};
 
 /// `JSON.RESP key [path]`
 pub(super) fn resp(

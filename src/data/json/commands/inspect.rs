@@ -1,6 +1,6 @@
 //! The commands that report the type, length, names or size of values.
 
-use pontoon_module::{Args, Error, Host};
+use pontoon_module::{Args, Command, Error, Host, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::get::ITEM_OVERHEAD;
@@ -11,6 +11,17 @@ use crate::node::Node;
 /// The number of stored bytes that JSON.DEBUG MEMORY measures in about one step.
 const MEASURED_BYTES_PER_STEP: usize = 8;
 
+pub(super) const JSON_ARRLEN: Command = command! {
+    name: "json.arrlen",
+    summary: "Returns the lengths of arrays.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: array_len,
+};
+
 /// `JSON.ARRLEN key [path]`
 pub(super) fn array_len(
     host: &mut dyn Host,
@@ -20,6 +31,17 @@ pub(super) fn array_len(
     describe(host, args, Expected::Array, out, write_len)
 }
 
+pub(super) const JSON_OBJLEN: Command = command! {
+    name: "json.objlen",
+    summary: "Returns the number of members of objects.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: object_len,
+};
+
 /// `JSON.OBJLEN key [path]`
 pub(super) fn object_len(
     host: &mut dyn Host,
@@ -28,6 +50,17 @@ pub(super) fn object_len(
 ) -> Result<(), Error> {
     describe(host, args, Expected::Object, out, write_len)
 }
+
+pub(super) const JSON_STRLEN: Command = command! {
+    name: "json.strlen",
+    summary: "Returns the lengths of JSON strings.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: string_len,
+};
 
 /// `JSON.STRLEN key [path]`, which counts bytes.
 pub(super) fn string_len(
@@ -40,6 +73,17 @@ pub(super) fn string_len(
         Ok(())
     })
 }
+
+pub(super) const JSON_OBJKEYS: Command = command! {
+    name: "json.objkeys",
+    summary: "Lists the member names of objects.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: object_keys,
+};
 
 /// `JSON.OBJKEYS key [path]`
 pub(super) fn object_keys(
@@ -83,6 +127,17 @@ fn describe(
     Ok(())
 }
 
+pub(super) const JSON_TYPE: Command = command! {
+    name: "json.type",
+    summary: "Returns the types of JSON values.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(1, RO | ACCESS)],
+    run: type_name,
+};
+
 /// `JSON.TYPE key [path]`. RESP3 wraps the reply of RESP2 in one more array.
 pub(super) fn type_name(
     host: &mut dyn Host,
@@ -104,6 +159,17 @@ pub(super) fn type_name(
         Ok(())
     })
 }
+
+pub(super) const JSON_DEBUG: Command = command! {
+    name: "json.debug",
+    summary: "Returns the memory usage of JSON values.",
+    arguments: "(MEMORY (key [path]) | HELP)",
+    arity: -2,
+    since: "8.0.0",
+    flags: READONLY,
+    keys: [one(2, RO | ACCESS)],
+    run: debug,
+};
 
 /// `JSON.DEBUG MEMORY key [path]` and `JSON.DEBUG HELP`
 pub(super) fn debug(

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use pontoon_module::{Args, Error, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::set::{NOT_AT_ROOT, add_member, write_status};
@@ -20,6 +20,17 @@ const LOOKUPS_MAX: usize = 128;
 
 /// The steps charged for each member of a patch, which pay for the memory of its edit.
 const MEMBER_STEPS: usize = 16;
+
+pub(super) const JSON_MERGE: Command = command! {
+    name: "json.merge",
+    summary: "Applies a JSON merge patch.",
+    arguments: "key path value",
+    arity: -4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: merge,
+};
 
 /// `JSON.MERGE key path patch`
 pub(super) fn merge(

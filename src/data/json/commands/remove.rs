@@ -1,6 +1,6 @@
 //! JSON.DEL and JSON.CLEAR. Neither counts a match that lies inside another.
 
-use pontoon_module::{Args, Error, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::Target;
@@ -8,6 +8,28 @@ use crate::budget::Budget;
 use crate::node::Node;
 use crate::path::Path;
 use crate::plan::{Action, Plan};
+
+pub(super) const JSON_DEL: Command = command! {
+    name: "json.del",
+    summary: "Deletes JSON values.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: delete,
+};
+
+pub(super) const JSON_FORGET: Command = command! {
+    name: "json.forget",
+    summary: "Deletes JSON values, like JSON.DEL.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: delete,
+};
 
 /// `JSON.DEL key [path]`, also named JSON.FORGET.
 pub(super) fn delete(
@@ -40,6 +62,17 @@ pub(super) fn delete(
     out.len_int(removed);
     change.commit(host, target.key, "json.del")
 }
+
+pub(super) const JSON_CLEAR: Command = command! {
+    name: "json.clear",
+    summary: "Empties arrays and objects, and sets numbers to zero.",
+    arguments: "key [path]",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: clear,
+};
 
 /// `JSON.CLEAR key [path]`, which empties containers and sets numbers to zero.
 pub(super) fn clear(

@@ -1,6 +1,6 @@
 //! The commands that change numbers, strings and booleans.
 
-use pontoon_module::{Args, Error, Host};
+use pontoon_module::{Args, Command, Error, Host, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::{Expected, ROOT, Target, arity, no_path, wrong_type};
@@ -9,6 +9,17 @@ use crate::node::{Node, View};
 use crate::parse::encode_argument;
 use crate::plan::{Action, Plan};
 use crate::text::{Printer, Style};
+
+pub(super) const JSON_NUMINCRBY: Command = command! {
+    name: "json.numincrby",
+    summary: "Adds to numbers.",
+    arguments: "key path value:double",
+    arity: 4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: increment,
+};
 
 /// `JSON.NUMINCRBY key path number`
 pub(super) fn increment(
@@ -26,6 +37,17 @@ pub(super) fn increment(
     )
 }
 
+pub(super) const JSON_NUMMULTBY: Command = command! {
+    name: "json.nummultby",
+    summary: "Multiplies numbers.",
+    arguments: "key path value:double",
+    arity: 4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: multiply,
+};
+
 /// `JSON.NUMMULTBY key path number`
 pub(super) fn multiply(
     host: &mut dyn Host,
@@ -41,6 +63,17 @@ pub(super) fn multiply(
         out,
     )
 }
+
+pub(super) const JSON_NUMPOWBY: Command = command! {
+    name: "json.numpowby",
+    summary: "Raises numbers to a power.",
+    arguments: "key path value:double",
+    arity: 4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: power,
+};
 
 /// `JSON.NUMPOWBY key path number`
 pub(super) fn power(
@@ -131,6 +164,17 @@ fn write_numbers(
     Ok(())
 }
 
+pub(super) const JSON_STRAPPEND: Command = command! {
+    name: "json.strappend",
+    summary: "Appends to JSON strings.",
+    arguments: "key [path] value",
+    arity: -3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: append_string,
+};
+
 /// `JSON.STRAPPEND key [path] string`
 pub(super) fn append_string(
     host: &mut dyn Host,
@@ -158,6 +202,17 @@ pub(super) fn append_string(
         },
     )
 }
+
+pub(super) const JSON_TOGGLE: Command = command! {
+    name: "json.toggle",
+    summary: "Inverts booleans.",
+    arguments: "key path",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: toggle,
+};
 
 /// `JSON.TOGGLE key [path]`
 pub(super) fn toggle(

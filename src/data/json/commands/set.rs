@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use pontoon_module::{Args, Error, Host, ValueType};
+use pontoon_module::{Args, Command, Error, Host, ValueType, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::{arity, no_path, unsupported_option};
@@ -31,6 +31,17 @@ impl Condition {
         self == Condition::Always || exists == (self == Condition::IfPresent)
     }
 }
+
+pub(super) const JSON_SET: Command = command! {
+    name: "json.set",
+    summary: "Creates a JSON document, or sets values in it.",
+    arguments: "key path value [NX | XX]",
+    arity: -4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: set,
+};
 
 /// `JSON.SET key path value [NX | XX] [FPHA type]`
 pub(super) fn set(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
@@ -144,6 +155,17 @@ pub(super) fn add_member(
     }
     Ok(plan.finish(&selection)?.0)
 }
+
+pub(super) const JSON_MSET: Command = command! {
+    name: "json.mset",
+    summary: "Sets several JSON values atomically.",
+    arguments: "(key path value)...",
+    arity: -4,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    keys: [range(1, -1, 3, RW | ACCESS | UPDATE)],
+    run: set_many,
+};
 
 /// `JSON.MSET key path value [key path value ...]`
 ///

@@ -167,7 +167,7 @@ fn resp3() {
 
 #[test]
 fn any_arguments_leave_a_valid_document() {
-    for (name, _) in COMMANDS {
+    for name in COMMANDS.iter().map(|command| command.declaration.name) {
         for filler in ["", "0", "-9223372036854775808", "9223372036854775807"] {
             let args = [&name[5..], "k", "$..*", filler, filler, filler, filler];
             for count in 1..=args.len() {

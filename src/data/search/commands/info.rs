@@ -2,11 +2,12 @@
 //!
 //! Clients read the start of a field's description by position, so its order must not change.
 
-use pontoon_module::{Args, Error};
+use pontoon_module::{Args, Error, command};
 use pontoon_resp::{Deferred, ReplyBuffer};
 use roaring::RoaringBitmap;
 
 use super::{check_access, exactly, with_index};
+use crate::commands::Command;
 use crate::index::{Index, Store, TextIndex, Token};
 use crate::query::Options;
 use crate::schema::{Field, FieldType, Schema};
@@ -54,6 +55,15 @@ fn enabled(flags: &[(&'static str, bool)]) -> Vec<&'static str> {
         .collect()
 }
 
+pub(super) const FT_LIST: Command = command! {
+    name: "ft._list",
+    summary: "Lists the indexes of the selected database.",
+    arity: 1,
+    since: "8.0.0",
+    flags: READONLY,
+    run: list,
+};
+
 pub(super) fn list(
     catalog: &mut Catalog,
     host: &mut dyn Host,
@@ -70,6 +80,16 @@ pub(super) fn list(
     }
     Ok(())
 }
+
+pub(super) const FT_TAGVALS: Command = command! {
+    name: "ft.tagvals",
+    summary: "Lists the distinct values of a TAG field.",
+    arguments: "index:string field",
+    arity: 3,
+    since: "8.0.0",
+    flags: READONLY,
+    run: tag_values,
+};
 
 pub(super) fn tag_values(
     catalog: &mut Catalog,
@@ -108,6 +128,16 @@ pub(super) fn tag_values(
         Ok(())
     })
 }
+
+pub(super) const FT_INFO: Command = command! {
+    name: "ft.info",
+    summary: "Returns the definition and statistics of an index.",
+    arguments: "index:string",
+    arity: 2,
+    since: "8.0.0",
+    flags: READONLY,
+    run: info,
+};
 
 pub(super) fn info(
     catalog: &mut Catalog,

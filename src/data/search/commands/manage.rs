@@ -4,18 +4,30 @@
 //! alias names an existing index, and no name is both an index and an alias. Every command here
 //! needs write access to the indexed keys, because it changes what other users find.
 
-use pontoon_module::{Args, Error};
+use pontoon_module::{Args, Error, command};
 use pontoon_resp::ReplyBuffer;
 
 use super::{check_access, exactly, split, start_budget, with_index};
 use crate::arguments;
 use crate::catalog::UNKNOWN_INDEX;
+use crate::commands::Command;
 use crate::definition::{self, Kind};
 use crate::index::Index;
 use crate::limits::{self, ALIASES_MAX, INDEXES_MAX, NAME_LEN_MAX};
 use crate::query::Options;
 use crate::schema::Schema;
 use crate::{Catalog, Host};
+
+pub(super) const FT_CREATE: Command = command! {
+    name: "ft.create",
+    summary: "Creates an index over hashes or JSON documents.",
+    arguments: "index:string [ON (HASH | JSON)] [PREFIX (count prefix...)] [option...] SCHEMA \
+        field...",
+    arity: -3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    run: create,
+};
 
 pub(super) fn create(
     catalog: &mut Catalog,
@@ -41,6 +53,16 @@ pub(super) fn create(
     out.ok();
     Ok(())
 }
+
+pub(super) const FT_ALTER: Command = command! {
+    name: "ft.alter",
+    summary: "Adds fields to an index.",
+    arguments: "index:string SCHEMA ADD field...",
+    arity: -5,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    run: alter,
+};
 
 pub(super) fn alter(
     catalog: &mut Catalog,
@@ -73,6 +95,17 @@ fn estimate_bytes(schema: &Schema, host: &dyn Host) -> usize {
     Index::estimate_bytes(schema.duplicate(), host, &start_budget(host, None))
 }
 
+pub(super) const FT_DROPINDEX: Command = command! {
+    name: "ft.dropindex",
+    summary: "Deletes an index, and with DD also its documents.",
+    arguments: "index:string [DD]",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE,
+    categories: DANGEROUS,
+    run: drop_index,
+};
+
 pub(super) fn drop_index(
     catalog: &mut Catalog,
     host: &mut dyn Host,
@@ -86,6 +119,17 @@ pub(super) fn drop_index(
     options.finish()?;
     remove_index(catalog, host, name, deletes_documents).map(|()| out.ok())
 }
+
+pub(super) const FT_DROP: Command = command! {
+    name: "ft.drop",
+    summary: "Deletes an index and its documents.",
+    arguments: "index:string [KEEPDOCS]",
+    arity: -2,
+    since: "8.0.0",
+    flags: WRITE | DEPRECATED,
+    categories: DANGEROUS,
+    run: drop_with_documents,
+};
 
 /// FT.DROP, the older command, which deletes the documents by default.
 pub(super) fn drop_with_documents(
@@ -125,6 +169,16 @@ fn remove_index(
     host.delete_definition(&Kind::Index.row_name(name))
 }
 
+pub(super) const FT_ALIASADD: Command = command! {
+    name: "ft.aliasadd",
+    summary: "Gives an index another name.",
+    arguments: "alias index:string",
+    arity: 3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    run: add_alias,
+};
+
 pub(super) fn add_alias(
     catalog: &mut Catalog,
     host: &mut dyn Host,
@@ -137,6 +191,16 @@ pub(super) fn add_alias(
     }
     put_alias(catalog, host, alias, name).map(|()| out.ok())
 }
+
+pub(super) const FT_ALIASUPDATE: Command = command! {
+    name: "ft.aliasupdate",
+    summary: "Creates an alias, or moves it to another index.",
+    arguments: "alias index:string",
+    arity: 3,
+    since: "8.0.0",
+    flags: WRITE | DENYOOM,
+    run: update_alias,
+};
 
 pub(super) fn update_alias(
     catalog: &mut Catalog,
@@ -171,6 +235,16 @@ fn put_alias(
     }
     host.put_definition(&Kind::Alias.row_name(alias), &definition::encode(&[name]))
 }
+
+pub(super) const FT_ALIASDEL: Command = command! {
+    name: "ft.aliasdel",
+    summary: "Removes an alias.",
+    arguments: "alias",
+    arity: 2,
+    since: "8.0.0",
+    flags: WRITE,
+    run: delete_alias,
+};
 
 pub(super) fn delete_alias(
     catalog: &mut Catalog,

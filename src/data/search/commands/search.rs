@@ -5,13 +5,14 @@
 
 use std::cmp::Reverse;
 
-use pontoon_module::{Args, Error};
+use pontoon_module::{Args, Error, command};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::format_significant;
 use roaring::RoaringBitmap;
 
 use super::{label, split, with_index, write_properties, write_results};
 use crate::arguments::{Aliased, Arguments, about};
+use crate::commands::Command;
 use crate::index::number_key;
 use crate::language::lowercase;
 use crate::limits::{self, FIELDS_MAX, RESULTS_MAX};
@@ -86,6 +87,18 @@ impl<'a> Request<'a> {
         self.sort_by.map(resolve).transpose()
     }
 }
+
+pub(super) const FT_SEARCH: Command = command! {
+    name: "ft.search",
+    summary: "Returns the documents that match a query.",
+    arguments: "index:string query [NOCONTENT] [WITHSCORES] [RETURN (count field...)] \
+        [SORTBY (field [ASC | DESC])] [LIMIT (offset count)] [PARAMS (count parameter...)] \
+        [TIMEOUT milliseconds] [DIALECT version]",
+    arity: -3,
+    since: "8.0.0",
+    flags: READONLY,
+    run: search,
+};
 
 pub(super) fn search(
     catalog: &mut Catalog,

@@ -26,7 +26,8 @@ fn errors_name_their_cause() {
     ] {
         harness.assert_refused(line, cause);
     }
-    for (command, _) in COMMANDS.iter().filter(|(name, _)| *name != "ft._list") {
+    let names = COMMANDS.iter().map(|command| command.declaration.name);
+    for command in names.filter(|name| *name != "ft._list") {
         harness.assert_refused(command, "wrong number of arguments");
     }
 }

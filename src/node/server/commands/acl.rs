@@ -250,11 +250,11 @@ fn dryrun(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     let checked = if dispatch::is_restricted(exec.server, spec) {
         Err(Denied::COMMAND)
     } else {
-        user.check(spec, command)
+        acl::check_request(user, spec, command)
     };
     match checked {
         Ok(()) => out.ok(),
-        Err(denied) => out.bulk(&denied.details(&user.name, spec, command)),
+        Err(denied) => out.bulk(&acl::denial_details(denied, &user.name, spec, command)),
     }
     Ok(())
 }

@@ -66,13 +66,14 @@ fn write_command(spec: &Spec, out: &mut ReplyBuffer) {
     out.bulk(spec.full_name.as_bytes());
     out.int(spec.arity.into());
     write_words(out, spec.flags.names(), "");
-    out.int(spec.first_key.into());
-    out.int(spec.last_key.into());
-    out.int(spec.key_step.into());
+    let keys = spec.key_range();
+    out.int(keys.first.into());
+    out.int(keys.last.into());
+    out.int(keys.step.into());
     write_words(out, spec.categories.names(), "@");
 
-    out.set(spec.tips.len());
-    spec.tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
+    out.set(spec.tips().len());
+    spec.tips().iter().for_each(|tip| out.bulk(tip.as_bytes()));
     out.set(spec.key_specs.len());
     spec.key_specs.iter().for_each(|k| write_key_spec(k, out));
 
@@ -298,9 +299,9 @@ fn write_docs(spec: &Spec, out: &mut ReplyBuffer) {
     out.bulk(b"summary");
     out.bulk(spec.summary().as_bytes());
     out.bulk(b"since");
-    out.bulk(spec.since.as_bytes());
+    out.bulk(spec.since().as_bytes());
     out.bulk(b"group");
-    let group = table::module_of(spec).map_or(spec.group.name(), |_| "module");
+    let group = table::module_of(spec).map_or(spec.group().name(), |_| "module");
     out.bulk(group.as_bytes());
 
     if !doc_flags.is_empty() {

@@ -163,7 +163,7 @@ fn histogram(
 /// Writes a command's cumulative latency counts for each power of two of microseconds. Returns the
 /// number of map entries written: 0 if the command was never called, otherwise 1.
 fn write_histogram(exec: &Exec<'_>, spec: &Spec, out: &mut ReplyBuffer) -> usize {
-    let Some(histogram) = exec.server.stats.latency_of(table::row(spec)) else {
+    let Some(histogram) = exec.server.stats.histogram(spec.id) else {
         return 0;
     };
 

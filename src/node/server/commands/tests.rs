@@ -5,7 +5,8 @@ mod additions;
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use pontoon_engine::command::table::SPECS;
+use pontoon_engine::command::{handler_of, table};
+use pontoon_engine::indexes;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -822,9 +823,9 @@ fn redirect_mode_allows_restricted_discovery_commands() {
 
 #[test]
 fn every_command_has_exactly_one_handler() {
-    for spec in &SPECS {
-        let data = pontoon_engine::command::handler(spec.id).is_some();
-        let other = super::handler(spec.id).is_some();
+    for spec in table::all() {
+        let data = handler_of(spec).is_some() || indexes::handles(spec);
+        let other = super::handler_of(spec).is_some();
         // Only COMMAND runs without a subcommand; other containers fail the arity check.
         let runs = spec.subcommands().is_empty() || spec.accepts(1);
         assert!(!runs || data != other, "{}", spec.full_name);

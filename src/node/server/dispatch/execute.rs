@@ -15,7 +15,8 @@ use pontoon_common::memory;
 use pontoon_engine::budget::transactions::{self, Meter};
 use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
 use pontoon_engine::command::table::{CommandId, Flags, Spec};
-use pontoon_engine::command::{self, Args, CommandError, Ctx};
+use pontoon_engine::command::{self, Args, CommandError, Ctx, tracking};
+use pontoon_engine::propagate::record_command;
 use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes};
 use pontoon_resp::ReplyBuffer;
@@ -49,7 +50,7 @@ pub fn execute(
 
     let db = session.db;
     let started = match session.asleep.take() {
-        Some((sleep_start, _)) if spec.id == CommandId::Debug => sleep_start,
+        Some((sleep_start, _)) if spec.full_name == "debug" => sleep_start,
         // In a pipeline, one request's end is the next one's start, which saves reading the clock.
         _ => session.begins.take().unwrap_or_else(Instant::now),
     };
@@ -147,7 +148,7 @@ pub fn execute(
     }
 
     if let Some(record) = &record {
-        core.record_done(record, spec, args, db, &out.as_slice()[from..]);
+        record_command(core, record, spec, args, db, &out.as_slice()[from..]);
     }
     if let Some(meter) = meter {
         meter.charge(core, spec, &savepoint);
@@ -170,7 +171,7 @@ pub fn execute(
     let ended = Instant::now();
     session.ended = Some(ended);
     let elapsed = ended.saturating_duration_since(started);
-    let own_errors = spec.id != CommandId::Exec && out.error_count() != errors;
+    let own_errors = spec.full_name != "exec" && out.error_count() != errors;
     // A blocked command is counted later, in `served`.
     if blocked.is_none() && should_count {
         tally::count(server, spec, elapsed, failed || own_errors);
@@ -245,7 +246,7 @@ fn call_handler(
         // Redis saves after FLUSHALL if `save` is configured, so reset
         // `rdb_changes_since_last_save` in the same case.
         let shown = &core.settings.shown;
-        if spec.id == CommandId::Flushall
+        if spec.full_name == "flushall"
             && result.is_ok()
             && shown.get("save").is_some_and(|save| !save.is_empty())
         {
@@ -263,7 +264,7 @@ fn call_handler(
         return HandlerOutcome::new(wait, result);
     }
 
-    if let Some(handler) = commands::handler(spec.id) {
+    if let Some(handler) = commands::handler_of(spec) {
         // Publish this thread's pending counts first, because the command may read or reset the
         // statistics.
         tally::publish(server);
@@ -303,7 +304,7 @@ fn identify(ctx: &mut Ctx<'_>, session: &Session) {
 fn track_reads(core: &mut EngineState, session: &Session, spec: &Spec, args: Args<'_>) {
     let id = session.client.id;
     let caching = session.tracking.caching;
-    core.tracking.read(id, caching, spec, args);
+    tracking::track_reads(&mut core.tracking, id, caching, spec, args);
     core.tracking.bound(&mut core.rng);
 }
 
@@ -356,7 +357,7 @@ fn block_client(
     };
 
     session.client.footprint.blocked.set(indexed_bytes(args));
-    core.blocking.add(Waiter {
+    let waiter = Waiter {
         client: session.client.id,
         command: spec.id,
         wait: if block.args.is_some() { wait } else { 0 },
@@ -369,7 +370,8 @@ fn block_client(
         block,
         gone: session.client.killed.clone(),
         parcel: blocked.parcel.clone(),
-    });
+    };
+    blocking::add(&mut core.blocking, waiter);
     blocked
 }
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use pontoon_engine::command::args::{database, is};
-use pontoon_engine::command::table::{CommandId, Spec};
+use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::{EngineState, indexes};
 
@@ -32,7 +32,7 @@ pub(super) fn retry_at(
     args: Args<'_>,
 ) -> Result<Option<Instant>, CommandError> {
     let is_ready = match &session.multi {
-        Some(multi) if spec.id == CommandId::Exec => {
+        Some(multi) if spec.full_name == "exec" => {
             let mut db = session.db;
             multi.queue.iter().all(|args| {
                 if let [name, number] = &args[..]

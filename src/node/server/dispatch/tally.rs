@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use pontoon_engine::command::table::{self, Spec};
+use pontoon_engine::command::table::{CommandId, Spec};
 
 use crate::Server;
 
@@ -18,8 +18,8 @@ const CALLS_MAX: usize = 128;
 
 thread_local! {
     static IS_COLLECTING: Cell<bool> = const { Cell::new(false) };
-    /// Each call's row in the command table, and its duration in nanoseconds.
-    static CALLS: RefCell<Vec<(usize, u64)>> = const { RefCell::new(Vec::new()) };
+    /// Each call's command, and its duration in nanoseconds.
+    static CALLS: RefCell<Vec<(CommandId, u64)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A guard that makes this thread buffer its command counts, and publishes them when it is dropped.
@@ -43,14 +43,13 @@ impl Drop for Tally<'_> {
 /// Counts a command that ran, also within a transaction or a script.
 #[inline]
 pub(super) fn count(server: &Server, spec: &Spec, took: Duration, is_failure: bool) {
-    let row = table::row(spec);
     if is_failure {
-        let [_, _, failed, _] = server.counters.calls.at(row);
+        let [_, _, failed, _] = server.counters.calls.at(spec.id);
         failed.fetch_add(1, Relaxed);
     }
 
     let collected = CALLS.with_borrow_mut(|calls| {
-        calls.push((row, took.as_nanos() as u64));
+        calls.push((spec.id, took.as_nanos() as u64));
         calls.len()
     });
     if collected >= CALLS_MAX || !IS_COLLECTING.get() {
@@ -80,7 +79,7 @@ pub(super) fn publish(server: &Server) {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_engine::command::table::CommandId;
+    use pontoon_engine::command::table::by_name;
 
     use super::*;
     use crate::testing::{Shell, server};
@@ -89,7 +88,8 @@ mod tests {
     fn a_pipeline_is_counted_in_order_with_a_reset_inside_it() {
         let server = server(|_| {});
         let mut shell = Shell::of(&server);
-        let gets = || server.counters.calls.of(CommandId::Get)[0].load(Relaxed);
+        let get = by_name(b"get").unwrap().id;
+        let gets = || server.counters.calls.at(get)[0].load(Relaxed);
 
         let tally = Tally::start(&server);
         for _ in 0..=CALLS_MAX {
@@ -104,6 +104,6 @@ mod tests {
 
         shell.run("get key");
         assert_eq!(gets(), 2);
-        assert_eq!(server.stats.latency(CommandId::Get).unwrap().len(), 2);
+        assert_eq!(server.stats.histogram(get).unwrap().len(), 2);
     }
 }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
+use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, blocking};
 use pontoon_resp::{Parser, put_request};
 
@@ -43,9 +43,9 @@ pub(crate) fn starts_with_blocking(input: &[u8]) -> bool {
 /// `input`, so an EXEC could run queued writes.
 pub(super) fn is_repeatable(input: &[u8], in_multi: bool) -> bool {
     all_requests(input, |args| {
-        table::resolve(args).is_ok_and(|spec| match spec.id {
-            CommandId::Exec => !in_multi,
-            CommandId::Xread => !reads_from_now(args),
+        table::resolve(args).is_ok_and(|spec| match spec.full_name {
+            "exec" => !in_multi,
+            "xread" => !reads_from_now(args),
             _ => spec.has(Flags::READONLY) || changes_only_the_session(spec),
         })
     })

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use pontoon_common::memory::{Freeing, STEP, pressure};
 use pontoon_engine::budget::{frees_memory, transactions};
-use pontoon_engine::command::acl::Denied;
+use pontoon_engine::command::acl::{Denied, denial_message};
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Savepoint;
-use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
+use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -281,7 +281,7 @@ impl Caller<'_, '_> {
         };
         // Allow WAITAOF: the command table marks it NOSCRIPT as Redis 7.2 does, but newer servers
         // let scripts call it.
-        if spec.has(Flags::NOSCRIPT) && spec.id != CommandId::Waitaof && !debug() {
+        if spec.has(Flags::NOSCRIPT) && spec.full_name != "waitaof" && !debug() {
             return Err(CommandError::new(
                 "ERR This Redis command is not allowed from script",
             ));
@@ -298,7 +298,7 @@ impl Caller<'_, '_> {
             let user = self.exec.session.identity.user();
             return Err(CommandError::text(format!(
                 "ERR ACL failure in script: {}",
-                denied.message(user, spec)
+                denial_message(denied, user, spec)
             )));
         }
         if self.read_only && spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
@@ -439,7 +439,7 @@ impl Host for Caller<'_, '_> {
             ..
         } = &mut *self.exec;
         core.refresh_users();
-        let allowed = session.identity.check(&core.users, spec, args).is_ok();
+        let allowed = session.identity.authorize(&core.users, spec, args).is_ok();
         Some(allowed && !dispatch::is_restricted(server, spec))
     }
 }

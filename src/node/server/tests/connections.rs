@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use pontoon_engine::command::batch::Event;
-use pontoon_engine::command::table::CommandId;
+use pontoon_engine::command::table::by_name;
 
 use crate::conn::Conn;
 use crate::testing::{self, TestNode, line, run, send};
@@ -106,7 +106,7 @@ fn a_blocked_reply_precedes_pushed_messages() {
         let mut client = node.client();
         send(&mut client, "CLIENT ID\r\nBLPOP k 0\r\n").await;
         let id = line(&mut client).await[1..].parse().unwrap();
-        while node.engine.lock().blocking.get(id).is_none() {
+        while !node.engine.lock().blocking.contains(id) {
             tokio::task::yield_now().await;
         }
 
@@ -556,7 +556,7 @@ fn a_stale_timestamp_does_not_inflate_command_duration() {
         send(&mut client, "NOSUCH\r\nPING\r\n").await;
         assert!(line(&mut client).await.starts_with("-ERR unknown"));
         assert_eq!(line(&mut client).await, "+PONG");
-        let [_, took_us, ..] = node.server.counters.calls.of(CommandId::Ping);
+        let [_, took_us, ..] = node.server.counters.calls.at(by_name(b"ping").unwrap().id);
         assert!(took_us.load(Ordering::SeqCst) < 500_000_000);
     });
 }

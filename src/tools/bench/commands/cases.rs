@@ -71,8 +71,9 @@ impl Case {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_engine::command::handler_of;
+    use pontoon_engine::command::table::{self, Origin};
     use pontoon_engine::command::testing::Shell;
-    use pontoon_engine::command::{handler, table};
     use pontoon_resp::Value;
 
     /// The data commands that have no case, besides the HELP subcommands.
@@ -110,9 +111,10 @@ mod tests {
             run(args);
         }
 
-        let data_commands = table::SPECS
-            .iter()
-            .filter(|spec| handler(spec.id).is_some());
+        // The benchmark compares with Valkey, which lacks the modules and Pontoon's own commands.
+        let data_commands = table::all()
+            .filter(|spec| matches!(spec.origin(), Origin::Redis72 | Origin::Later))
+            .filter(|spec| handler_of(spec).is_some());
         for spec in data_commands.filter(|spec| spec.name() != "help") {
             let name = spec.full_name;
             assert!(

@@ -30,34 +30,6 @@ impl Denied {
         at: 0,
     };
 
-    /// The error message for the client, without the NOPERM prefix.
-    pub fn message(self, user: &[u8], spec: &Spec) -> String {
-        match self.why {
-            Why::Command => format!(
-                "User {} has no permissions to run the '{}' command",
-                String::from_utf8_lossy(user),
-                spec.full_name
-            ),
-            Why::Key => "No permissions to access a key".into(),
-            Why::Channel => "No permissions to access a channel".into(),
-        }
-    }
-
-    /// The message for ACL DRYRUN, which names the key or channel.
-    pub fn details(self, user: &[u8], spec: &Spec, args: &[&[u8]]) -> Vec<u8> {
-        let what = match self.why {
-            Why::Command => return self.message(user, spec).into_bytes(),
-            Why::Key => "key",
-            Why::Channel => "channel",
-        };
-        let mut text = b"User ".to_vec();
-        text.extend_from_slice(user);
-        text.extend_from_slice(b" has no permissions to access the '");
-        text.extend_from_slice(args[self.at]);
-        text.extend_from_slice(format!("' {what}").as_bytes());
-        text
-    }
-
     /// Returns EXEC's error for a queued command that the user has since lost permission to run.
     pub fn in_exec(self) -> String {
         let reason = match self.why {
@@ -69,6 +41,34 @@ impl Denied {
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer allowed for the following reason: {reason}"
         )
     }
+}
+
+/// The error message for the client, without the NOPERM prefix.
+pub fn denial_message(denied: Denied, user: &[u8], spec: &Spec) -> String {
+    match denied.why {
+        Why::Command => format!(
+            "User {} has no permissions to run the '{}' command",
+            String::from_utf8_lossy(user),
+            spec.full_name
+        ),
+        Why::Key => "No permissions to access a key".into(),
+        Why::Channel => "No permissions to access a channel".into(),
+    }
+}
+
+/// The message for ACL DRYRUN, which names the key or channel.
+pub fn denial_details(denied: Denied, user: &[u8], spec: &Spec, args: &[&[u8]]) -> Vec<u8> {
+    let what = match denied.why {
+        Why::Command => return denial_message(denied, user, spec).into_bytes(),
+        Why::Key => "key",
+        Why::Channel => "channel",
+    };
+    let mut text = b"User ".to_vec();
+    text.extend_from_slice(user);
+    text.extend_from_slice(b" has no permissions to access the '");
+    text.extend_from_slice(args[denied.at]);
+    text.extend_from_slice(format!("' {what}").as_bytes());
+    text
 }
 
 /// Maps the flags of a key specification (`table::key`) to the permissions that they require.
@@ -122,7 +122,7 @@ impl Selector {
     }
 
     fn check(&self, spec: &Spec, args: &[&[u8]], keys: &mut Option<Keys>) -> Result<(), Denied> {
-        if !self.allows_command(spec, args) {
+        if !self.permits(spec, args) {
             return Err(Denied::COMMAND);
         }
 
@@ -139,7 +139,7 @@ impl Selector {
         }
 
         if !self.all_channels
-            && let Some(channels) = table::channels(spec.id, args)
+            && let Some(channels) = table::channels(spec, args)
             && !channels.unsubscribes
         {
             for at in channels.at {
@@ -155,23 +155,23 @@ impl Selector {
     }
 }
 
-impl User {
-    /// Checks that at least one of the user's selectors allows the request.
-    pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
-        let mut keys = None;
-        let mut worst = Denied::COMMAND;
-        for selector in &self.selectors {
-            match selector.check(spec, args, &mut keys) {
-                Ok(()) => return Ok(()),
-                Err(denied) => worst = worst.max(denied),
-            }
+/// Checks that at least one of the user's selectors allows the request.
+pub fn check_request(user: &User, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
+    let mut keys = None;
+    let mut worst = Denied::COMMAND;
+    for selector in &user.selectors {
+        match selector.check(spec, args, &mut keys) {
+            Ok(()) => return Ok(()),
+            Err(denied) => worst = worst.max(denied),
         }
-        Err(worst)
     }
+    Err(worst)
+}
 
+impl User {
     /// Whether a selector both allows the request and can read every key, as SORT's BY and GET
     /// require.
-    pub fn reads_all_keys(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+    pub(crate) fn can_read_all_keys(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         let mut keys = None;
         self.selectors.iter().any(|s| {
             let all = s
@@ -196,7 +196,7 @@ impl User {
             let mut patterns = selector.patterns.iter();
             let is_covered = selector.all_keys
                 || patterns.any(|p| p.access & wanted == wanted && covers(&p.pattern, prefix));
-            is_covered && selector.allows_command(spec, args)
+            is_covered && selector.permits(spec, args)
         })
     }
 

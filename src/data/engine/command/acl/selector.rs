@@ -6,9 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_keyspace::mutation::version;
-
-use crate::command::table::{self, Categories, MODULES, ROWS, Spec, row};
+use crate::command::table::{self, COUNT, Categories, MODULES, Spec};
 
 use super::{RuleError, has_spaces, is};
 
@@ -22,7 +20,7 @@ pub struct KeyPattern {
 pub(super) const READ: u8 = 1;
 pub(super) const WRITE: u8 = 2;
 
-const BITMAP_WORDS: usize = ROWS.div_ceil(64);
+const BITMAP_WORDS: usize = COUNT.div_ceil(64);
 
 /// One set of ACL permissions on commands, keys and channels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,9 +31,9 @@ pub struct Selector {
     pub all_commands: bool,
     /// Whether the rules start with `+@all`, which also allows commands added in later versions.
     from_all: bool,
-    /// A bitmap of the allowed commands, indexed by [`row`].
+    /// A bitmap of the allowed commands, indexed by ID.
     allowed: [u64; BITMAP_WORDS],
-    /// Maps the row of an otherwise denied command to the first arguments with which it is allowed,
+    /// Maps the ID of an otherwise denied command to the first arguments with which it is allowed,
     /// as set by a rule such as `+select|0`.
     first_args: BTreeMap<usize, BTreeSet<Vec<u8>>>,
     pub patterns: Vec<KeyPattern>,
@@ -96,8 +94,7 @@ impl Selector {
                 let bits = Categories::by_name(category).ok_or(RuleError::UnknownCommand)?;
                 let allow = *sign == b'+';
                 self.record_rule(&rule[1..], allow);
-                let specs = table::all().chain([&table::CLIENT_DURABILITY]);
-                for spec in specs.filter(|s| s.categories.contains(bits)) {
+                for spec in table::all().filter(|s| s.categories.contains(bits)) {
                     self.set_command(spec, allow);
                 }
             }
@@ -198,7 +195,7 @@ impl Selector {
         }
 
         if command.subcommands().is_empty() {
-            let existing = self.first_args.entry(row(command)).or_default();
+            let existing = self.first_args.entry(command.id.index()).or_default();
             existing.insert(first_arg.to_ascii_lowercase());
         } else {
             let spec = table::by_full_name(name).ok_or(RuleError::UnknownCommand)?;
@@ -209,8 +206,8 @@ impl Selector {
     }
 
     fn set_bit(&mut self, spec: &Spec, allow: bool) {
-        let word = row(spec) / 64;
-        let bit = 1 << (row(spec) % 64);
+        let word = spec.id.index() / 64;
+        let bit = 1 << (spec.id.index() % 64);
         if allow {
             self.allowed[word] |= bit;
             // `+@all -get +get` is stored as `+@all +get`, which parses with `all_commands` set.
@@ -225,7 +222,7 @@ impl Selector {
     /// Allows or denies a command and all its subcommands.
     fn set_command(&mut self, spec: &Spec, allow: bool) {
         self.set_bit(spec, allow);
-        self.first_args.remove(&row(spec));
+        self.first_args.remove(&spec.id.index());
         for sub in spec.subcommands() {
             self.set_bit(sub, allow);
         }
@@ -242,18 +239,18 @@ impl Selector {
     }
 
     /// Whether a command is allowed with these arguments, ignoring key and channel permissions.
-    pub fn allows_command(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+    pub(crate) fn permits(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         if self.all_commands || spec.has(table::Flags::NO_AUTH) {
             return true;
         }
 
-        let id = row(spec);
+        let id = spec.id.index();
         if self.allowed[id / 64] & (1 << (id % 64)) != 0 {
             return true;
         }
 
         let first = args.get(if spec.container.is_some() { 2 } else { 1 });
-        match (first, self.first_args.get(&row(spec))) {
+        match (first, self.first_args.get(&id)) {
             (Some(first), Some(existing)) => existing.contains(&first.to_ascii_lowercase()),
             _ => false,
         }
@@ -262,13 +259,12 @@ impl Selector {
     /// Returns the lowest cluster version whose nodes know every command that this selector's ACL
     /// rules name.
     pub fn cluster_version(&self) -> u32 {
-        let names_module = self.rules.iter().any(|(_, rule)| {
-            let category = rule.strip_prefix(b"@").and_then(Categories::by_name);
-            MODULES
-                .iter()
-                .any(|module| Some(module.category) == category)
+        let categories = self.rules.iter().filter_map(|(_, rule)| {
+            let category = Categories::by_name(rule.strip_prefix(b"@")?)?;
+            let module = MODULES.iter().find(|module| module.category == category)?;
+            Some(module.cluster_version)
         });
-        let by_category = if names_module { version::MODULES } else { 1 };
+        let by_category = categories.max().unwrap_or(1);
 
         let named = self.rules.iter().filter_map(|(_, rule)| {
             // A rule may also be `command|first-argument`, or a category.

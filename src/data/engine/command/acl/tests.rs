@@ -30,7 +30,7 @@ fn describe(rules: &str) -> String {
 fn is_allowed(user: &User, request: &str) -> bool {
     let args = words(request);
     let spec = table::resolve(&args).expect("a command");
-    user.check(spec, &args).is_ok()
+    check_request(user, spec, &args).is_ok()
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn selectors_are_not_mixed() {
 
     let args = words("get b");
     let spec = table::resolve(&args).unwrap();
-    let denied = u.check(spec, &args).unwrap_err();
+    let denied = check_request(&u, spec, &args).unwrap_err();
     assert_eq!(
         denied,
         Denied {
@@ -196,10 +196,13 @@ fn selectors_are_not_mixed() {
         }
     );
     assert_eq!(
-        denied.details(b"u", spec, &args),
+        denial_details(denied, b"u", spec, &args),
         b"User u has no permissions to access the 'b' key"
     );
-    assert_eq!(denied.message(b"u", spec), "No permissions to access a key");
+    assert_eq!(
+        denial_message(denied, b"u", spec),
+        "No permissions to access a key"
+    );
 }
 
 #[test]

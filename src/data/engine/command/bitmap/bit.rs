@@ -6,6 +6,20 @@ use pontoon_resp::number;
 use super::super::settings::notify;
 use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx};
+use crate::command::table::{Command, command};
+
+pub(super) const SETBIT: Command = command! {
+    name: "setbit",
+    summary: "Writes one bit of a string.",
+    arguments: "key offset value:integer",
+    arity: 4,
+    group: Bitmap,
+    since: "2.2.0",
+    flags: WRITE | DENYOOM,
+    categories: BITMAP,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: setbit,
+};
 
 /// SETBIT key offset bit. Replies with the previous bit.
 pub(super) fn setbit(
@@ -35,7 +49,19 @@ pub(super) fn setbit(
     Ok(())
 }
 
-/// GETBIT key offset
+pub(super) const GETBIT: Command = command! {
+    name: "getbit",
+    summary: "Reads one bit of a string.",
+    arguments: "key offset",
+    arity: 3,
+    group: Bitmap,
+    since: "2.2.0",
+    flags: READONLY | FAST,
+    categories: BITMAP,
+    keys: [one(1, RO | ACCESS)],
+    run: getbit,
+};
+
 pub(super) fn getbit(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

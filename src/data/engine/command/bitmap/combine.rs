@@ -7,6 +7,7 @@ use pontoon_resp::ReplyBuffer;
 use super::super::args::is;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx};
+use crate::command::table::{Command, command};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Op {
@@ -27,6 +28,19 @@ enum Op {
 /// Number of bytes that BITOP ONE combines at a time. Working in blocks avoids a second buffer as
 /// large as the result.
 const BLOCK_LEN: usize = 4096;
+
+pub(super) const BITOP: Command = command! {
+    name: "bitop",
+    summary: "Combines strings bit by bit and stores the result.",
+    arguments: "(AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destkey key...",
+    arity: -4,
+    group: Bitmap,
+    since: "2.6.0",
+    flags: WRITE | DENYOOM,
+    categories: BITMAP,
+    keys: [one(2, OW | UPDATE), range(3, -1, 1, RO | ACCESS)],
+    run: bitop,
+};
 
 /// BITOP operation destination key [key ...]. Replies with the result's length in bytes.
 pub(crate) fn bitop(

@@ -7,8 +7,21 @@ use pontoon_resp::ReplyBuffer;
 use super::super::args::{int, is};
 use super::super::string::byte_range;
 use super::super::{Args, CommandError, Ctx};
+use crate::command::table::{Command, command};
 
-/// BITCOUNT key [start end [BYTE | BIT]]
+pub(super) const BITCOUNT: Command = command! {
+    name: "bitcount",
+    summary: "Counts the bits that are 1 in a string.",
+    arguments: "key [start end [BYTE | BIT]]",
+    arity: -2,
+    group: Bitmap,
+    since: "2.6.0",
+    flags: READONLY,
+    categories: BITMAP,
+    keys: [one(1, RO | ACCESS)],
+    run: bitcount,
+};
+
 pub(super) fn bitcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -39,7 +52,19 @@ pub(super) fn bitcount(
     Ok(())
 }
 
-/// BITPOS key bit [start [end [BYTE | BIT]]]
+pub(super) const BITPOS: Command = command! {
+    name: "bitpos",
+    summary: "Finds the first bit that is 0, or the first that is 1.",
+    arguments: "key bit [start [end [BYTE | BIT]]]",
+    arity: -3,
+    group: Bitmap,
+    since: "2.8.7",
+    flags: READONLY,
+    categories: BITMAP,
+    keys: [one(1, RO | ACCESS)],
+    run: bitpos,
+};
+
 pub(super) fn bitpos(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -13,6 +13,7 @@ use super::super::settings::notify;
 use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::bit::field_offset;
+use crate::command::table::{Command, Key, Keys, command, key};
 
 /// Changed bytes that are at most this many bytes apart are written by a single mutation. Merging
 /// them pays off because each mutation rewrites a much larger RocksDB row, and one BITFIELD can
@@ -54,8 +55,26 @@ struct Field {
     offset: u64,
 }
 
-/// BITFIELD key [GET type offset | SET type offset value | INCRBY type offset increment
-/// | OVERFLOW WRAP | SAT | FAIL] ...
+pub(super) const BITFIELD: Command = command! {
+    name: "bitfield",
+    summary: "Reads and changes integers of any width inside a string.",
+    arguments: "key [GET (encoding offset) | [OVERFLOW (WRAP | SAT \
+        | FAIL)] (SET (encoding offset value:integer) | INCRBY (encoding offset increment))]...",
+    arity: -2,
+    group: Bitmap,
+    since: "3.2.0",
+    flags: WRITE | DENYOOM,
+    categories: BITMAP,
+    keys: [
+        with_notes(
+            one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS),
+            "Depending on its operations it reads or writes the key",
+        ),
+    ],
+    find_keys: bitfield_keys,
+    run: bitfield,
+};
+
 pub(crate) fn bitfield(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -69,7 +88,45 @@ pub(crate) fn bitfield(
     }
 }
 
-/// BITFIELD_RO key [GET type offset ...]
+fn bitfield_keys(args: Args<'_>, keys: &mut Keys) {
+    let flags = if bitfield_writes(args) {
+        key::RW | key::ACCESS | key::UPDATE
+    } else {
+        key::RO | key::ACCESS
+    };
+    keys.push(Key { at: 1, flags });
+}
+
+/// Whether a BITFIELD request may write. Anything other than GET and OVERFLOW counts as a write,
+/// including a syntax error.
+fn bitfield_writes(args: Args<'_>) -> bool {
+    let mut at = 2;
+    while at < args.len() {
+        let left = args.len() - at - 1;
+        if args[at].eq_ignore_ascii_case(b"get") && left >= 2 {
+            at += 3;
+        } else if args[at].eq_ignore_ascii_case(b"overflow") && left >= 1 {
+            at += 2;
+        } else {
+            return true;
+        }
+    }
+    false
+}
+
+pub(super) const BITFIELD_RO: Command = command! {
+    name: "bitfield_ro",
+    summary: "Reads integers of any width inside a string.",
+    arguments: "key [GET (encoding offset)]...",
+    arity: -2,
+    group: Bitmap,
+    since: "6.0.0",
+    flags: READONLY | FAST,
+    categories: BITMAP,
+    keys: [one(1, RO | ACCESS)],
+    run: bitfield_ro,
+};
+
 pub(crate) fn bitfield_ro(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -5,8 +5,21 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx};
 use crate::indexes;
+
+pub(super) const DBSIZE: Command = command! {
+    name: "dbsize",
+    summary: "Counts the keys in the selected database.",
+    arity: 1,
+    group: Server,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    tips: [ALL_SHARDS, AGG_SUM],
+    run: dbsize,
+};
 
 pub(super) fn dbsize(
     ctx: &mut Ctx<'_>,
@@ -35,6 +48,19 @@ fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
     ctx.apply(Mutation::FlushDb { db })
 }
 
+pub(super) const FLUSHDB: Command = command! {
+    name: "flushdb",
+    summary: "Deletes the keys of the selected database.",
+    arguments: "[ASYNC | SYNC]",
+    arity: -1,
+    group: Server,
+    since: "1.0.0",
+    flags: WRITE,
+    categories: DANGEROUS | KEYSPACE,
+    tips: [ALL_SHARDS, ALL_SUCCEEDED],
+    run: flushdb,
+};
+
 pub(super) fn flushdb(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -51,6 +77,19 @@ pub(super) fn flushdb(
     Ok(())
 }
 
+pub(super) const FLUSHALL: Command = command! {
+    name: "flushall",
+    summary: "Deletes the keys of all databases.",
+    arguments: "[ASYNC | SYNC]",
+    arity: -1,
+    group: Server,
+    since: "1.0.0",
+    flags: WRITE,
+    categories: DANGEROUS | KEYSPACE,
+    tips: [ALL_SHARDS, ALL_SUCCEEDED],
+    run: flushall,
+};
+
 pub(super) fn flushall(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -66,6 +105,19 @@ pub(super) fn flushall(
     out.ok();
     Ok(())
 }
+
+pub(super) const SWAPDB: Command = command! {
+    name: "swapdb",
+    summary: "Exchanges the contents of two databases.",
+    arguments: "index1 index2",
+    arity: 3,
+    group: Server,
+    since: "4.0.0",
+    flags: WRITE | FAST,
+    categories: DANGEROUS | KEYSPACE,
+    properties: KEEPS_MEMORY,
+    run: swapdb,
+};
 
 pub(super) fn swapdb(
     ctx: &mut Ctx<'_>,

@@ -16,6 +16,7 @@ use pontoon_resp::ReplyBuffer;
 use crate::command::args as arg;
 use crate::command::hash::LiveHash;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 const BUSY_KEY: CommandError = CommandError::new("BUSYKEY Target key name already exists.");
@@ -46,6 +47,20 @@ fn fits_dump(entry: &Entry, offset: ClockOffset) -> bool {
     let scratch_len = rdb::module::scratch_len(value);
     pontoon_common::memory::fits_scratch(scratch_len + copies * entry.bytes() as usize)
 }
+
+pub(super) const DUMP: Command = command! {
+    name: "dump",
+    summary: "Serializes a value for RESTORE.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "2.6.0",
+    flags: READONLY,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: dump,
+};
 
 pub(super) fn dump(
     ctx: &mut Ctx<'_>,
@@ -126,6 +141,32 @@ pub fn used(
         ctx.ks.update_access(db, key, |word| *word = access);
     }
 }
+
+pub(super) const RESTORE: Command = command! {
+    name: "restore",
+    summary: "Creates a key from a value that DUMP serialized.",
+    arguments: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+    arity: -4,
+    group: Generic,
+    since: "2.6.0",
+    flags: WRITE | DENYOOM,
+    categories: DANGEROUS | KEYSPACE,
+    keys: [one(1, OW | UPDATE)],
+    run: restore,
+};
+
+pub(super) const RESTORE_ASKING: Command = command! {
+    name: "restore-asking",
+    summary: "Like RESTORE, for a slot that is being imported.",
+    arguments: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+    arity: -4,
+    group: Server,
+    since: "3.0.0",
+    flags: WRITE | DENYOOM | ASKING | SYSCMD,
+    categories: DANGEROUS | KEYSPACE,
+    keys: [one(1, OW | UPDATE)],
+    run: restore,
+};
 
 pub(super) fn restore(
     ctx: &mut Ctx<'_>,

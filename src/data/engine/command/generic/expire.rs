@@ -7,6 +7,7 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, quoted};
 
 /// The condition under which an expiry time is set: NX, XX, GT or LT.
@@ -112,6 +113,19 @@ fn set_expiry(
     Ok(())
 }
 
+pub(super) const EXPIRE: Command = command! {
+    name: "expire",
+    summary: "Makes a key expire after a number of seconds.",
+    arguments: "key seconds [NX | XX | GT | LT]",
+    arity: -3,
+    group: Generic,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RW | UPDATE)],
+    run: expire,
+};
+
 pub(super) fn expire(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -120,6 +134,19 @@ pub(super) fn expire(
     let now = ctx.clock_offset().to_cluster(ctx.now);
     set_expiry(ctx, args, out, now, 1000)
 }
+
+pub(super) const PEXPIRE: Command = command! {
+    name: "pexpire",
+    summary: "Makes a key expire after a number of milliseconds.",
+    arguments: "key milliseconds [NX | XX | GT | LT]",
+    arity: -3,
+    group: Generic,
+    since: "2.6.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RW | UPDATE)],
+    run: pexpire,
+};
 
 pub(super) fn pexpire(
     ctx: &mut Ctx<'_>,
@@ -130,6 +157,19 @@ pub(super) fn pexpire(
     set_expiry(ctx, args, out, now, 1)
 }
 
+pub(super) const EXPIREAT: Command = command! {
+    name: "expireat",
+    summary: "Makes a key expire at a Unix time in seconds.",
+    arguments: "key unix-time-seconds [NX | XX | GT | LT]",
+    arity: -3,
+    group: Generic,
+    since: "1.2.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RW | UPDATE)],
+    run: expireat,
+};
+
 pub(super) fn expireat(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -137,6 +177,19 @@ pub(super) fn expireat(
 ) -> Result<(), CommandError> {
     set_expiry(ctx, args, out, 0, 1000)
 }
+
+pub(super) const PEXPIREAT: Command = command! {
+    name: "pexpireat",
+    summary: "Makes a key expire at a Unix time in milliseconds.",
+    arguments: "key unix-time-milliseconds [NX | XX | GT | LT]",
+    arity: -3,
+    group: Generic,
+    since: "2.6.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RW | UPDATE)],
+    run: pexpireat,
+};
 
 pub(super) fn pexpireat(
     ctx: &mut Ctx<'_>,
@@ -164,6 +217,20 @@ fn reply_expiry(
     Ok(())
 }
 
+pub(super) const TTL: Command = command! {
+    name: "ttl",
+    summary: "Returns a key's remaining time to live in seconds.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: ttl,
+};
+
 pub(super) fn ttl(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -174,6 +241,20 @@ pub(super) fn ttl(
     })
 }
 
+pub(super) const PTTL: Command = command! {
+    name: "pttl",
+    summary: "Returns a key's remaining time to live in milliseconds.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "2.6.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: pttl,
+};
+
 pub(super) fn pttl(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -181,6 +262,19 @@ pub(super) fn pttl(
 ) -> Result<(), CommandError> {
     reply_expiry(ctx, args, out, |at, now| at.saturating_sub(now))
 }
+
+pub(super) const EXPIRETIME: Command = command! {
+    name: "expiretime",
+    summary: "Returns when a key expires, as a Unix time in seconds.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "7.0.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RO | ACCESS)],
+    run: expiretime,
+};
 
 pub(super) fn expiretime(
     ctx: &mut Ctx<'_>,
@@ -190,6 +284,19 @@ pub(super) fn expiretime(
     reply_expiry(ctx, args, out, |at, _| (at + 500) / 1000)
 }
 
+pub(super) const PEXPIRETIME: Command = command! {
+    name: "pexpiretime",
+    summary: "Returns when a key expires, as a Unix time in milliseconds.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "7.0.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RO | ACCESS)],
+    run: pexpiretime,
+};
+
 pub(super) fn pexpiretime(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -197,6 +304,19 @@ pub(super) fn pexpiretime(
 ) -> Result<(), CommandError> {
     reply_expiry(ctx, args, out, |at, _| at)
 }
+
+pub(super) const PERSIST: Command = command! {
+    name: "persist",
+    summary: "Removes a key's expiry.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "2.2.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RW | UPDATE)],
+    run: persist,
+};
 
 pub(super) fn persist(
     ctx: &mut Ctx<'_>,

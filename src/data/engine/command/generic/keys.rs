@@ -4,7 +4,36 @@ use pontoon_keyspace::evict;
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx};
+
+pub(super) const DEL: Command = command! {
+    name: "del",
+    summary: "Deletes keys.",
+    arguments: "key...",
+    arity: -2,
+    group: Generic,
+    since: "1.0.0",
+    flags: WRITE,
+    categories: KEYSPACE,
+    tips: [MULTI_SHARD, AGG_SUM],
+    keys: [range(1, -1, 1, RM | DELETE)],
+    run: del,
+};
+
+pub(super) const UNLINK: Command = command! {
+    name: "unlink",
+    summary: "Deletes keys and frees their memory in the background.",
+    arguments: "key...",
+    arity: -2,
+    group: Generic,
+    since: "4.0.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    tips: [MULTI_SHARD, AGG_SUM],
+    keys: [range(1, -1, 1, RM | DELETE)],
+    run: del,
+};
 
 /// Handles both DEL and UNLINK. Either command frees large values in the background.
 pub(super) fn del(
@@ -27,6 +56,20 @@ pub(super) fn del(
     Ok(())
 }
 
+pub(super) const EXISTS: Command = command! {
+    name: "exists",
+    summary: "Counts how many of the given keys exist.",
+    arguments: "key...",
+    arity: -2,
+    group: Generic,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    tips: [MULTI_SHARD, AGG_SUM],
+    keys: [range(1, -1, 1, RO)],
+    run: exists,
+};
+
 pub(super) fn exists(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -39,6 +82,20 @@ pub(super) fn exists(
     out.int(found);
     Ok(())
 }
+
+pub(super) const TOUCH: Command = command! {
+    name: "touch",
+    summary: "Updates the last access time of keys.",
+    arguments: "key...",
+    arity: -2,
+    group: Generic,
+    since: "3.2.1",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    tips: [MULTI_SHARD, AGG_SUM],
+    keys: [range(1, -1, 1, RO)],
+    run: touch,
+};
 
 pub(super) fn touch(
     ctx: &mut Ctx<'_>,
@@ -55,6 +112,19 @@ pub(super) fn touch(
     out.int(found);
     Ok(())
 }
+
+pub(super) const TYPE: Command = command! {
+    name: "type",
+    summary: "Returns the data type of a key's value.",
+    arguments: "key",
+    arity: 2,
+    group: Generic,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: KEYSPACE,
+    keys: [one(1, RO)],
+    run: key_type,
+};
 
 pub(super) fn key_type(
     ctx: &mut Ctx<'_>,

@@ -3,6 +3,7 @@
 use pontoon_keyspace::{Entry, Value, evict};
 use pontoon_resp::ReplyBuffer;
 
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, help};
 
 /// Looks up a key. Counts a hit or miss, but records no access and raises no `keymiss` event.
@@ -17,6 +18,28 @@ fn inspect<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<&'a Entry> {
     }
     ctx.peek(db, key)
 }
+
+pub(super) const OBJECT: Command = command! {
+    name: "object",
+    summary: "Reports how a value is stored.",
+    arity: -2,
+    group: Generic,
+    since: "2.2.3",
+};
+
+pub(super) const OBJECT_ENCODING: Command = command! {
+    name: "object|encoding",
+    summary: "Shows how a value is encoded in memory.",
+    arguments: "key",
+    arity: 3,
+    group: Generic,
+    since: "2.2.3",
+    flags: READONLY,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(2, RO)],
+    run: encoding,
+};
 
 pub(super) fn encoding(
     ctx: &mut Ctx<'_>,
@@ -37,6 +60,20 @@ const LFU: CommandError = CommandError::new(
     "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
+pub(super) const OBJECT_FREQ: Command = command! {
+    name: "object|freq",
+    summary: "Estimates how often a key is used.",
+    arguments: "key",
+    arity: 3,
+    group: Generic,
+    since: "4.0.0",
+    flags: READONLY,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(2, RO)],
+    run: freq,
+};
+
 pub(super) fn freq(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -52,6 +89,20 @@ pub(super) fn freq(
     Ok(())
 }
 
+pub(super) const OBJECT_IDLETIME: Command = command! {
+    name: "object|idletime",
+    summary: "Returns the seconds since a key was last used.",
+    arguments: "key",
+    arity: 3,
+    group: Generic,
+    since: "2.2.3",
+    flags: READONLY,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(2, RO)],
+    run: idletime,
+};
+
 pub(super) fn idletime(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -66,6 +117,20 @@ pub(super) fn idletime(
     }
     Ok(())
 }
+
+pub(super) const OBJECT_REFCOUNT: Command = command! {
+    name: "object|refcount",
+    summary: "Shows a value's reference count.",
+    arguments: "key",
+    arity: 3,
+    group: Generic,
+    since: "2.2.3",
+    flags: READONLY,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(2, RO)],
+    run: refcount,
+};
 
 /// OBJECT REFCOUNT. Pontoon does not share values, but imitates Redis: small integers report the
 /// maximum count, unless maxmemory is set and the eviction policy tracks accesses.
@@ -91,6 +156,18 @@ pub(super) fn refcount(
     Ok(())
 }
 
+pub(super) const MEMORY_USAGE: Command = command! {
+    name: "memory|usage",
+    summary: "Estimates the bytes used by a key and its value.",
+    arguments: "key [SAMPLES count]",
+    arity: -3,
+    group: Server,
+    since: "4.0.0",
+    flags: READONLY,
+    keys: [one(2, RO)],
+    run: memory_usage,
+};
+
 /// MEMORY USAGE. The SAMPLES option is validated and ignored, because sizes are maintained
 /// incrementally.
 pub(super) fn memory_usage(
@@ -113,6 +190,17 @@ pub(super) fn memory_usage(
     }
     Ok(())
 }
+
+pub(super) const OBJECT_HELP: Command = command! {
+    name: "object|help",
+    summary: "Lists the subcommands of OBJECT.",
+    arity: 2,
+    group: Generic,
+    since: "6.2.0",
+    flags: LOADING | STALE,
+    categories: KEYSPACE,
+    run: help,
+};
 
 pub(super) fn help(
     _: &mut Ctx<'_>,

@@ -5,7 +5,22 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
+
+pub(super) const RENAME: Command = command! {
+    name: "rename",
+    summary: "Renames a key, overwriting any key with the new name.",
+    arguments: "key newkey",
+    arity: 3,
+    group: Generic,
+    since: "1.0.0",
+    flags: WRITE,
+    categories: KEYSPACE,
+    properties: KEEPS_MEMORY,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, OW | UPDATE)],
+    run: rename,
+};
 
 pub(super) fn rename(
     ctx: &mut Ctx<'_>,
@@ -16,6 +31,20 @@ pub(super) fn rename(
     out.ok();
     Ok(())
 }
+
+pub(super) const RENAMENX: Command = command! {
+    name: "renamenx",
+    summary: "Renames a key unless the new name exists.",
+    arguments: "key newkey",
+    arity: 3,
+    group: Generic,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    properties: KEEPS_MEMORY,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, OW | INSERT)],
+    run: renamenx,
+};
 
 pub(super) fn renamenx(
     ctx: &mut Ctx<'_>,
@@ -54,6 +83,19 @@ fn rename_key(
     ctx.notify(notify::GENERIC, "rename_to", to);
     Ok(true)
 }
+
+pub(super) const COPY: Command = command! {
+    name: "copy",
+    summary: "Copies a value to another key.",
+    arguments: "source destination [DB destination-db] [REPLACE]",
+    arity: -3,
+    group: Generic,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM,
+    categories: KEYSPACE,
+    keys: [one(1, RO | ACCESS), one(2, OW | UPDATE)],
+    run: copy,
+};
 
 pub(super) fn copy(
     ctx: &mut Ctx<'_>,
@@ -94,6 +136,20 @@ pub(super) fn copy(
     out.int(1);
     Ok(())
 }
+
+pub(super) const MOVE: Command = command! {
+    name: "move",
+    summary: "Moves a key to a different database.",
+    arguments: "key db",
+    arity: 3,
+    group: Generic,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: KEYSPACE,
+    properties: KEEPS_MEMORY,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: move_key,
+};
 
 pub(super) fn move_key(
     ctx: &mut Ctx<'_>,

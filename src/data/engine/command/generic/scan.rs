@@ -6,7 +6,21 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
 use crate::command::scan::{self, ScanArgs};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
+
+pub(super) const KEYS: Command = command! {
+    name: "keys",
+    summary: "Lists all keys that match a pattern, in one reply.",
+    arguments: "pattern",
+    arity: 2,
+    group: Generic,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: DANGEROUS | KEYSPACE,
+    tips: [ALL_SHARDS, NONDETERMINISTIC_OUTPUT_ORDER],
+    run: keys,
+};
 
 pub(super) fn keys(
     ctx: &mut Ctx<'_>,
@@ -38,6 +52,19 @@ pub(super) fn keys(
     out.end_array(header, found);
     Ok(())
 }
+
+pub(super) const SCAN: Command = command! {
+    name: "scan",
+    summary: "Scans the keys of a database with a cursor.",
+    arguments: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+    arity: -2,
+    group: Generic,
+    since: "2.8.0",
+    flags: READONLY | TOUCHES_ARBITRARY_KEYS,
+    categories: KEYSPACE,
+    tips: [NONDETERMINISTIC_OUTPUT, REQUEST_SPECIAL, RESPONSE_SPECIAL],
+    run: scan,
+};
 
 pub(super) fn scan(
     ctx: &mut Ctx<'_>,
@@ -93,6 +120,18 @@ pub(super) fn scan(
 /// Number of random keys that RANDOMKEY draws before it may return an expired one. This bounds the
 /// loop when expired keys cannot be deleted, as on a standby or during CLIENT PAUSE.
 const DRAWS_MAX: usize = 100;
+
+pub(super) const RANDOMKEY: Command = command! {
+    name: "randomkey",
+    summary: "Picks a random key.",
+    arity: 1,
+    group: Generic,
+    since: "1.0.0",
+    flags: READONLY | TOUCHES_ARBITRARY_KEYS,
+    categories: KEYSPACE,
+    tips: [ALL_SHARDS, RESPONSE_SPECIAL, NONDETERMINISTIC_OUTPUT],
+    run: randomkey,
+};
 
 pub(super) fn randomkey(
     ctx: &mut Ctx<'_>,

@@ -15,12 +15,12 @@ use pontoon_keyspace::{KeyRef, Value};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
-use crate::command::args as arg;
+use crate::command::args::{self as arg, is};
 use crate::command::ctx::as_hash;
 use crate::command::hash::LiveHash;
 use crate::command::scratch;
 use crate::command::settings::notify;
-use crate::command::table;
+use crate::command::table::{self, Command, Key, Keys, command, key};
 use crate::command::{Args, CommandError, Ctx, Cursor, REPLY_TOO_LONG};
 
 const NOT_NUMBERS: CommandError =
@@ -106,6 +106,31 @@ enum Weight<'a> {
 /// An element's weight and index.
 type Weighted<'a> = (Weight<'a>, usize);
 
+pub(super) const SORT: Command = command! {
+    name: "sort",
+    summary: "Sorts the elements of a collection, and returns or stores them.",
+    arguments: "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC | DESC] [ALPHA] \
+        [STORE destination]",
+    arity: -2,
+    group: Generic,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM,
+    categories: DANGEROUS | LIST | SET | SORTED_SET,
+    keys: [
+        one(1, RO | ACCESS),
+        with_notes(
+            unknown(RO | ACCESS),
+            "Keys of BY and GET: their names come from the elements that are sorted",
+        ),
+        with_notes(
+            unknown(OW | UPDATE),
+            "The key of STORE, which may stand anywhere among the options",
+        ),
+    ],
+    find_keys: sort_keys,
+    run: sort,
+};
+
 pub(super) fn sort(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -113,6 +138,47 @@ pub(super) fn sort(
 ) -> Result<(), CommandError> {
     run(ctx, args, out, true)
 }
+
+fn sort_keys(args: Args<'_>, keys: &mut Keys) {
+    sort_ro_keys(args, keys);
+
+    let mut store = None;
+    let mut at = 2;
+    while let Some(option) = args.get(at) {
+        if is(option, "store") && at + 1 < args.len() {
+            // The last STORE wins. Its key is skipped below, because it may look like an option.
+            store = Some(at + 1);
+        }
+        at += match () {
+            () if is(option, "limit") => 3,
+            () if is(option, "get") || is(option, "by") || is(option, "store") => 2,
+            () => 1,
+        };
+    }
+
+    let flags = key::OW | key::UPDATE;
+    keys.extend(store.map(|at| Key { at, flags }));
+}
+
+pub(super) const SORT_RO: Command = command! {
+    name: "sort_ro",
+    summary: "Sorts the elements of a collection and returns them.",
+    arguments: "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC | DESC] [ALPHA]",
+    arity: -2,
+    group: Generic,
+    since: "7.0.0",
+    flags: READONLY,
+    categories: DANGEROUS | LIST | SET | SORTED_SET,
+    keys: [
+        one(1, RO | ACCESS),
+        with_notes(
+            unknown(RO | ACCESS),
+            "Keys of BY and GET: their names come from the elements that are sorted",
+        ),
+    ],
+    find_keys: sort_ro_keys,
+    run: sort_ro,
+};
 
 pub(super) fn sort_ro(
     ctx: &mut Ctx<'_>,
@@ -122,12 +188,17 @@ pub(super) fn sort_ro(
     run(ctx, args, out, false)
 }
 
+fn sort_ro_keys(_: Args<'_>, keys: &mut Keys) {
+    let flags = key::RO | key::ACCESS;
+    keys.push(Key { at: 1, flags });
+}
+
 /// Whether the user may read every key. BY and GET require this, because they derive key names from
 /// the data.
 fn reads_all_keys(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
-    ctx.user
-        .as_ref()
-        .is_none_or(|user| table::resolve(args).is_ok_and(|spec| user.reads_all_keys(spec, args)))
+    ctx.user.as_ref().is_none_or(|user| {
+        table::resolve(args).is_ok_and(|spec| user.can_read_all_keys(spec, args))
+    })
 }
 
 fn run(

@@ -11,7 +11,9 @@ use super::cell::{Cell, Position};
 use super::polygon::Polygon;
 use super::shape::{Shape, Size};
 use super::{MISSING_MEMBER, parse_position, position, unit, write_distance};
+use crate::command::args::is;
 use crate::command::scratch;
+use crate::command::table::{Command, Key, Keys, command, key};
 use crate::command::zset::replace;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
@@ -78,6 +80,104 @@ struct Match<'z> {
     metres: f64,
 }
 
+pub(super) const GEORADIUS: Command = command! {
+    name: "georadius",
+    summary: "Finds members within a radius of a point. Deprecated: use GEOSEARCH or \
+        GEOSEARCHSTORE.",
+    arguments: "key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
+        [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+    arity: -6,
+    group: Geo,
+    since: "3.2.0",
+    flags: WRITE | DENYOOM | DEPRECATED,
+    categories: GEO,
+    keys: [
+        one(1, RO | ACCESS),
+        after("STORE", 6, 0, 0, OW | UPDATE),
+        after("STOREDIST", 6, 0, 0, OW | UPDATE),
+    ],
+    find_keys: georadius_keys,
+    run: |ctx, args, out| search(ctx, args, out, Form::Radius { read_only: false }),
+};
+
+pub(super) const GEORADIUS_RO: Command = command! {
+    name: "georadius_ro",
+    summary: "Finds members within a radius of a point. Deprecated: use GEOSEARCH.",
+    arguments: "key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
+        [COUNT count [ANY]] [ASC | DESC]",
+    arity: -6,
+    group: Geo,
+    since: "3.2.10",
+    flags: READONLY | DEPRECATED,
+    categories: GEO,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| search(ctx, args, out, Form::Radius { read_only: true }),
+};
+
+pub(super) const GEORADIUSBYMEMBER: Command = command! {
+    name: "georadiusbymember",
+    summary: "Finds members within a radius of another member. Deprecated: use GEOSEARCH or \
+        GEOSEARCHSTORE.",
+    arguments: "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
+        [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
+    arity: -5,
+    group: Geo,
+    since: "3.2.0",
+    flags: WRITE | DENYOOM | DEPRECATED,
+    categories: GEO,
+    keys: [
+        one(1, RO | ACCESS),
+        after("STORE", 5, 0, 0, OW | UPDATE),
+        after("STOREDIST", 5, 0, 0, OW | UPDATE),
+    ],
+    find_keys: georadius_keys,
+    run: |ctx, args, out| search(ctx, args, out, Form::RadiusByMember { read_only: false }),
+};
+
+pub(super) const GEORADIUSBYMEMBER_RO: Command = command! {
+    name: "georadiusbymember_ro",
+    summary: "Finds members within a radius of another member. Deprecated: use GEOSEARCH.",
+    arguments: "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
+        [COUNT count [ANY]] [ASC | DESC]",
+    arity: -5,
+    group: Geo,
+    since: "3.2.10",
+    flags: READONLY | DEPRECATED,
+    categories: GEO,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| search(ctx, args, out, Form::RadiusByMember { read_only: true }),
+};
+
+pub(super) const GEOSEARCH: Command = command! {
+    name: "geosearch",
+    summary: "Finds members in a circle, a box or a polygon.",
+    arguments: "key [FROMMEMBER member | FROMLONLAT (longitude latitude)] (BYRADIUS radius (M | KM \
+        | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices (longitude \
+        latitude)...) [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+    arity: -7,
+    group: Geo,
+    since: "6.2.0",
+    flags: READONLY,
+    categories: GEO,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| search(ctx, args, out, Form::Search),
+};
+
+pub(super) const GEOSEARCHSTORE: Command = command! {
+    name: "geosearchstore",
+    summary: "Like GEOSEARCH, but stores the result in a key.",
+    arguments: "destination source [FROMMEMBER member | FROMLONLAT (longitude latitude)] (BYRADIUS \
+        radius (M | KM | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices \
+        (longitude latitude)...) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+    arity: -8,
+    group: Geo,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM,
+    categories: GEO,
+    keys: [one(1, OW | UPDATE), one(2, RO | ACCESS)],
+    run: |ctx, args, out| search(ctx, args, out, Form::SearchStore),
+};
+
 /// Runs any of the search commands.
 pub(super) fn search(
     ctx: &mut Ctx<'_>,
@@ -125,6 +225,25 @@ pub(super) fn search(
     replace(ctx, target, &members, event)?;
     out.len_int(members.len());
     Ok(())
+}
+
+/// Key specs cannot express that the last of several STORE options wins.
+fn georadius_keys(args: Args<'_>, keys: &mut Keys) {
+    let flags = key::RO | key::ACCESS;
+    keys.push(Key { at: 1, flags });
+
+    let mut store = None;
+    let mut at = 5;
+    while at + 1 < args.len() {
+        if is(args[at], "store") || is(args[at], "storedist") {
+            store = Some(at + 1);
+            at += 1;
+        }
+        at += 1;
+    }
+
+    let flags = key::OW | key::UPDATE;
+    keys.extend(store.map(|at| Key { at, flags }));
 }
 
 impl<'a> Query<'a> {

@@ -9,6 +9,7 @@ use super::fields::{self, NUMFIELDS};
 use super::write::{Expiry, delete_field, notify_fields_deleted, set_field};
 use crate::command::settings::notify;
 use crate::command::string::expiry::ExpiryOption;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// Converts an expiry option to the change that it makes to a field's expiry, if any.
@@ -26,6 +27,20 @@ fn change_of(
         }
     }
 }
+
+pub(super) const HGETDEL: Command = command! {
+    name: "hgetdel",
+    summary: "Reads fields of a hash and deletes them.",
+    arguments: "key FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "8.0.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: hgetdel,
+};
 
 pub(super) fn hgetdel(
     ctx: &mut Ctx<'_>,
@@ -49,6 +64,26 @@ pub(super) fn hgetdel(
     }
     Ok(())
 }
+
+pub(super) const HGETEX: Command = command! {
+    name: "hgetex",
+    summary: "Reads fields of a hash and changes their expiry.",
+    arguments: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+        | PXAT unix-time-milliseconds | PERSIST] FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "8.0.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [
+        with_notes(
+            one(1, RW | ACCESS | UPDATE),
+            "RW and UPDATE because it may change when the fields expire",
+        ),
+    ],
+    run: hgetex,
+};
 
 pub(super) fn hgetex(
     ctx: &mut Ctx<'_>,
@@ -123,6 +158,21 @@ impl<'a> SetOptions<'a> {
         })
     }
 }
+
+pub(super) const HSETEX: Command = command! {
+    name: "hsetex",
+    summary: "Writes fields of a hash, optionally with an expiry or a condition.",
+    arguments: "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+        | PXAT unix-time-milliseconds | KEEPTTL] FIELDS (numfields (field value)...)",
+    arity: -6,
+    group: Hash,
+    since: "8.0.0",
+    cluster_version: 2,
+    flags: WRITE | DENYOOM | FAST,
+    categories: HASH,
+    keys: [one(1, RW | INSERT)],
+    run: hsetex,
+};
 
 pub(super) fn hsetex(
     ctx: &mut Ctx<'_>,

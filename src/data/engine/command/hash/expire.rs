@@ -11,6 +11,7 @@ use super::write::notify_fields_deleted;
 use crate::command::generic::expire::ExpireCondition;
 use crate::command::settings::notify;
 use crate::command::string::expiry::Unit;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx};
 
 // The reply codes for each field.
@@ -127,6 +128,20 @@ fn set_expiry(
     Change::to(ctx, at)?.apply_to_all(ctx, args[1], fields, allows, out)
 }
 
+pub(super) const HEXPIRE: Command = command! {
+    name: "hexpire",
+    summary: "Makes hash fields expire after a number of seconds.",
+    arguments: "key seconds [NX | XX | GT | LT] FIELDS (numfields field...)",
+    arity: -6,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hexpire,
+};
+
 pub(super) fn hexpire(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -134,6 +149,20 @@ pub(super) fn hexpire(
 ) -> Result<(), CommandError> {
     set_expiry(ctx, args, out, Unit::Ex, "hexpire")
 }
+
+pub(super) const HPEXPIRE: Command = command! {
+    name: "hpexpire",
+    summary: "Makes hash fields expire after a number of milliseconds.",
+    arguments: "key milliseconds [NX | XX | GT | LT] FIELDS (numfields field...)",
+    arity: -6,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hpexpire,
+};
 
 pub(super) fn hpexpire(
     ctx: &mut Ctx<'_>,
@@ -143,6 +172,20 @@ pub(super) fn hpexpire(
     set_expiry(ctx, args, out, Unit::Px, "hpexpire")
 }
 
+pub(super) const HEXPIREAT: Command = command! {
+    name: "hexpireat",
+    summary: "Makes hash fields expire at a Unix time in seconds.",
+    arguments: "key unix-time-seconds [NX | XX | GT | LT] FIELDS (numfields field...)",
+    arity: -6,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hexpireat,
+};
+
 pub(super) fn hexpireat(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -151,6 +194,20 @@ pub(super) fn hexpireat(
     set_expiry(ctx, args, out, Unit::ExAt, "hexpireat")
 }
 
+pub(super) const HPEXPIREAT: Command = command! {
+    name: "hpexpireat",
+    summary: "Makes hash fields expire at a Unix time in milliseconds.",
+    arguments: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS (numfields field...)",
+    arity: -6,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hpexpireat,
+};
+
 pub(super) fn hpexpireat(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -158,6 +215,20 @@ pub(super) fn hpexpireat(
 ) -> Result<(), CommandError> {
     set_expiry(ctx, args, out, Unit::PxAt, "hpexpireat")
 }
+
+pub(super) const HPERSIST: Command = command! {
+    name: "hpersist",
+    summary: "Removes the expiry of hash fields.",
+    arguments: "key FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hpersist,
+};
 
 pub(super) fn hpersist(
     ctx: &mut Ctx<'_>,
@@ -196,6 +267,20 @@ fn nearest_second(ms: u64) -> u64 {
     ms.saturating_add(500) / 1000
 }
 
+pub(super) const HTTL: Command = command! {
+    name: "httl",
+    summary: "Returns the remaining time to live of hash fields in seconds.",
+    arguments: "key FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO | ACCESS)],
+    run: httl,
+};
+
 pub(super) fn httl(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -206,6 +291,20 @@ pub(super) fn httl(
     })
 }
 
+pub(super) const HPTTL: Command = command! {
+    name: "hpttl",
+    summary: "Returns the remaining time to live of hash fields in milliseconds.",
+    arguments: "key FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO | ACCESS)],
+    run: hpttl,
+};
+
 pub(super) fn hpttl(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -214,6 +313,20 @@ pub(super) fn hpttl(
     reply_expiries(ctx, args, out, |at, now| at.saturating_sub(now))
 }
 
+pub(super) const HEXPIRETIME: Command = command! {
+    name: "hexpiretime",
+    summary: "Returns when hash fields expire, as Unix times in seconds.",
+    arguments: "key FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO | ACCESS)],
+    run: hexpiretime,
+};
+
 pub(super) fn hexpiretime(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -221,6 +334,20 @@ pub(super) fn hexpiretime(
 ) -> Result<(), CommandError> {
     reply_expiries(ctx, args, out, |at, _| nearest_second(at))
 }
+
+pub(super) const HPEXPIRETIME: Command = command! {
+    name: "hpexpiretime",
+    summary: "Returns when hash fields expire, as Unix times in milliseconds.",
+    arguments: "key FIELDS (numfields field...)",
+    arity: -5,
+    group: Hash,
+    since: "7.4.0",
+    cluster_version: 2,
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO | ACCESS)],
+    run: hpexpiretime,
+};
 
 pub(super) fn hpexpiretime(
     ctx: &mut Ctx<'_>,

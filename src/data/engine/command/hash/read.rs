@@ -9,7 +9,21 @@ use pontoon_resp::ReplyBuffer;
 use super::LiveHash;
 use crate::command::random::{self, Count};
 use crate::command::scratch::ScratchVec;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, scan};
+
+pub(super) const HGET: Command = command! {
+    name: "hget",
+    summary: "Reads one field of a hash.",
+    arguments: "key field",
+    arity: 3,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO | ACCESS)],
+    run: hget,
+};
 
 pub(super) fn hget(
     ctx: &mut Ctx<'_>,
@@ -20,6 +34,19 @@ pub(super) fn hget(
     out.bulk_or_null(hash.and_then(|h| h.get(args[2])));
     Ok(())
 }
+
+pub(super) const HMGET: Command = command! {
+    name: "hmget",
+    summary: "Reads several fields of a hash.",
+    arguments: "key field...",
+    arity: -3,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO | ACCESS)],
+    run: hmget,
+};
 
 pub(super) fn hmget(
     ctx: &mut Ctx<'_>,
@@ -34,6 +61,19 @@ pub(super) fn hmget(
     Ok(())
 }
 
+pub(super) const HEXISTS: Command = command! {
+    name: "hexists",
+    summary: "Checks whether a hash has a field.",
+    arguments: "key field",
+    arity: 3,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO)],
+    run: hexists,
+};
+
 pub(super) fn hexists(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -43,6 +83,19 @@ pub(super) fn hexists(
     out.int(hash.is_some_and(|h| h.get(args[2]).is_some()).into());
     Ok(())
 }
+
+pub(super) const HLEN: Command = command! {
+    name: "hlen",
+    summary: "Counts the fields of a hash.",
+    arguments: "key",
+    arity: 2,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO)],
+    run: hlen,
+};
 
 pub(super) fn hlen(
     ctx: &mut Ctx<'_>,
@@ -54,6 +107,19 @@ pub(super) fn hlen(
     Ok(())
 }
 
+pub(super) const HSTRLEN: Command = command! {
+    name: "hstrlen",
+    summary: "Returns the length of a hash field's value.",
+    arguments: "key field",
+    arity: 3,
+    group: Hash,
+    since: "3.2.0",
+    flags: READONLY | FAST,
+    categories: HASH,
+    keys: [one(1, RO)],
+    run: hstrlen,
+};
+
 pub(super) fn hstrlen(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -63,6 +129,20 @@ pub(super) fn hstrlen(
     out.len_int(value.map_or(0, <[u8]>::len));
     Ok(())
 }
+
+pub(super) const HGETALL: Command = command! {
+    name: "hgetall",
+    summary: "Reads a whole hash.",
+    arguments: "key",
+    arity: 2,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY,
+    categories: HASH,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [one(1, RO | ACCESS)],
+    run: hgetall,
+};
 
 pub(super) fn hgetall(
     ctx: &mut Ctx<'_>,
@@ -81,6 +161,20 @@ pub(super) fn hgetall(
     Ok(())
 }
 
+pub(super) const HKEYS: Command = command! {
+    name: "hkeys",
+    summary: "Lists the fields of a hash.",
+    arguments: "key",
+    arity: 2,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY,
+    categories: HASH,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [one(1, RO | ACCESS)],
+    run: hkeys,
+};
+
 pub(super) fn hkeys(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -88,6 +182,20 @@ pub(super) fn hkeys(
 ) -> Result<(), CommandError> {
     reply_column(ctx, args, out, |(field, _)| field)
 }
+
+pub(super) const HVALS: Command = command! {
+    name: "hvals",
+    summary: "Lists the values of a hash.",
+    arguments: "key",
+    arity: 2,
+    group: Hash,
+    since: "2.0.0",
+    flags: READONLY,
+    categories: HASH,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [one(1, RO | ACCESS)],
+    run: hvals,
+};
 
 pub(super) fn hvals(
     ctx: &mut Ctx<'_>,
@@ -113,6 +221,20 @@ fn reply_column(
     }
     Ok(())
 }
+
+pub(super) const HSCAN: Command = command! {
+    name: "hscan",
+    summary: "Scans a hash with a cursor.",
+    arguments: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
+    arity: -3,
+    group: Hash,
+    since: "2.8.0",
+    flags: READONLY,
+    categories: HASH,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: hscan,
+};
 
 pub(super) fn hscan(
     ctx: &mut Ctx<'_>,
@@ -143,6 +265,20 @@ pub(super) fn hscan(
     });
     Ok(())
 }
+
+pub(super) const HRANDFIELD: Command = command! {
+    name: "hrandfield",
+    summary: "Picks random fields from a hash.",
+    arguments: "key [count [WITHVALUES]]",
+    arity: -2,
+    group: Hash,
+    since: "6.2.0",
+    flags: READONLY,
+    categories: HASH,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: hrandfield,
+};
 
 pub(super) fn hrandfield(
     ctx: &mut Ctx<'_>,

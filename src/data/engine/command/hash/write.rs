@@ -5,6 +5,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};
 
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, args as arg};
 
 /// The effect of a write on a field's expiry.
@@ -78,6 +79,19 @@ fn notify_write(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::HASH, event, key);
 }
 
+pub(super) const HSET: Command = command! {
+    name: "hset",
+    summary: "Writes fields of a hash.",
+    arguments: "key (field value)...",
+    arity: -4,
+    group: Hash,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hset,
+};
+
 pub(super) fn hset(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -87,6 +101,19 @@ pub(super) fn hset(
     out.int(new);
     Ok(())
 }
+
+pub(super) const HMSET: Command = command! {
+    name: "hmset",
+    summary: "Writes fields of a hash. Deprecated: use HSET.",
+    arguments: "key (field value)...",
+    arity: -4,
+    group: Hash,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM | FAST | DEPRECATED,
+    categories: HASH,
+    keys: [one(1, RW | UPDATE)],
+    run: hmset,
+};
 
 pub(super) fn hmset(
     ctx: &mut Ctx<'_>,
@@ -113,6 +140,19 @@ fn set_fields(ctx: &mut Ctx<'_>, args: Args<'_>, name: &str) -> Result<i64, Comm
     Ok(new)
 }
 
+pub(super) const HSETNX: Command = command! {
+    name: "hsetnx",
+    summary: "Writes a field of a hash unless the field exists.",
+    arguments: "key field value",
+    arity: 4,
+    group: Hash,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: HASH,
+    keys: [one(1, RW | INSERT)],
+    run: hsetnx,
+};
+
 pub(super) fn hsetnx(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -132,6 +172,19 @@ pub(super) fn hsetnx(
     out.int(1);
     Ok(())
 }
+
+pub(super) const HINCRBY: Command = command! {
+    name: "hincrby",
+    summary: "Adds an integer to a field of a hash.",
+    arguments: "key field increment",
+    arity: 4,
+    group: Hash,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: HASH,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: hincrby,
+};
 
 pub(super) fn hincrby(
     ctx: &mut Ctx<'_>,
@@ -158,6 +211,19 @@ pub(super) fn hincrby(
     out.int(value);
     Ok(())
 }
+
+pub(super) const HINCRBYFLOAT: Command = command! {
+    name: "hincrbyfloat",
+    summary: "Adds a floating-point number to a field of a hash.",
+    arguments: "key field increment:double",
+    arity: 4,
+    group: Hash,
+    since: "2.6.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: HASH,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: hincrbyfloat,
+};
 
 pub(super) fn hincrbyfloat(
     ctx: &mut Ctx<'_>,
@@ -194,6 +260,19 @@ pub(super) fn hincrbyfloat(
     out.bulk(text.as_bytes());
     Ok(())
 }
+
+pub(super) const HDEL: Command = command! {
+    name: "hdel",
+    summary: "Deletes fields from a hash.",
+    arguments: "key field...",
+    arity: -3,
+    group: Hash,
+    since: "2.0.0",
+    flags: WRITE | FAST,
+    categories: HASH,
+    keys: [one(1, RW | DELETE)],
+    run: hdel,
+};
 
 pub(super) fn hdel(
     ctx: &mut Ctx<'_>,

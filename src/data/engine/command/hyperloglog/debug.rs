@@ -9,6 +9,7 @@ use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, quoted};
 use super::sketch::{self, REGISTERS, Sketch};
 use super::{dense, hash, load, write};
+use crate::command::table::{Command, command};
 
 /// Number of elements that PFSELFTEST adds. It is lower than in Redis, because the test blocks
 /// other clients.
@@ -16,7 +17,19 @@ const TEST_ELEMENTS: u64 = 1_000_000;
 /// Number of times that PFSELFTEST fills all registers with random values.
 const TEST_CYCLES: usize = 10;
 
-/// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key
+pub(super) const PFDEBUG: Command = command! {
+    name: "pfdebug",
+    summary: "Shows the internals of a HyperLogLog, for tests.",
+    arguments: "subcommand key",
+    arity: 3,
+    group: Hyperloglog,
+    since: "2.8.9",
+    flags: WRITE | DENYOOM | ADMIN | SYSCMD,
+    categories: HYPERLOGLOG,
+    keys: [one(2, RW | ACCESS)],
+    run: pfdebug,
+};
+
 pub(super) fn pfdebug(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -65,6 +78,17 @@ fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, Comma
     }
     Ok(dense)
 }
+
+pub(super) const PFSELFTEST: Command = command! {
+    name: "pfselftest",
+    summary: "Checks the accuracy of the HyperLogLog implementation, for tests.",
+    arity: 1,
+    group: Hyperloglog,
+    since: "2.8.9",
+    flags: ADMIN | SYSCMD,
+    categories: HYPERLOGLOG,
+    run: pfselftest,
+};
 
 /// PFSELFTEST: checks that registers round-trip, that both encodings agree, and that the estimate's
 /// error is within its theoretical bound.

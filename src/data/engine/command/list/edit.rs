@@ -6,7 +6,21 @@ use pontoon_resp::ReplyBuffer;
 
 use super::{End, drop_elements, index, notify_removed, push_element, resolve_range};
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, args};
+
+pub(super) const LINSERT: Command = command! {
+    name: "linsert",
+    summary: "Inserts a list element before or after another.",
+    arguments: "key (BEFORE | AFTER) pivot element",
+    arity: 5,
+    group: List,
+    since: "2.2.0",
+    flags: WRITE | DENYOOM,
+    categories: LIST,
+    keys: [one(1, RW | INSERT)],
+    run: linsert,
+};
 
 pub(crate) fn linsert(
     ctx: &mut Ctx<'_>,
@@ -39,6 +53,19 @@ pub(crate) fn linsert(
     Ok(())
 }
 
+pub(super) const LSET: Command = command! {
+    name: "lset",
+    summary: "Replaces the list element at an index.",
+    arguments: "key index element",
+    arity: 4,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM,
+    categories: LIST,
+    keys: [one(1, RW | UPDATE)],
+    run: lset,
+};
+
 pub(crate) fn lset(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -58,6 +85,19 @@ pub(crate) fn lset(
     out.ok();
     Ok(())
 }
+
+pub(super) const LTRIM: Command = command! {
+    name: "ltrim",
+    summary: "Trims a list to the elements between two indexes.",
+    arguments: "key start stop",
+    arity: 4,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE,
+    categories: LIST,
+    keys: [one(1, RW | DELETE)],
+    run: ltrim,
+};
 
 pub(super) fn ltrim(
     ctx: &mut Ctx<'_>,
@@ -85,6 +125,19 @@ pub(super) fn ltrim(
     out.ok();
     Ok(())
 }
+
+pub(super) const LREM: Command = command! {
+    name: "lrem",
+    summary: "Removes the list elements that equal a value.",
+    arguments: "key count element",
+    arity: 4,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE,
+    categories: LIST,
+    keys: [one(1, RW | DELETE)],
+    run: lrem,
+};
 
 pub(super) fn lrem(
     ctx: &mut Ctx<'_>,

@@ -6,6 +6,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::{End, drop_elements, notify_removed, push_element};
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, args};
 
 /// Pops `count` elements and raises the notifications. The list must have at least that many.
@@ -26,6 +27,32 @@ fn reply_popped(list: &List, end: End, count: usize, out: &mut ReplyBuffer) {
         }
     }
 }
+
+pub(super) const LPOP: Command = command! {
+    name: "lpop",
+    summary: "Pops elements from the head of a list.",
+    arguments: "key [count]",
+    arity: -2,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: LIST,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| pop(ctx, args, End::Left, out),
+};
+
+pub(super) const RPOP: Command = command! {
+    name: "rpop",
+    summary: "Pops elements from the tail of a list.",
+    arguments: "key [count]",
+    arity: -2,
+    group: List,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: LIST,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| pop(ctx, args, End::Right, out),
+};
 
 /// LPOP and RPOP.
 pub fn pop(
@@ -137,6 +164,19 @@ pub fn pop_first(
     Ok(false)
 }
 
+pub(super) const LMPOP: Command = command! {
+    name: "lmpop",
+    summary: "Pops elements from the first non-empty list.",
+    arguments: "numkeys key... (LEFT | RIGHT) [COUNT count]",
+    arity: -4,
+    group: List,
+    since: "7.0.0",
+    flags: WRITE,
+    categories: LIST,
+    keys: [counted(1, RW | ACCESS | DELETE)],
+    run: lmpop,
+};
+
 pub fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let multi = Multi::parse(Cursor::new(args))?;
     if !pop_first(ctx, &multi, out)? {
@@ -186,11 +226,37 @@ fn reply_moved(
     Ok(())
 }
 
+pub(super) const LMOVE: Command = command! {
+    name: "lmove",
+    summary: "Moves an element from one end of a list to one end of another.",
+    arguments: "source destination (LEFT | RIGHT) (LEFT | RIGHT)",
+    arity: 5,
+    group: List,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM,
+    categories: LIST,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, RW | INSERT)],
+    run: lmove,
+};
+
 pub fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let from = End::parse(args[3])?;
     let to = End::parse(args[4])?;
     reply_moved(ctx, (args[1], from), (args[2], to), out)
 }
+
+pub(super) const RPOPLPUSH: Command = command! {
+    name: "rpoplpush",
+    summary: "Moves the last element of one list to the head of another. Deprecated: use LMOVE.",
+    arguments: "source destination",
+    arity: 3,
+    group: List,
+    since: "1.2.0",
+    flags: WRITE | DENYOOM | DEPRECATED,
+    categories: LIST,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, RW | INSERT)],
+    run: rpoplpush,
+};
 
 pub fn rpoplpush(
     ctx: &mut Ctx<'_>,

@@ -3,7 +3,21 @@
 use pontoon_resp::ReplyBuffer;
 
 use super::{index, resolve_range};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, args};
+
+pub(super) const LINDEX: Command = command! {
+    name: "lindex",
+    summary: "Reads the list element at an index.",
+    arguments: "key index",
+    arity: 3,
+    group: List,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: LIST,
+    keys: [one(1, RO | ACCESS)],
+    run: lindex,
+};
 
 pub(crate) fn lindex(
     ctx: &mut Ctx<'_>,
@@ -19,6 +33,19 @@ pub(crate) fn lindex(
     Ok(())
 }
 
+pub(super) const LLEN: Command = command! {
+    name: "llen",
+    summary: "Counts the elements of a list.",
+    arguments: "key",
+    arity: 2,
+    group: List,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: LIST,
+    keys: [one(1, RO)],
+    run: llen,
+};
+
 pub(super) fn llen(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -27,6 +54,19 @@ pub(super) fn llen(
     out.len_int(ctx.list(args[1])?.map_or(0, |list| list.len()));
     Ok(())
 }
+
+pub(super) const LRANGE: Command = command! {
+    name: "lrange",
+    summary: "Reads the list elements between two indexes.",
+    arguments: "key start stop",
+    arity: 4,
+    group: List,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: LIST,
+    keys: [one(1, RO | ACCESS)],
+    run: lrange,
+};
 
 pub(super) fn lrange(
     ctx: &mut Ctx<'_>,
@@ -114,6 +154,19 @@ impl Search {
             .take(count)
     }
 }
+
+pub(super) const LPOS: Command = command! {
+    name: "lpos",
+    summary: "Finds the indexes of an element in a list.",
+    arguments: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
+    arity: -3,
+    group: List,
+    since: "6.0.6",
+    flags: READONLY,
+    categories: LIST,
+    keys: [one(1, RO | ACCESS)],
+    run: lpos,
+};
 
 pub(crate) fn lpos(
     ctx: &mut Ctx<'_>,

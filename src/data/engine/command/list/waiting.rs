@@ -8,6 +8,7 @@ use pontoon_resp::ReplyBuffer;
 use super::End;
 use super::pop::{Multi, move_one, pop_first, take};
 use crate::command::blocking::{Block, Kind, timeout_seconds};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// Blocks the client on `keys`. `timeout_at` is the index of the timeout argument.
@@ -27,6 +28,32 @@ fn block_on(
         args: None,
     });
 }
+
+pub(super) const BLPOP: Command = command! {
+    name: "blpop",
+    summary: "Pops the first element of the first non-empty list, blocking until there is one.",
+    arguments: "key... timeout",
+    arity: -3,
+    group: List,
+    since: "2.0.0",
+    flags: WRITE | BLOCKING,
+    categories: LIST,
+    keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| bpop(ctx, args, out, End::Left),
+};
+
+pub(super) const BRPOP: Command = command! {
+    name: "brpop",
+    summary: "Pops the last element of the first non-empty list, blocking until there is one.",
+    arguments: "key... timeout",
+    arity: -3,
+    group: List,
+    since: "2.0.0",
+    flags: WRITE | BLOCKING,
+    categories: LIST,
+    keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| bpop(ctx, args, out, End::Right),
+};
 
 /// BLPOP and BRPOP.
 pub(super) fn bpop(
@@ -56,6 +83,19 @@ pub(super) fn bpop(
     Ok(())
 }
 
+pub(super) const BLMPOP: Command = command! {
+    name: "blmpop",
+    summary: "Like LMPOP, but blocks while all the lists are empty.",
+    arguments: "timeout numkeys key... (LEFT | RIGHT) [COUNT count]",
+    arity: -5,
+    group: List,
+    since: "7.0.0",
+    flags: WRITE | BLOCKING,
+    categories: LIST,
+    keys: [counted(2, RW | ACCESS | DELETE)],
+    run: blmpop,
+};
+
 pub(super) fn blmpop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -69,6 +109,19 @@ pub(super) fn blmpop(
     Ok(())
 }
 
+pub(super) const BLMOVE: Command = command! {
+    name: "blmove",
+    summary: "Like LMOVE, but blocks while the source list is empty.",
+    arguments: "source destination (LEFT | RIGHT) (LEFT | RIGHT) timeout",
+    arity: 6,
+    group: List,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM | BLOCKING,
+    categories: LIST,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, RW | INSERT)],
+    run: blmove,
+};
+
 pub(super) fn blmove(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -78,6 +131,19 @@ pub(super) fn blmove(
     let to = End::parse(args[4])?;
     move_or_wait(ctx, (args[1], from), (args[2], to), (args, 5), out)
 }
+
+pub(super) const BRPOPLPUSH: Command = command! {
+    name: "brpoplpush",
+    summary: "Like RPOPLPUSH, but blocks while the source list is empty. Deprecated: use BLMOVE.",
+    arguments: "source destination timeout",
+    arity: 4,
+    group: List,
+    since: "2.2.0",
+    flags: WRITE | DENYOOM | BLOCKING | DEPRECATED,
+    categories: LIST,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, RW | INSERT)],
+    run: brpoplpush,
+};
 
 pub(super) fn brpoplpush(
     ctx: &mut Ctx<'_>,

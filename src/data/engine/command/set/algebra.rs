@@ -10,6 +10,7 @@ use pontoon_resp::number;
 
 use crate::command::scratch::{self, ScratchVec};
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arg};
 
 /// A set operation.
@@ -221,6 +222,20 @@ fn store(
     Ok(())
 }
 
+pub(super) const SINTER: Command = command! {
+    name: "sinter",
+    summary: "Lists the members that are in every set.",
+    arguments: "key...",
+    arity: -2,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [range(1, -1, 1, RO | ACCESS)],
+    run: sinter,
+};
+
 pub(super) fn sinter(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -228,6 +243,20 @@ pub(super) fn sinter(
 ) -> Result<(), CommandError> {
     reply(ctx, Op::Inter, &args[1..], out)
 }
+
+pub(super) const SUNION: Command = command! {
+    name: "sunion",
+    summary: "Lists the members that are in any of the sets.",
+    arguments: "key...",
+    arity: -2,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [range(1, -1, 1, RO | ACCESS)],
+    run: sunion,
+};
 
 pub(super) fn sunion(
     ctx: &mut Ctx<'_>,
@@ -237,6 +266,20 @@ pub(super) fn sunion(
     reply(ctx, Op::Union, &args[1..], out)
 }
 
+pub(super) const SDIFF: Command = command! {
+    name: "sdiff",
+    summary: "Lists the members of the first set that are in none of the others.",
+    arguments: "key...",
+    arity: -2,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [range(1, -1, 1, RO | ACCESS)],
+    run: sdiff,
+};
+
 pub(super) fn sdiff(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -244,6 +287,19 @@ pub(super) fn sdiff(
 ) -> Result<(), CommandError> {
     reply(ctx, Op::Diff, &args[1..], out)
 }
+
+pub(super) const SINTERSTORE: Command = command! {
+    name: "sinterstore",
+    summary: "Like SINTER, but stores the result in a key.",
+    arguments: "destination key...",
+    arity: -3,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM,
+    categories: SET,
+    keys: [one(1, RW | UPDATE), range(2, -1, 1, RO | ACCESS)],
+    run: sinterstore,
+};
 
 pub(super) fn sinterstore(
     ctx: &mut Ctx<'_>,
@@ -253,6 +309,19 @@ pub(super) fn sinterstore(
     store(ctx, Op::Inter, "sinterstore", args, out)
 }
 
+pub(super) const SUNIONSTORE: Command = command! {
+    name: "sunionstore",
+    summary: "Like SUNION, but stores the result in a key.",
+    arguments: "destination key...",
+    arity: -3,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM,
+    categories: SET,
+    keys: [one(1, OW | UPDATE), range(2, -1, 1, RO | ACCESS)],
+    run: sunionstore,
+};
+
 pub(super) fn sunionstore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -261,6 +330,19 @@ pub(super) fn sunionstore(
     store(ctx, Op::Union, "sunionstore", args, out)
 }
 
+pub(super) const SDIFFSTORE: Command = command! {
+    name: "sdiffstore",
+    summary: "Like SDIFF, but stores the result in a key.",
+    arguments: "destination key...",
+    arity: -3,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM,
+    categories: SET,
+    keys: [one(1, OW | UPDATE), range(2, -1, 1, RO | ACCESS)],
+    run: sdiffstore,
+};
+
 pub(super) fn sdiffstore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -268,6 +350,19 @@ pub(super) fn sdiffstore(
 ) -> Result<(), CommandError> {
     store(ctx, Op::Diff, "sdiffstore", args, out)
 }
+
+pub(super) const SINTERCARD: Command = command! {
+    name: "sintercard",
+    summary: "Counts the members that are in every set.",
+    arguments: "numkeys key... [LIMIT limit]",
+    arity: -3,
+    group: Set,
+    since: "7.0.0",
+    flags: READONLY,
+    categories: SET,
+    keys: [counted(1, RO | ACCESS)],
+    run: sintercard,
+};
 
 pub(super) fn sintercard(
     ctx: &mut Ctx<'_>,

@@ -6,6 +6,7 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::command::scratch::ScratchVec;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, scan};
 
 fn contains(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
@@ -41,6 +42,19 @@ pub(super) fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str)
     }
 }
 
+pub(super) const SADD: Command = command! {
+    name: "sadd",
+    summary: "Adds members to a set.",
+    arguments: "key member...",
+    arity: -3,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: SET,
+    keys: [one(1, RW | INSERT)],
+    run: sadd,
+};
+
 pub(super) fn sadd(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -60,6 +74,19 @@ pub(super) fn sadd(
     Ok(())
 }
 
+pub(super) const SREM: Command = command! {
+    name: "srem",
+    summary: "Removes members from a set.",
+    arguments: "key member...",
+    arity: -3,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: SET,
+    keys: [one(1, RW | DELETE)],
+    run: srem,
+};
+
 pub(super) fn srem(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -78,6 +105,20 @@ pub(super) fn srem(
     out.int(count);
     Ok(())
 }
+
+pub(super) const SMOVE: Command = command! {
+    name: "smove",
+    summary: "Moves a member between two sets.",
+    arguments: "source destination member",
+    arity: 4,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: SET,
+    properties: KEEPS_MEMORY,
+    keys: [one(1, RW | ACCESS | DELETE), one(2, RW | INSERT)],
+    run: smove,
+};
 
 pub(super) fn smove(
     ctx: &mut Ctx<'_>,
@@ -110,6 +151,19 @@ pub(super) fn smove(
     Ok(())
 }
 
+pub(super) const SCARD: Command = command! {
+    name: "scard",
+    summary: "Counts the members of a set.",
+    arguments: "key",
+    arity: 2,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: SET,
+    keys: [one(1, RO)],
+    run: scard,
+};
+
 pub(super) fn scard(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -120,6 +174,19 @@ pub(super) fn scard(
     Ok(())
 }
 
+pub(super) const SISMEMBER: Command = command! {
+    name: "sismember",
+    summary: "Checks whether a set contains a member.",
+    arguments: "key member",
+    arity: 3,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: SET,
+    keys: [one(1, RO)],
+    run: sismember,
+};
+
 pub(super) fn sismember(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -129,6 +196,19 @@ pub(super) fn sismember(
     out.int(set.is_some_and(|s| s.contains(args[2])).into());
     Ok(())
 }
+
+pub(super) const SMISMEMBER: Command = command! {
+    name: "smismember",
+    summary: "Checks which of several members a set contains.",
+    arguments: "key member...",
+    arity: -3,
+    group: Set,
+    since: "6.2.0",
+    flags: READONLY | FAST,
+    categories: SET,
+    keys: [one(1, RO | ACCESS)],
+    run: smismember,
+};
 
 pub(super) fn smismember(
     ctx: &mut Ctx<'_>,
@@ -143,6 +223,20 @@ pub(super) fn smismember(
     Ok(())
 }
 
+pub(super) const SMEMBERS: Command = command! {
+    name: "smembers",
+    summary: "Lists all members of a set.",
+    arguments: "key",
+    arity: 2,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT_ORDER],
+    keys: [one(1, RO | ACCESS)],
+    run: smembers,
+};
+
 pub(super) fn smembers(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -156,6 +250,20 @@ pub(super) fn smembers(
     set.iter().for_each(|member| out.bulk(&member));
     Ok(())
 }
+
+pub(super) const SSCAN: Command = command! {
+    name: "sscan",
+    summary: "Scans a set with a cursor.",
+    arguments: "key cursor [MATCH pattern] [COUNT count]",
+    arity: -3,
+    group: Set,
+    since: "2.8.0",
+    flags: READONLY,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: sscan,
+};
 
 pub(super) fn sscan(
     ctx: &mut Ctx<'_>,

@@ -10,6 +10,7 @@ use pontoon_resp::ReplyBuffer;
 use super::members::notify_removed;
 use crate::command::random::{self, Count};
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, args as arg};
 
 /// The number of members that SPOP copies and removes at a time.
@@ -25,6 +26,20 @@ fn choose<'a>(set: &'a Set, rng: &mut SmallRng, count: usize, mut take: impl FnM
         |member, ()| take(member),
     );
 }
+
+pub(super) const SRANDMEMBER: Command = command! {
+    name: "srandmember",
+    summary: "Picks random members from a set.",
+    arguments: "key [count]",
+    arity: -2,
+    group: Set,
+    since: "1.0.0",
+    flags: READONLY,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: srandmember,
+};
 
 pub(super) fn srandmember(
     ctx: &mut Ctx<'_>,
@@ -66,6 +81,20 @@ pub(super) fn srandmember(
         }
     }
 }
+
+pub(super) const SPOP: Command = command! {
+    name: "spop",
+    summary: "Pops random members from a set.",
+    arguments: "key [count]",
+    arity: -2,
+    group: Set,
+    since: "1.0.0",
+    flags: WRITE | FAST,
+    categories: SET,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: spop,
+};
 
 pub(super) fn spop(
     ctx: &mut Ctx<'_>,

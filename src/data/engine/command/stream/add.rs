@@ -9,6 +9,7 @@ use pontoon_resp::ReplyBuffer;
 use super::delete::{Policy, is_referenced, remove_references};
 use super::id;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 const TWO_BOUNDS: CommandError = CommandError::new(
@@ -231,6 +232,21 @@ fn next_id(requested: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, Comm
     if id > last { Ok(id) } else { Err(SMALL_ID) }
 }
 
+pub(super) const XADD: Command = command! {
+    name: "xadd",
+    summary: "Appends an entry to a stream.",
+    arguments: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
+        [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value)...",
+    arity: -5,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STREAM,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [with_notes(one(1, RW | UPDATE), "UPDATE rather than INSERT because it may also trim")],
+    run: xadd,
+};
+
 pub(super) fn xadd(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -283,6 +299,20 @@ pub(super) fn xadd(
     Ok(())
 }
 
+pub(super) const XTRIM: Command = command! {
+    name: "xtrim",
+    summary: "Removes the oldest entries of a stream.",
+    arguments: "key ((MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED])",
+    arity: -4,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE,
+    categories: STREAM,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RW | DELETE)],
+    run: xtrim,
+};
+
 pub(super) fn xtrim(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -326,6 +356,19 @@ const BELOW_TOP: CommandError =
 const BELOW_LEN: CommandError = CommandError::new(
     "ERR The entries_added specified in XSETID is smaller than the target stream length",
 );
+
+pub(super) const XSETID: Command = command! {
+    name: "xsetid",
+    summary: "Sets the last ID of a stream; used by replication.",
+    arguments: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
+    arity: -3,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STREAM,
+    keys: [one(1, RW | UPDATE)],
+    run: xsetid,
+};
 
 pub(super) fn xsetid(
     ctx: &mut Ctx<'_>,

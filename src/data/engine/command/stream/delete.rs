@@ -13,6 +13,7 @@ use super::add::set_header;
 use super::pending::acknowledge;
 use super::{id, peek_group};
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 const ID_COUNT: CommandError = CommandError::new("ERR Number of IDs must be a positive integer");
@@ -146,7 +147,19 @@ impl<'a> Deletion<'a> {
     }
 }
 
-/// XDEL key id [id ...]
+pub(super) const XDEL: Command = command! {
+    name: "xdel",
+    summary: "Deletes entries from a stream.",
+    arguments: "key id...",
+    arity: -3,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | FAST,
+    categories: STREAM,
+    keys: [one(1, RW | DELETE)],
+    run: xdel,
+};
+
 pub(super) fn xdel(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -178,7 +191,20 @@ fn parse_options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandEr
     Ok((policy.unwrap_or_default(), ids.ok_or(CommandError::SYNTAX)?))
 }
 
-/// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
+pub(super) const XDELEX: Command = command! {
+    name: "xdelex",
+    summary: "Deletes entries from a stream, with a policy for the groups that refer to them.",
+    arguments: "key [KEEPREF | DELREF | ACKED] IDS (numids id...)",
+    arity: -5,
+    group: Stream,
+    since: "8.2.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: STREAM,
+    keys: [one(1, RW | DELETE)],
+    run: xdelex,
+};
+
 pub(super) fn xdelex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -200,7 +226,20 @@ pub(super) fn xdelex(
     deletion.finish(ctx)
 }
 
-/// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
+pub(super) const XACKDEL: Command = command! {
+    name: "xackdel",
+    summary: "Acknowledges entries for a consumer group and deletes them.",
+    arguments: "key group [KEEPREF | DELREF | ACKED] IDS (numids id...)",
+    arity: -6,
+    group: Stream,
+    since: "8.2.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: STREAM,
+    keys: [one(1, RW | UPDATE | DELETE)],
+    run: xackdel,
+};
+
 pub(super) fn xackdel(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -5,6 +5,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::{id, no_group, peek_group, touch_consumer};
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, help as help_reply};
 
 const NO_STREAM: CommandError = CommandError::new(
@@ -45,6 +46,27 @@ fn require_group(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), CommandError> 
         None => Err(no_group(key, group)),
     }
 }
+
+pub(super) const XGROUP: Command = command! {
+    name: "xgroup",
+    summary: "Manages the consumer groups of a stream.",
+    arity: -2,
+    group: Stream,
+    since: "5.0.0",
+};
+
+pub(super) const XGROUP_CREATE: Command = command! {
+    name: "xgroup|create",
+    summary: "Adds a consumer group to a stream.",
+    arguments: "key group (id | $) [MKSTREAM] [ENTRIESREAD entries-read]",
+    arity: -5,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | DENYOOM,
+    categories: STREAM,
+    keys: [one(2, RW | INSERT)],
+    run: create,
+};
 
 pub(super) fn create(
     ctx: &mut Ctx<'_>,
@@ -95,6 +117,20 @@ pub(super) fn create(
     Ok(())
 }
 
+pub(super) const XGROUP_SETID: Command = command! {
+    name: "xgroup|setid",
+    summary: "Sets the ID after which a consumer group reads.",
+    arguments: "key group (id | $) [ENTRIESREAD entries-read]",
+    arity: -5,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE,
+    categories: STREAM,
+    properties: KEEPS_MEMORY,
+    keys: [one(2, RW | UPDATE)],
+    run: setid,
+};
+
 pub(super) fn setid(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -125,6 +161,19 @@ pub(super) fn setid(
     Ok(())
 }
 
+pub(super) const XGROUP_DESTROY: Command = command! {
+    name: "xgroup|destroy",
+    summary: "Deletes a consumer group.",
+    arguments: "key group",
+    arity: 4,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE,
+    categories: STREAM,
+    keys: [one(2, RW | DELETE)],
+    run: destroy,
+};
+
 pub(super) fn destroy(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -143,6 +192,19 @@ pub(super) fn destroy(
     Ok(())
 }
 
+pub(super) const XGROUP_CREATECONSUMER: Command = command! {
+    name: "xgroup|createconsumer",
+    summary: "Adds a consumer to a group.",
+    arguments: "key group consumer",
+    arity: 5,
+    group: Stream,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM,
+    categories: STREAM,
+    keys: [one(2, RW | INSERT)],
+    run: createconsumer,
+};
+
 pub(super) fn createconsumer(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -159,6 +221,19 @@ pub(super) fn createconsumer(
     out.int((!existing).into());
     Ok(())
 }
+
+pub(super) const XGROUP_DELCONSUMER: Command = command! {
+    name: "xgroup|delconsumer",
+    summary: "Removes a consumer and its pending entries from a group.",
+    arguments: "key group consumer",
+    arity: 5,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE,
+    categories: STREAM,
+    keys: [one(2, RW | DELETE)],
+    run: delconsumer,
+};
 
 pub(crate) fn delconsumer(
     ctx: &mut Ctx<'_>,
@@ -185,6 +260,17 @@ pub(crate) fn delconsumer(
     out.len_int(pending.unwrap_or(0));
     Ok(())
 }
+
+pub(super) const XGROUP_HELP: Command = command! {
+    name: "xgroup|help",
+    summary: "Lists the subcommands of XGROUP.",
+    arity: 2,
+    group: Stream,
+    since: "5.0.0",
+    flags: LOADING | STALE,
+    categories: STREAM,
+    run: help,
+};
 
 pub(super) fn help(
     _: &mut Ctx<'_>,

@@ -7,6 +7,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::position::lag;
 use super::{id, no_group, write_entries, write_entry};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, args as arguments, help as help_reply};
 
 fn write_label(out: &mut ReplyBuffer, label: &str) {
@@ -19,6 +20,27 @@ fn int_or_null(out: &mut ReplyBuffer, value: Option<i64>) {
         None => out.null(),
     }
 }
+
+pub(super) const XINFO: Command = command! {
+    name: "xinfo",
+    summary: "Reports on a stream, its groups and their consumers.",
+    arity: -2,
+    group: Stream,
+    since: "5.0.0",
+};
+
+pub(super) const XINFO_STREAM: Command = command! {
+    name: "xinfo|stream",
+    summary: "Describes a stream; FULL adds its entries, groups and consumers.",
+    arguments: "key [FULL [COUNT count]]",
+    arity: -3,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY,
+    categories: STREAM,
+    keys: [one(2, RO | ACCESS)],
+    run: stream,
+};
 
 pub(super) fn stream(
     ctx: &mut Ctx<'_>,
@@ -162,6 +184,19 @@ fn write_delivery(out: &mut ReplyBuffer, pending: &Pending, offset: ClockOffset)
     out.int(pending.count as i64);
 }
 
+pub(super) const XINFO_GROUPS: Command = command! {
+    name: "xinfo|groups",
+    summary: "Lists the consumer groups of a stream.",
+    arguments: "key",
+    arity: 3,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY,
+    categories: STREAM,
+    keys: [one(2, RO | ACCESS)],
+    run: groups,
+};
+
 pub(super) fn groups(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -186,6 +221,20 @@ pub(super) fn groups(
     }
     Ok(())
 }
+
+pub(super) const XINFO_CONSUMERS: Command = command! {
+    name: "xinfo|consumers",
+    summary: "Lists the consumers of a group.",
+    arguments: "key group",
+    arity: 4,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY,
+    categories: STREAM,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(2, RO | ACCESS)],
+    run: consumers,
+};
 
 pub(super) fn consumers(
     ctx: &mut Ctx<'_>,
@@ -213,6 +262,17 @@ pub(super) fn consumers(
     }
     Ok(())
 }
+
+pub(super) const XINFO_HELP: Command = command! {
+    name: "xinfo|help",
+    summary: "Lists the subcommands of XINFO.",
+    arity: 2,
+    group: Stream,
+    since: "5.0.0",
+    flags: LOADING | STALE,
+    categories: STREAM,
+    run: help,
+};
 
 pub(super) fn help(
     _: &mut Ctx<'_>,

@@ -7,6 +7,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
 use super::{id, no_key_or_group, peek_group, touch_consumer, write_entry};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arguments};
 
 /// Maximum delivery count of a pending entry. XNACK FATAL sets the count to this value, and later
@@ -36,6 +37,19 @@ pub(super) fn acknowledge(
     let db = ctx.db;
     ctx.apply(Mutation::StreamAck { db, key, group, id })
 }
+
+pub(super) const XACK: Command = command! {
+    name: "xack",
+    summary: "Acknowledges entries for a consumer group.",
+    arguments: "key group id...",
+    arity: -4,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | FAST,
+    categories: STREAM,
+    keys: [one(1, RW | UPDATE)],
+    run: xack,
+};
 
 pub(super) fn xack(
     ctx: &mut Ctx<'_>,
@@ -110,6 +124,20 @@ fn is_idle_for(now: u64, pending: &Pending, min: i64) -> bool {
 fn is_released(stream: &Stream, group: &[u8], id: Id, pending: &Pending) -> bool {
     pending.time == 0 && stream.is_released(group, id)
 }
+
+pub(super) const XPENDING: Command = command! {
+    name: "xpending",
+    summary: "Shows the entries delivered to a group but not yet acknowledged.",
+    arguments: "key group [[IDLE min-idle-time:integer] start:string end:string count [consumer]]",
+    arity: -3,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY,
+    categories: STREAM,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: xpending,
+};
 
 pub(super) fn xpending(
     ctx: &mut Ctx<'_>,
@@ -279,6 +307,22 @@ fn parse_int_argument(arg: &[u8], argument: &str, command: &str) -> Result<i64, 
         .ok_or_else(|| CommandError::text(format!("ERR Invalid {argument} argument for {command}")))
 }
 
+pub(super) const XCLAIM: Command = command! {
+    name: "xclaim",
+    summary: "Transfers the given pending entries to a consumer.",
+    arguments: "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] \
+        [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
+    arity: -6,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | FAST,
+    categories: STREAM,
+    properties: KEEPS_MEMORY,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RW | UPDATE)],
+    run: xclaim,
+};
+
 pub(crate) fn xclaim(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -367,6 +411,21 @@ const AUTOCLAIM_COUNT_DEFAULT: usize = 100;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 /// XAUTOCLAIM examines at most COUNT times this many pending entries.
 const SCANNED_PER_CLAIM: usize = 10;
+
+pub(super) const XAUTOCLAIM: Command = command! {
+    name: "xautoclaim",
+    summary: "Scans for idle pending entries and transfers them to a consumer.",
+    arguments: "key group consumer min-idle-time start:string [COUNT count] [JUSTID]",
+    arity: -6,
+    group: Stream,
+    since: "6.2.0",
+    flags: WRITE | FAST,
+    categories: STREAM,
+    properties: KEEPS_MEMORY,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RW | DELETE)],
+    run: xautoclaim,
+};
 
 pub(crate) fn xautoclaim(
     ctx: &mut Ctx<'_>,

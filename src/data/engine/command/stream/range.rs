@@ -3,7 +3,21 @@
 use pontoon_resp::ReplyBuffer;
 
 use super::{id, write_entries};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
+
+pub(super) const XLEN: Command = command! {
+    name: "xlen",
+    summary: "Counts the entries of a stream.",
+    arguments: "key",
+    arity: 2,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY | FAST,
+    categories: STREAM,
+    keys: [one(1, RO)],
+    run: xlen,
+};
 
 pub(super) fn xlen(
     ctx: &mut Ctx<'_>,
@@ -13,6 +27,32 @@ pub(super) fn xlen(
     out.len_int(ctx.stream(args[1])?.map_or(0, |s| s.len()));
     Ok(())
 }
+
+pub(super) const XRANGE: Command = command! {
+    name: "xrange",
+    summary: "Reads the stream entries between two IDs.",
+    arguments: "key start:string end:string [COUNT count]",
+    arity: -4,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY,
+    categories: STREAM,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| range(ctx, args, out, false),
+};
+
+pub(super) const XREVRANGE: Command = command! {
+    name: "xrevrange",
+    summary: "Reads the stream entries between two IDs, newest first.",
+    arguments: "key end:string start:string [COUNT count]",
+    arity: -4,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY,
+    categories: STREAM,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| range(ctx, args, out, true),
+};
 
 /// Handles XRANGE or, if `reverse` is set, XREVRANGE, whose end ID precedes its start ID.
 pub(super) fn range(

@@ -14,6 +14,7 @@ use super::{
     id, no_key_or_group, peek_group, touch_consumer, write_entries, write_entry, write_fields,
 };
 use crate::command::blocking::{Block, Kind, own, timeout_ms};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 const NO_GROUP_OPTION: CommandError = CommandError::new(
@@ -175,6 +176,34 @@ pub(crate) fn parse_claim(args: Args<'_>) -> Option<(&[u8], u64)> {
     let request = Request::parse(args, true).ok()?;
     Some((request.group?.0, request.claim?))
 }
+
+pub(super) const XREAD: Command = command! {
+    name: "xread",
+    summary: "Reads the entries after an ID from streams, optionally blocking.",
+    arguments: "[COUNT count] [BLOCK milliseconds] STREAMS (key... id...)",
+    arity: -4,
+    group: Stream,
+    since: "5.0.0",
+    flags: READONLY | BLOCKING,
+    categories: STREAM,
+    keys: [after("STREAMS", 1, -1, 2, RO | ACCESS)],
+    run: |ctx, args, out| read(ctx, args, out, false),
+};
+
+pub(super) const XREADGROUP: Command = command! {
+    name: "xreadgroup",
+    summary: "Reads entries as a consumer of a group, optionally blocking.",
+    arguments: "GROUP (group consumer) [COUNT count] [BLOCK milliseconds] \
+        [CLAIM min-idle-time:integer] [NOACK] STREAMS (key... id...)",
+    arity: -7,
+    group: Stream,
+    since: "5.0.0",
+    flags: WRITE | BLOCKING,
+    categories: STREAM,
+    properties: KEEPS_MEMORY,
+    keys: [after("STREAMS", 4, -1, 2, RO | ACCESS)],
+    run: |ctx, args, out| read(ctx, args, out, true),
+};
 
 /// XREAD and XREADGROUP.
 pub(super) fn read(

@@ -10,6 +10,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::pending::DELIVERIES_MAX;
 use super::{id, no_key_or_group, peek_group};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, quoted};
 
 const MODE: CommandError = CommandError::new("ERR mode must be SILENT, FAIL, or FATAL");
@@ -72,7 +73,21 @@ impl Request {
     }
 }
 
-/// XNACK key group SILENT | FAIL | FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]
+pub(super) const XNACK: Command = command! {
+    name: "xnack",
+    summary: "Releases pending entries so that another consumer can claim them at once.",
+    arguments: "key group (SILENT | FAIL | FATAL) IDS (numids id...) [RETRYCOUNT count] [FORCE]",
+    arity: -7,
+    group: Stream,
+    since: "8.8.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: STREAM,
+    properties: KEEPS_MEMORY,
+    keys: [one(1, RW | UPDATE)],
+    run: xnack,
+};
+
 pub(super) fn xnack(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -12,6 +12,8 @@ use pontoon_resp::ReplyBuffer;
 
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
+use crate::command::args::is;
+use crate::command::table::{Command, Key, Keys, command, key};
 
 /// The length of a digest in hexadecimal digits.
 const DIGEST_LEN: usize = 16;
@@ -67,7 +69,20 @@ fn digest_of(value: &Str) -> String {
     format!("{:0DIGEST_LEN$x}", xxh3_64(&value.as_bytes()))
 }
 
-/// DIGEST key
+pub(super) const DIGEST: Command = command! {
+    name: "digest",
+    summary: "Returns the XXH3 hash of a string in hexadecimal.",
+    arguments: "key",
+    arity: 2,
+    group: String,
+    since: "8.4.0",
+    cluster_version: 2,
+    flags: READONLY | FAST,
+    categories: STRING,
+    keys: [one(1, RO | ACCESS)],
+    run: digest,
+};
+
 pub(super) fn digest(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -78,7 +93,20 @@ pub(super) fn digest(
     Ok(())
 }
 
-/// DELIFEQ key value
+pub(super) const DELIFEQ: Command = command! {
+    name: "delifeq",
+    summary: "Deletes a string if it has the given value.",
+    arguments: "key value",
+    arity: 3,
+    group: String,
+    since: "9.0.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: STRING,
+    keys: [one(1, RM | DELETE)],
+    run: delifeq,
+};
+
 pub(super) fn delifeq(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -89,7 +117,22 @@ pub(super) fn delifeq(
     delete_if(ctx, args[1], equal, out)
 }
 
-/// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
+pub(super) const DELEX: Command = command! {
+    name: "delex",
+    summary: "Deletes a key, optionally depending on its value or digest.",
+    arguments: "key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest:integer \
+        | IFDNE ifdne-digest:integer]",
+    arity: -2,
+    group: String,
+    since: "8.4.0",
+    cluster_version: 2,
+    flags: WRITE | FAST,
+    categories: STRING,
+    keys: [one(1, RW | DELETE | VARIABLE_FLAGS)],
+    find_keys: delex_keys,
+    run: delex,
+};
+
 pub(super) fn delex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -114,6 +157,15 @@ pub(super) fn delex(
         _ => return Err(CommandError::arity("delex")),
     };
     delete_if(ctx, key, deletes, out)
+}
+
+/// DELEX reads its key only if it has a condition.
+fn delex_keys(args: Args<'_>, keys: &mut Keys) {
+    let conditions = ["ifeq", "ifne", "ifdeq", "ifdne"];
+    let is_condition = |arg: &&[u8]| conditions.iter().any(|word| is(arg, word));
+    let compares = args.iter().skip(2).any(is_condition);
+    let flags = if compares { key::RW } else { key::RM } | key::DELETE;
+    keys.push(Key { at: 1, flags });
 }
 
 fn delete_if(

@@ -6,8 +6,21 @@ use pontoon_resp::ReplyBuffer;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::expiry::ExpiryOption;
+use crate::command::table::{Command, command};
 
-/// GET key
+pub(super) const GET: Command = command! {
+    name: "get",
+    summary: "Reads a string.",
+    arguments: "key",
+    arity: 2,
+    group: String,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: STRING,
+    keys: [one(1, RO | ACCESS)],
+    run: get,
+};
+
 pub(super) fn get(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -31,6 +44,20 @@ pub(crate) fn reply_value(
     Ok(true)
 }
 
+pub(super) const MGET: Command = command! {
+    name: "mget",
+    summary: "Reads several strings.",
+    arguments: "key...",
+    arity: -2,
+    group: String,
+    since: "1.0.0",
+    flags: READONLY | FAST,
+    categories: STRING,
+    tips: [MULTI_SHARD],
+    keys: [range(1, -1, 1, RO | ACCESS)],
+    run: mget,
+};
+
 /// MGET key [key ...]. A key of another type yields a null.
 pub(super) fn mget(
     ctx: &mut Ctx<'_>,
@@ -47,7 +74,19 @@ pub(super) fn mget(
     Ok(())
 }
 
-/// GETDEL key
+pub(super) const GETDEL: Command = command! {
+    name: "getdel",
+    summary: "Reads a string and deletes its key.",
+    arguments: "key",
+    arity: 2,
+    group: String,
+    since: "6.2.0",
+    flags: WRITE | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: getdel,
+};
+
 pub(super) fn getdel(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -59,7 +98,25 @@ pub(super) fn getdel(
     Ok(())
 }
 
-/// GETEX key [EX seconds | PX ms | EXAT time | PXAT time | PERSIST]
+pub(super) const GETEX: Command = command! {
+    name: "getex",
+    summary: "Reads a string and changes its expiry.",
+    arguments: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+        | PXAT unix-time-milliseconds | PERSIST]",
+    arity: -2,
+    group: String,
+    since: "6.2.0",
+    flags: WRITE | FAST,
+    categories: STRING,
+    keys: [
+        with_notes(
+            one(1, RW | ACCESS | UPDATE),
+            "RW and UPDATE because it may change when the key expires",
+        ),
+    ],
+    run: getex,
+};
+
 pub(super) fn getex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

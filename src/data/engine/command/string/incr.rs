@@ -7,8 +7,21 @@ use pontoon_resp::number::{self, LongDouble};
 use super::super::args::int;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx};
+use crate::command::table::{Command, command};
 
-/// INCR key
+pub(super) const INCR: Command = command! {
+    name: "incr",
+    summary: "Adds 1 to an integer value.",
+    arguments: "key",
+    arity: 2,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: incr,
+};
+
 pub(super) fn incr(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -17,7 +30,19 @@ pub(super) fn incr(
     add(ctx, args[1], 1, out)
 }
 
-/// DECR key
+pub(super) const DECR: Command = command! {
+    name: "decr",
+    summary: "Subtracts 1 from an integer value.",
+    arguments: "key",
+    arity: 2,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: decr,
+};
+
 pub(crate) fn decr(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -26,7 +51,19 @@ pub(crate) fn decr(
     add(ctx, args[1], -1, out)
 }
 
-/// INCRBY key increment
+pub(super) const INCRBY: Command = command! {
+    name: "incrby",
+    summary: "Adds a given amount to an integer value.",
+    arguments: "key increment",
+    arity: 3,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: incrby,
+};
+
 pub(crate) fn incrby(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -35,7 +72,19 @@ pub(crate) fn incrby(
     add(ctx, args[1], int(args[2])?, out)
 }
 
-/// DECRBY key decrement
+pub(super) const DECRBY: Command = command! {
+    name: "decrby",
+    summary: "Subtracts a given amount from an integer value.",
+    arguments: "key decrement",
+    arity: 3,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: decrby,
+};
+
 pub(crate) fn decrby(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -64,7 +113,19 @@ fn add(
     Ok(())
 }
 
-/// INCRBYFLOAT key increment
+pub(super) const INCRBYFLOAT: Command = command! {
+    name: "incrbyfloat",
+    summary: "Adds a floating-point number to a numeric value.",
+    arguments: "key increment:double",
+    arity: 3,
+    group: String,
+    since: "2.6.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: incrbyfloat,
+};
+
 pub(super) fn incrbyfloat(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

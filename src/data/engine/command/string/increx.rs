@@ -10,6 +10,7 @@ use pontoon_resp::number::{self, LongDouble};
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::expiry::{ExpiryOption, Unit};
+use crate::command::table::{Command, command};
 
 /// The kind of number that a counter holds.
 trait Number: Copy + PartialOrd {
@@ -172,6 +173,22 @@ fn parse(args: Args<'_>) -> Result<(Increment, Options<'_>), CommandError> {
     }
     Ok((increment.unwrap_or(Increment::Integer(1)), options))
 }
+
+pub(super) const INCREX: Command = command! {
+    name: "increx",
+    summary: "Adds to a numeric value within bounds, and optionally changes its expiry.",
+    arguments: "key [BYFLOAT float:double | BYINT integer:integer] [SATURATE] [LBOUND lowerbound] \
+        [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+        | PXAT unix-time-milliseconds | PERSIST] [ENX]",
+    arity: -2,
+    group: String,
+    since: "8.8.0",
+    cluster_version: 2,
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: increx,
+};
 
 /// INCREX key [BYINT n | BYFLOAT n] [SATURATE] [LBOUND n] [UBOUND n]
 /// [EX seconds | PX ms | EXAT time | PXAT time | PERSIST] [ENX]

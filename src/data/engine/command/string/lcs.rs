@@ -10,6 +10,7 @@ use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
 
 use super::super::{Args, CommandError, Ctx, Cursor};
+use crate::command::table::{Command, command};
 
 /// A string of at least this length is refused, even if the other is empty.
 const LEN_LIMIT: usize = u32::MAX as usize - 1;
@@ -48,7 +49,19 @@ impl Options {
     }
 }
 
-/// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
+pub(super) const LCS: Command = command! {
+    name: "lcs",
+    summary: "Computes the longest common subsequence of two strings.",
+    arguments: "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
+    arity: -3,
+    group: String,
+    since: "7.0.0",
+    flags: READONLY,
+    categories: STRING,
+    keys: [range(1, 1, 1, RO | ACCESS)],
+    run: lcs,
+};
+
 pub(crate) fn lcs(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -9,6 +9,7 @@ use pontoon_resp::ReplyBuffer;
 use super::super::args::int;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx};
+use crate::command::table::{Command, command};
 
 /// Resolves the inclusive indexes `start` and `end` within `len` bytes or bits. Negative indexes
 /// count from the end. Returns `None` if the range is empty.
@@ -29,7 +30,32 @@ pub(crate) fn bytes_of(key: Option<KeyRef<'_>>) -> Result<Option<View<'_>>, Comm
         .transpose()
 }
 
-/// GETRANGE key start end, SUBSTR key start end
+pub(super) const GETRANGE: Command = command! {
+    name: "getrange",
+    summary: "Reads part of a string.",
+    arguments: "key start end",
+    arity: 4,
+    group: String,
+    since: "2.4.0",
+    flags: READONLY,
+    categories: STRING,
+    keys: [one(1, RO | ACCESS)],
+    run: getrange,
+};
+
+pub(super) const SUBSTR: Command = command! {
+    name: "substr",
+    summary: "Reads part of a string. Deprecated: use GETRANGE.",
+    arguments: "key start end",
+    arity: 4,
+    group: String,
+    since: "1.0.0",
+    flags: READONLY | DEPRECATED,
+    categories: STRING,
+    keys: [one(1, RO | ACCESS)],
+    run: getrange,
+};
+
 pub(crate) fn getrange(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -52,7 +78,19 @@ pub(crate) fn getrange(
     Ok(())
 }
 
-/// SETRANGE key offset value
+pub(super) const SETRANGE: Command = command! {
+    name: "setrange",
+    summary: "Overwrites part of a string.",
+    arguments: "key offset value",
+    arity: 4,
+    group: String,
+    since: "2.2.0",
+    flags: WRITE | DENYOOM,
+    categories: STRING,
+    keys: [one(1, RW | UPDATE)],
+    run: setrange,
+};
+
 pub(super) fn setrange(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -74,7 +112,19 @@ pub(super) fn setrange(
     Ok(())
 }
 
-/// APPEND key value
+pub(super) const APPEND: Command = command! {
+    name: "append",
+    summary: "Appends bytes to a string.",
+    arguments: "key value",
+    arity: 3,
+    group: String,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: STRING,
+    keys: [one(1, RW | INSERT)],
+    run: append,
+};
+
 pub(super) fn append(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -100,7 +150,19 @@ pub(super) fn append(
     Ok(())
 }
 
-/// STRLEN key
+pub(super) const STRLEN: Command = command! {
+    name: "strlen",
+    summary: "Returns a string's length in bytes.",
+    arguments: "key",
+    arity: 2,
+    group: String,
+    since: "2.2.0",
+    flags: READONLY | FAST,
+    categories: STRING,
+    keys: [one(1, RO)],
+    run: strlen,
+};
+
 pub(super) fn strlen(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -5,12 +5,13 @@
 
 use pontoon_resp::ReplyBuffer;
 
-use super::super::args::int_between;
+use super::super::args::{int_between, is};
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::compare::Comparison;
 use super::expiry::{ExpiryOption, Unit};
 use super::get::reply_value;
+use crate::command::table::{Command, Key, Keys, command, key};
 
 /// The condition under which SET writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,8 +126,28 @@ impl<'a> SetRequest<'a> {
     }
 }
 
-/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
-/// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]
+pub(super) const SET: Command = command! {
+    name: "set",
+    summary: "Writes a string, optionally with an expiry or a condition.",
+    arguments: "key value \
+        [NX | XX | IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest:integer \
+        | IFDNE ifdne-digest:integer] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+        | PXAT unix-time-milliseconds | KEEPTTL]",
+    arity: -3,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM,
+    categories: STRING,
+    keys: [
+        with_notes(
+            one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS),
+            "RW and ACCESS because of the optional GET",
+        ),
+    ],
+    find_keys: set_keys,
+    run: set,
+};
+
 pub(super) fn set(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -142,7 +163,29 @@ pub(super) fn set(
     Ok(())
 }
 
-/// SETNX key value
+/// SET reads its key only with the GET option.
+fn set_keys(args: Args<'_>, keys: &mut Keys) {
+    let flags = if args.iter().skip(3).any(|arg| is(arg, "get")) {
+        key::RW | key::ACCESS | key::UPDATE
+    } else {
+        key::OW | key::UPDATE
+    };
+    keys.push(Key { at: 1, flags });
+}
+
+pub(super) const SETNX: Command = command! {
+    name: "setnx",
+    summary: "Writes a string unless the key exists. Deprecated: use SET with NX.",
+    arguments: "key value",
+    arity: 3,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST | DEPRECATED,
+    categories: STRING,
+    keys: [one(1, OW | INSERT)],
+    run: setnx,
+};
+
 pub(super) fn setnx(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -155,7 +198,19 @@ pub(super) fn setnx(
     Ok(())
 }
 
-/// SETEX key seconds value
+pub(super) const SETEX: Command = command! {
+    name: "setex",
+    summary: "Writes a string that expires after a number of seconds. Deprecated: use SET with EX.",
+    arguments: "key seconds value",
+    arity: 4,
+    group: String,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM | DEPRECATED,
+    categories: STRING,
+    keys: [one(1, OW | UPDATE)],
+    run: setex,
+};
+
 pub(super) fn setex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -164,7 +219,20 @@ pub(super) fn setex(
     set_with_ttl(ctx, args, "setex", Unit::Ex, out)
 }
 
-/// PSETEX key milliseconds value
+pub(super) const PSETEX: Command = command! {
+    name: "psetex",
+    summary: "Writes a string that expires after a number of milliseconds. Deprecated: use SET \
+        with PX.",
+    arguments: "key milliseconds value",
+    arity: 4,
+    group: String,
+    since: "2.6.0",
+    flags: WRITE | DENYOOM | DEPRECATED,
+    categories: STRING,
+    keys: [one(1, OW | UPDATE)],
+    run: psetex,
+};
+
 pub(super) fn psetex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -187,7 +255,19 @@ fn set_with_ttl(
     Ok(())
 }
 
-/// GETSET key value
+pub(super) const GETSET: Command = command! {
+    name: "getset",
+    summary: "Replaces a string and returns the old value. Deprecated: use SET with GET.",
+    arguments: "key value",
+    arity: 3,
+    group: String,
+    since: "1.0.0",
+    flags: WRITE | DENYOOM | FAST | DEPRECATED,
+    categories: STRING,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: getset,
+};
+
 pub(super) fn getset(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -199,7 +279,20 @@ pub(super) fn getset(
     Ok(())
 }
 
-/// MSET key value [key value ...]
+pub(super) const MSET: Command = command! {
+    name: "mset",
+    summary: "Writes several strings.",
+    arguments: "(key value)...",
+    arity: -3,
+    group: String,
+    since: "1.0.1",
+    flags: WRITE | DENYOOM,
+    categories: STRING,
+    tips: [MULTI_SHARD, ALL_SUCCEEDED],
+    keys: [range(1, -1, 2, OW | UPDATE)],
+    run: mset,
+};
+
 pub(super) fn mset(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -210,6 +303,19 @@ pub(super) fn mset(
     out.ok();
     Ok(())
 }
+
+pub(super) const MSETNX: Command = command! {
+    name: "msetnx",
+    summary: "Writes several strings, but only if none of the keys exists.",
+    arguments: "(key value)...",
+    arity: -3,
+    group: String,
+    since: "1.0.1",
+    flags: WRITE | DENYOOM,
+    categories: STRING,
+    keys: [range(1, -1, 2, OW | INSERT)],
+    run: msetnx,
+};
 
 /// MSETNX key value [key value ...]. Sets no key if any of them exists.
 pub(crate) fn msetnx(
@@ -229,6 +335,23 @@ pub(crate) fn msetnx(
     out.int(1);
     Ok(())
 }
+
+pub(super) const MSETEX: Command = command! {
+    name: "msetex",
+    summary: "Writes several strings, optionally with one expiry or a condition.",
+    arguments: "numkeys (key value)... [NX | XX] \
+        [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+        | PXAT unix-time-milliseconds | KEEPTTL]",
+    arity: -4,
+    group: String,
+    since: "8.4.0",
+    cluster_version: 2,
+    flags: WRITE | DENYOOM,
+    categories: STRING,
+    tips: [MULTI_SHARD, ALL_SUCCEEDED],
+    keys: [counted_every(1, 2, OW | UPDATE)],
+    run: msetex,
+};
 
 /// MSETEX numkeys key value [key value ...] [NX | XX]
 /// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]. Sets either all of the keys or none.

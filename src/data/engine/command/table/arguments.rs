@@ -1,4 +1,4 @@
-//! Parses the syntax strings in `docs.rs` into the argument descriptions of COMMAND DOCS.
+//! Parses the `arguments` of a declaration into the argument descriptions of COMMAND DOCS.
 //!
 //! A word without lower-case letters is a literal token; any other word names a value. `EX seconds`
 //! is a token with one value, and `LIMIT (offset count)` a token with two. `[ ]` is optional,

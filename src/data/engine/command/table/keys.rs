@@ -7,23 +7,9 @@
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
 use pontoon_resp::number::parse_i64;
 
-use super::{Begin, CommandId, Find, KeySpec, Spec, key};
-
-/// One key among a request's arguments.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Key {
-    /// The argument index, where 0 is the command name.
-    pub at: usize,
-    /// How the command accesses the key; see [`key`].
-    pub flags: u16,
-}
-
-/// The keys of a request; most have one.
-pub type Keys = SmallVec<[Key; 2]>;
+use super::{Begin, Find, Key, KeySpec, Keys, Properties, Spec, key};
 
 /// Finds which arguments of a request are keys.
 pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
@@ -51,7 +37,7 @@ fn find(spec: &Spec, args: &[&[u8]], routed: bool) -> Keys {
             ..
         },
     ] = spec.key_specs
-        && flags & key::VARIABLE_FLAGS == 0
+        && spec.find_keys.is_none()
     {
         let at = *at as usize;
         // JSON.DEBUG HELP ends before the position of its key.
@@ -61,16 +47,14 @@ fn find(spec: &Spec, args: &[&[u8]], routed: bool) -> Keys {
         return keys;
     }
 
-    // Key specs cannot express that the last of several STORE options of GEORADIUS wins.
-    let stores = matches!(spec.id, CommandId::Georadius | CommandId::Georadiusbymember);
-    let needs_parsing = stores
-        || spec
-            .key_specs
-            .iter()
-            .any(|spec| spec.flags & key::VARIABLE_FLAGS != 0);
+    // An INCOMPLETE key spec is exact unless its keyword occurs, so it is tried before the parser.
+    let is_incomplete = |spec: &KeySpec| spec.flags & key::INCOMPLETE != 0;
+    let needs_parsing = spec.find_keys.is_some() && !spec.key_specs.iter().any(is_incomplete);
     if needs_parsing || find_by_specs(spec, args, routed, &mut keys).is_none() {
         keys.clear();
-        find_by_parsing(spec.id, args, &mut keys);
+        if let Some(parser) = spec.find_keys {
+            parser(args, &mut keys);
+        }
     }
     keys
 }
@@ -148,110 +132,6 @@ fn index_after_keyword(word: &str, from: i16, args: &[&[u8]]) -> Option<usize> {
     found.map(|at| at + 1)
 }
 
-/// Finds keys by parsing the command, where key specs are insufficient.
-fn find_by_parsing(id: CommandId, args: &[&[u8]], keys: &mut Keys) {
-    let is = |at: usize, word: &str| {
-        args.get(at)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let mut push = |at, flags| keys.push(Key { at, flags });
-
-    match id {
-        CommandId::Set => {
-            let get = (3..args.len()).any(|at| is(at, "get"));
-            let flags = if get {
-                key::RW | key::ACCESS | key::UPDATE
-            } else {
-                key::OW | key::UPDATE
-            };
-            push(1, flags);
-        }
-        CommandId::Delex => {
-            let conditions = ["ifeq", "ifne", "ifdeq", "ifdne"];
-            let compares = (2..args.len()).any(|at| conditions.iter().any(|word| is(at, word)));
-            push(1, if compares { key::RW } else { key::RM } | key::DELETE);
-        }
-        CommandId::Bitfield => {
-            let flags = if bitfield_writes(args) {
-                key::RW | key::UPDATE
-            } else {
-                key::RO
-            };
-            push(1, flags | key::ACCESS);
-        }
-        CommandId::SortRo => push(1, key::RO | key::ACCESS),
-        CommandId::Sort => {
-            push(1, key::RO | key::ACCESS);
-            let mut store = None;
-            let mut at = 2;
-            while at < args.len() {
-                if is(at, "store") && at + 1 < args.len() {
-                    // The last STORE wins. Its key is skipped below, because it may look like an
-                    // option.
-                    store = Some(at + 1);
-                }
-                at += match () {
-                    () if is(at, "limit") => 3,
-                    () if is(at, "get") || is(at, "by") || is(at, "store") => 2,
-                    () => 1,
-                };
-            }
-            if let Some(at) = store {
-                push(at, key::OW | key::UPDATE);
-            }
-        }
-        CommandId::Georadius | CommandId::Georadiusbymember => {
-            push(1, key::RO | key::ACCESS);
-            let mut store = None;
-            let mut at = 5;
-            while at + 1 < args.len() {
-                if is(at, "store") || is(at, "storedist") {
-                    store = Some(at + 1);
-                    at += 1;
-                }
-                at += 1;
-            }
-            if let Some(at) = store {
-                push(at, key::OW | key::UPDATE);
-            }
-        }
-        CommandId::Migrate => {
-            let flags = key::RW | key::ACCESS | key::DELETE;
-            let mut at = 6;
-            while at < args.len() && !is(at, "keys") {
-                at += match () {
-                    () if is(at, "auth") => 2,
-                    () if is(at, "auth2") => 3,
-                    () => 1,
-                };
-            }
-            if at >= args.len() {
-                push(3, flags);
-            } else if args[3].is_empty() {
-                (at + 1..args.len()).for_each(|at| push(at, flags));
-            }
-        }
-        _ => {}
-    }
-}
-
-/// Whether a BITFIELD request may write. Anything other than GET and OVERFLOW counts as a write,
-/// including a syntax error.
-fn bitfield_writes(args: &[&[u8]]) -> bool {
-    let mut at = 2;
-    while at < args.len() {
-        let left = args.len() - at - 1;
-        if args[at].eq_ignore_ascii_case(b"get") && left >= 2 {
-            at += 3;
-        } else if args[at].eq_ignore_ascii_case(b"overflow") && left >= 1 {
-            at += 2;
-        } else {
-            return true;
-        }
-    }
-    false
-}
-
 /// The channels or patterns of a pub/sub request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Channels {
@@ -267,16 +147,12 @@ pub struct Channels {
 
 /// Finds which arguments of a request are channels. Returns `None` unless the command publishes,
 /// subscribes or unsubscribes.
-pub fn channels(id: CommandId, args: &[&[u8]]) -> Option<Channels> {
-    use CommandId::*;
-    let (patterns, publishes, unsubscribes) = match id {
-        Publish | Spublish => (false, true, false),
-        Subscribe | Ssubscribe => (false, false, false),
-        Unsubscribe | Sunsubscribe => (false, false, true),
-        Psubscribe => (true, false, false),
-        Punsubscribe => (true, false, true),
-        _ => return None,
-    };
+pub fn channels(spec: &Spec, args: &[&[u8]]) -> Option<Channels> {
+    let publishes = spec.has_property(Properties::PUBLISHES);
+    let unsubscribes = spec.has_property(Properties::UNSUBSCRIBES);
+    if !publishes && !unsubscribes && !spec.has_property(Properties::SUBSCRIBES) {
+        return None;
+    }
 
     let end = if publishes {
         args.len().min(2)
@@ -285,7 +161,7 @@ pub fn channels(id: CommandId, args: &[&[u8]]) -> Option<Channels> {
     };
     Some(Channels {
         at: 1.min(end)..end,
-        patterns,
+        patterns: spec.has_property(Properties::PATTERNS),
         publishes,
         unsubscribes,
     })
@@ -421,7 +297,7 @@ mod tests {
     fn channels_of_requests() {
         let of = |request: &str| {
             let args = words(request);
-            channels(resolve(&args).unwrap().id, &args)
+            channels(resolve(&args).unwrap(), &args)
         };
         assert_eq!(of("publish c m").unwrap().at, 1..2);
         assert!(of("publish c m").unwrap().publishes);
@@ -434,7 +310,7 @@ mod tests {
     #[test]
     fn positions_exist() {
         let fillers = ["k", "0", "1", "99", "-1", "store", "keys", "streams", ""];
-        for spec in &super::super::SPECS {
+        for spec in super::super::all() {
             for filler in fillers {
                 for count in 1..10 {
                     let name = spec.full_name.split('|').chain(std::iter::repeat(filler));

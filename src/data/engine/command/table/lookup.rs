@@ -1,63 +1,44 @@
 //! Resolves a request's first arguments to a command.
 //!
-//! Invariants: names are case-insensitive, and a successful lookup does not allocate. The hash
-//! index is built at compile time, and every lookup probes only a few slots.
+//! Invariants: names are case-insensitive, and a successful lookup does not allocate. Every lookup
+//! probes only a few slots of the hash index.
 
-use super::data::TABLE;
-use super::{CLIENT_DURABILITY, COUNT, ROWS, Spec, modules, row};
+use super::{COUNT, Spec, TABLE};
 
-/// Number of slots in the `INDEX` hash table. It is a power of two and several times the number of
+/// Number of slots in a [`NameIndex`]. It is a power of two and several times the number of
 /// commands, so that probe sequences stay short.
-const SLOTS: usize = 2048;
+pub(crate) const SLOTS: usize = 2048;
 /// An empty slot.
 const NONE: u16 = u16::MAX;
 
-/// Returns the name of the command in a [`row`], or `None` for a subcommand.
-const fn top_level_name(row: usize) -> Option<&'static str> {
-    if row >= COUNT {
-        Some(modules::TABLE[row - COUNT].full_name)
-    } else if TABLE[row].container.is_none() {
-        Some(TABLE[row].full_name)
-    } else {
-        None
+/// An open-addressing hash table from a command's name to its ID. Subcommands are found through
+/// their parent command.
+pub(super) struct NameIndex {
+    slots: [u16; SLOTS],
+    /// The length of the longest command name.
+    name_len_max: usize,
+}
+
+impl NameIndex {
+    pub(super) fn new(specs: &[Spec]) -> NameIndex {
+        let mut index = NameIndex {
+            slots: [NONE; SLOTS],
+            name_len_max: 0,
+        };
+        for spec in specs.iter().filter(|spec| spec.container.is_none()) {
+            let mut slot = first_slot(spec.full_name.as_bytes());
+            while index.slots[slot] != NONE {
+                slot = (slot + 1) % SLOTS;
+            }
+            index.slots[slot] = spec.id.0;
+            index.name_len_max = index.name_len_max.max(spec.full_name.len());
+        }
+        index
     }
 }
 
-/// An open-addressing hash table from a command's name to its [`row`]. Subcommands are found
-/// through their parent command.
-static INDEX: [u16; SLOTS] = {
-    let mut index = [NONE; SLOTS];
-    let mut i = 0;
-    while i < ROWS {
-        if let Some(name) = top_level_name(i) {
-            let mut slot = hash(name.as_bytes());
-            while index[slot] != NONE {
-                slot = (slot + 1) % SLOTS;
-            }
-            index[slot] = i as u16;
-        }
-        i += 1;
-    }
-    index
-};
-
-/// The length of the longest command name.
-const NAME_LEN_MAX: usize = {
-    let mut max = 0;
-    let mut i = 0;
-    while i < ROWS {
-        if let Some(name) = top_level_name(i)
-            && name.len() > max
-        {
-            max = name.len();
-        }
-        i += 1;
-    }
-    max
-};
-
-/// Returns a name's initial slot in `INDEX`, from the FNV-1a hash of the lowercase name.
-const fn hash(name: &[u8]) -> usize {
+/// Returns a name's initial slot, from the FNV-1a hash of the lowercase name.
+pub(crate) const fn first_slot(name: &[u8]) -> usize {
     let mut hash = 0x811c_9dc5_u32;
     let mut i = 0;
     while i < name.len() {
@@ -69,13 +50,14 @@ const fn hash(name: &[u8]) -> usize {
 
 /// Finds a top-level command by name, ignoring case.
 pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
-    if name.len() > NAME_LEN_MAX {
+    let table = &*TABLE;
+    if name.len() > table.names.name_len_max {
         return None;
     }
 
-    let mut slot = hash(name);
-    while INDEX[slot] != NONE {
-        let spec = modules::at(usize::from(INDEX[slot]));
+    let mut slot = first_slot(name);
+    while table.names.slots[slot] != NONE {
+        let spec = &table.specs[usize::from(table.names.slots[slot])];
         if spec.full_name.as_bytes().eq_ignore_ascii_case(name) {
             return Some(spec);
         }
@@ -95,31 +77,20 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
 /// Builds a table of handlers indexed by command ID, with `None` for commands that `families` does
 /// not list.
 pub fn handlers<H: Copy>(families: &[&[(&str, H)]]) -> Vec<Option<H>> {
-    let mut handlers = handlers_by_row(families);
-    handlers.truncate(COUNT);
-    handlers
-}
-
-/// Like [`handlers`], but indexed by [`row`], so that it can hold the commands of modules.
-pub(crate) fn handlers_by_row<H: Copy>(families: &[&[(&str, H)]]) -> Vec<Option<H>> {
-    let mut handlers = vec![None; ROWS];
+    let mut handlers = vec![None; COUNT];
     for &(name, handler) in families.iter().copied().flatten() {
         let spec = by_full_name(name.as_bytes());
-        debug_assert!(spec.is_some(), "{name} has no row in the table");
+        debug_assert!(spec.is_some(), "{name} is not declared");
         if let Some(spec) = spec {
-            handlers[row(spec)] = Some(handler);
+            handlers[spec.id.index()] = Some(handler);
         }
     }
     handlers
 }
 
 fn subcommand(container: &'static Spec, name: &[u8]) -> Option<&'static Spec> {
-    let extension = Some(&CLIENT_DURABILITY).filter(|spec| spec.container == Some(container.id));
-    container
-        .subcommands()
-        .iter()
-        .chain(extension)
-        .find(|spec| spec.name().as_bytes().eq_ignore_ascii_case(name))
+    let mut subcommands = container.subcommands().iter();
+    subcommands.find(|spec| spec.name().as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The reason why a request matches no command.
@@ -142,7 +113,7 @@ pub enum Unknown {
 pub fn resolve(args: &[&[u8]]) -> Result<&'static Spec, Unknown> {
     let spec = by_name(args[0]).ok_or(Unknown::Command)?;
     match args.get(1) {
-        Some(name) if !spec.subcommands().is_empty() => {
+        Some(name) if spec.subcommand_count > 0 => {
             subcommand(spec, name).ok_or(Unknown::Subcommand)
         }
         _ => Ok(spec),
@@ -206,7 +177,6 @@ fn quoted(text: &[u8], max: usize) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use super::super::CommandId;
     use super::*;
 
     fn message(words: &[&str]) -> String {
@@ -217,12 +187,10 @@ mod tests {
 
     #[test]
     fn names_in_any_case() {
-        assert_eq!(by_name(b"get").map(|spec| spec.id), Some(CommandId::Get));
-        assert_eq!(by_name(b"GeT").map(|spec| spec.id), Some(CommandId::Get));
-        assert_eq!(
-            by_name(b"GEORADIUSBYMEMBER_RO").map(|spec| spec.id),
-            Some(CommandId::GeoradiusbymemberRo)
-        );
+        let find = |name: &[u8]| by_name(name).map(|spec| spec.full_name);
+        assert_eq!(find(b"get"), Some("get"));
+        assert_eq!(find(b"GeT"), Some("get"));
+        assert_eq!(find(b"GEORADIUSBYMEMBER_RO"), Some("georadiusbymember_ro"));
         for none in [&b""[..], b"gets", b"config|get", b"g\xe5t", &[b'a'; 1000]] {
             assert!(by_name(none).is_none());
         }
@@ -230,10 +198,10 @@ mod tests {
 
     #[test]
     fn every_entry_is_found_by_its_name() {
-        for spec in modules::all() {
+        for spec in super::super::all() {
             assert_eq!(
-                by_full_name(spec.full_name.to_uppercase().as_bytes()),
-                Some(spec)
+                by_full_name(spec.full_name.to_uppercase().as_bytes()).map(|found| found.id),
+                Some(spec.id)
             );
             assert_eq!(
                 by_name(spec.full_name.as_bytes()).is_some(),
@@ -244,7 +212,8 @@ mod tests {
 
     #[test]
     fn probes_are_short() {
-        let longest = INDEX.split(|&slot| slot == NONE).map(<[u16]>::len).max();
+        let runs = TABLE.names.slots.split(|&slot| slot == NONE);
+        let longest = runs.map(<[u16]>::len).max();
         assert!(longest <= Some(5), "a run of {longest:?} slots");
     }
 
@@ -288,7 +257,7 @@ mod tests {
         );
 
         assert_eq!(
-            wrong_arity(CommandId::ConfigGet.spec()),
+            wrong_arity(by_full_name(b"config|get").unwrap()),
             "ERR wrong number of arguments for 'config|get' command"
         );
     }

@@ -7,6 +7,7 @@ use pontoon_resp::ReplyBuffer;
 use super::put;
 use crate::command::args::float;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The options of ZADD.
@@ -26,12 +27,36 @@ pub struct Options {
     pub incr: bool,
 }
 
-/// ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]
+pub(super) const ZADD: Command = command! {
+    name: "zadd",
+    summary: "Adds members to a sorted set, or changes their scores.",
+    arguments: "key [NX | XX] [GT | LT] [CH] [INCR] (score member)...",
+    arity: -4,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RW | UPDATE)],
+    run: zadd,
+};
+
 pub fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     parse_and_add(ctx, args, Options::default(), out)
 }
 
-/// ZINCRBY key increment member
+pub(super) const ZINCRBY: Command = command! {
+    name: "zincrby",
+    summary: "Adds a number to the score of a member.",
+    arguments: "key increment member",
+    arity: 4,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: WRITE | DENYOOM | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RW | ACCESS | UPDATE)],
+    run: zincrby,
+};
+
 pub fn zincrby(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

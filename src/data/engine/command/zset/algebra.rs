@@ -17,6 +17,7 @@ use super::{Shape, emit, replace};
 use crate::command::args::int;
 use crate::command::ctx::{as_set, as_zset};
 use crate::command::scratch;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// A set operation.
@@ -58,8 +59,47 @@ enum Output {
     Count,
 }
 
-/// ZUNION, ZINTER, ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT]
-/// [WITHSCORES]
+pub(super) const ZDIFF: Command = command! {
+    name: "zdiff",
+    summary: "Lists the members of the first sorted set that are in none of the others.",
+    arguments: "numkeys key... [WITHSCORES]",
+    arity: -3,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    keys: [counted(1, RO | ACCESS)],
+    run: |ctx, args, out| reply(ctx, args, out, Op::Diff),
+};
+
+pub(super) const ZINTER: Command = command! {
+    name: "zinter",
+    summary: "Lists the members that are in every sorted set.",
+    arguments: "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)] \
+        [WITHSCORES]",
+    arity: -3,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    keys: [counted(1, RO | ACCESS)],
+    run: |ctx, args, out| reply(ctx, args, out, Op::Inter),
+};
+
+pub(super) const ZUNION: Command = command! {
+    name: "zunion",
+    summary: "Lists the members that are in any of the sorted sets.",
+    arguments: "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)] \
+        [WITHSCORES]",
+    arity: -3,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    keys: [counted(1, RO | ACCESS)],
+    run: |ctx, args, out| reply(ctx, args, out, Op::Union),
+};
+
 pub(super) fn reply(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -73,7 +113,47 @@ pub(super) fn reply(
     Ok(())
 }
 
-/// ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]
+pub(super) const ZDIFFSTORE: Command = command! {
+    name: "zdiffstore",
+    summary: "Like ZDIFF, but stores the result in a key.",
+    arguments: "destination numkeys key...",
+    arity: -4,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM,
+    categories: SORTED_SET,
+    keys: [one(1, OW | UPDATE), counted(2, RO | ACCESS)],
+    run: |ctx, args, out| store(ctx, args, out, Op::Diff),
+};
+
+pub(super) const ZINTERSTORE: Command = command! {
+    name: "zinterstore",
+    summary: "Like ZINTER, but stores the result in a key.",
+    arguments: "destination numkeys key... [WEIGHTS weight...] \
+        [AGGREGATE (SUM | MIN | MAX | COUNT)]",
+    arity: -4,
+    group: SortedSet,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM,
+    categories: SORTED_SET,
+    keys: [one(1, OW | UPDATE), counted(2, RO | ACCESS)],
+    run: |ctx, args, out| store(ctx, args, out, Op::Inter),
+};
+
+pub(super) const ZUNIONSTORE: Command = command! {
+    name: "zunionstore",
+    summary: "Like ZUNION, but stores the result in a key.",
+    arguments: "destination numkeys key... [WEIGHTS weight...] \
+        [AGGREGATE (SUM | MIN | MAX | COUNT)]",
+    arity: -4,
+    group: SortedSet,
+    since: "2.0.0",
+    flags: WRITE | DENYOOM,
+    categories: SORTED_SET,
+    keys: [one(1, OW | UPDATE), counted(2, RO | ACCESS)],
+    run: |ctx, args, out| store(ctx, args, out, Op::Union),
+};
+
 pub(super) fn store(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -92,7 +172,19 @@ pub(super) fn store(
     Ok(())
 }
 
-/// ZINTERCARD numkeys key [key ...] [LIMIT limit]
+pub(super) const ZINTERCARD: Command = command! {
+    name: "zintercard",
+    summary: "Counts the members that are in every sorted set.",
+    arguments: "numkeys key... [LIMIT limit]",
+    arity: -3,
+    group: SortedSet,
+    since: "7.0.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    keys: [counted(1, RO | ACCESS)],
+    run: zintercard,
+};
+
 pub(crate) fn zintercard(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

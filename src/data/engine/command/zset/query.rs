@@ -5,6 +5,7 @@ use pontoon_resp::ReplyBuffer;
 use super::range::{self, Range};
 use super::{Member, Shape, emit, replace};
 use crate::command::scratch;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The kind of a range's bounds.
@@ -113,7 +114,20 @@ impl<'a> Query<'a> {
     }
 }
 
-/// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
+pub(super) const ZRANGE: Command = command! {
+    name: "zrange",
+    summary: "Lists the members within a rank, score or lexicographic range.",
+    arguments: "key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT (offset count)] \
+        [WITHSCORES]",
+    arity: -4,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: zrange,
+};
+
 pub(super) fn zrange(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -121,6 +135,71 @@ pub(super) fn zrange(
 ) -> Result<(), CommandError> {
     Query::parse(args, 1, None, None, false)?.reply(ctx, out)
 }
+
+pub(super) const ZRANGEBYLEX: Command = command! {
+    name: "zrangebylex",
+    summary: "Lists the members within a lexicographic range. Deprecated: use ZRANGE with BYLEX.",
+    arguments: "key min max [LIMIT (offset count)]",
+    arity: -4,
+    group: SortedSet,
+    since: "2.8.9",
+    flags: READONLY | DEPRECATED,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| legacy_range(ctx, args, out, By::Lex, false),
+};
+
+pub(super) const ZRANGEBYSCORE: Command = command! {
+    name: "zrangebyscore",
+    summary: "Lists the members within a score range. Deprecated: use ZRANGE with BYSCORE.",
+    arguments: "key min:double max:double [WITHSCORES] [LIMIT (offset count)]",
+    arity: -4,
+    group: SortedSet,
+    since: "1.0.5",
+    flags: READONLY | DEPRECATED,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| legacy_range(ctx, args, out, By::Score, false),
+};
+
+pub(super) const ZREVRANGE: Command = command! {
+    name: "zrevrange",
+    summary: "Lists members from the highest score down. Deprecated: use ZRANGE with REV.",
+    arguments: "key start stop [WITHSCORES]",
+    arity: -4,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: READONLY | DEPRECATED,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| legacy_range(ctx, args, out, By::Rank, true),
+};
+
+pub(super) const ZREVRANGEBYLEX: Command = command! {
+    name: "zrevrangebylex",
+    summary: "Lists a lexicographic range in reverse. Deprecated: use ZRANGE with REV and BYLEX.",
+    arguments: "key max min [LIMIT (offset count)]",
+    arity: -4,
+    group: SortedSet,
+    since: "2.8.9",
+    flags: READONLY | DEPRECATED,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| legacy_range(ctx, args, out, By::Lex, true),
+};
+
+pub(super) const ZREVRANGEBYSCORE: Command = command! {
+    name: "zrevrangebyscore",
+    summary: "Lists a score range in reverse. Deprecated: use ZRANGE with REV and BYSCORE.",
+    arguments: "key max:double min:double [WITHSCORES] [LIMIT (offset count)]",
+    arity: -4,
+    group: SortedSet,
+    since: "2.2.0",
+    flags: READONLY | DEPRECATED,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| legacy_range(ctx, args, out, By::Score, true),
+};
 
 /// Handles the older range commands, such as ZREVRANGEBYSCORE, whose names determine `by` and
 /// `rev`.
@@ -134,7 +213,19 @@ pub(crate) fn legacy_range(
     Query::parse(args, 1, Some(by), Some(rev), false)?.reply(ctx, out)
 }
 
-/// ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]
+pub(super) const ZRANGESTORE: Command = command! {
+    name: "zrangestore",
+    summary: "Like ZRANGE, but stores the result in a key.",
+    arguments: "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT (offset count)]",
+    arity: -5,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: WRITE | DENYOOM,
+    categories: SORTED_SET,
+    keys: [one(1, OW | UPDATE), one(2, RO | ACCESS)],
+    run: zrangestore,
+};
+
 pub(crate) fn zrangestore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -155,7 +246,19 @@ pub(crate) fn zrangestore(
     Ok(())
 }
 
-/// ZCOUNT key min max
+pub(super) const ZCOUNT: Command = command! {
+    name: "zcount",
+    summary: "Counts the members within a score range.",
+    arguments: "key min:double max:double",
+    arity: 4,
+    group: SortedSet,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: zcount,
+};
+
 pub(crate) fn zcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -164,7 +267,19 @@ pub(crate) fn zcount(
     count(ctx, args, out, By::Score)
 }
 
-/// ZLEXCOUNT key min max
+pub(super) const ZLEXCOUNT: Command = command! {
+    name: "zlexcount",
+    summary: "Counts the members within a lexicographic range, if all scores are equal.",
+    arguments: "key min max",
+    arity: 4,
+    group: SortedSet,
+    since: "2.8.9",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: zlexcount,
+};
+
 pub(crate) fn zlexcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -7,9 +7,23 @@ use pontoon_resp::ReplyBuffer;
 
 use super::{Shape, emit, range};
 use crate::command::random::{self, Count};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx};
 
-/// ZRANDMEMBER key [count [WITHSCORES]]
+pub(super) const ZRANDMEMBER: Command = command! {
+    name: "zrandmember",
+    summary: "Picks random members from a sorted set.",
+    arguments: "key [count [WITHSCORES]]",
+    arity: -2,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: zrandmember,
+};
+
 pub(super) fn zrandmember(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -6,9 +6,22 @@ use pontoon_resp::number;
 
 use crate::command::args::is;
 use crate::command::scratch::ScratchVec;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, scan};
 
-/// ZCARD key
+pub(super) const ZCARD: Command = command! {
+    name: "zcard",
+    summary: "Counts the members of a sorted set.",
+    arguments: "key",
+    arity: 2,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO)],
+    run: zcard,
+};
+
 pub(super) fn zcard(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -18,7 +31,19 @@ pub(super) fn zcard(
     Ok(())
 }
 
-/// ZSCORE key member
+pub(super) const ZSCORE: Command = command! {
+    name: "zscore",
+    summary: "Returns a member's score.",
+    arguments: "key member",
+    arity: 3,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: zscore,
+};
+
 pub(crate) fn zscore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -29,7 +54,19 @@ pub(crate) fn zscore(
     Ok(())
 }
 
-/// ZMSCORE key member [member ...]
+pub(super) const ZMSCORE: Command = command! {
+    name: "zmscore",
+    summary: "Returns the scores of several members.",
+    arguments: "key member...",
+    arity: -3,
+    group: SortedSet,
+    since: "6.2.0",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: zmscore,
+};
+
 pub(crate) fn zmscore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -49,7 +86,32 @@ fn score(zset: Option<&ZSet>, member: &[u8], out: &mut ReplyBuffer) {
     }
 }
 
-/// ZRANK and ZREVRANK key member [WITHSCORE]
+pub(super) const ZRANK: Command = command! {
+    name: "zrank",
+    summary: "Returns a member's rank, counted from the lowest score.",
+    arguments: "key member [WITHSCORE]",
+    arity: -3,
+    group: SortedSet,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| rank(ctx, args, out, false),
+};
+
+pub(super) const ZREVRANK: Command = command! {
+    name: "zrevrank",
+    summary: "Returns a member's rank, counted from the highest score.",
+    arguments: "key member [WITHSCORE]",
+    arity: -3,
+    group: SortedSet,
+    since: "2.0.0",
+    flags: READONLY | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RO | ACCESS)],
+    run: |ctx, args, out| rank(ctx, args, out, true),
+};
+
 pub(super) fn rank(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -83,7 +145,20 @@ pub(super) fn rank(
     Ok(())
 }
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
+pub(super) const ZSCAN: Command = command! {
+    name: "zscan",
+    summary: "Scans a sorted set with a cursor.",
+    arguments: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
+    arity: -3,
+    group: SortedSet,
+    since: "2.8.0",
+    flags: READONLY,
+    categories: SORTED_SET,
+    tips: [NONDETERMINISTIC_OUTPUT],
+    keys: [one(1, RO | ACCESS)],
+    run: zscan,
+};
+
 pub(super) fn zscan(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

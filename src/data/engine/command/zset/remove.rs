@@ -10,6 +10,7 @@ use super::{Member, Shape, emit, range};
 use crate::command::args::{int, is};
 use crate::command::scratch;
 use crate::command::settings::notify;
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// Approximate number of bytes of members that a range removal copies and removes at a time.
@@ -36,7 +37,19 @@ impl End {
     }
 }
 
-/// ZREM key member [member ...]
+pub(super) const ZREM: Command = command! {
+    name: "zrem",
+    summary: "Removes members from a sorted set.",
+    arguments: "key member...",
+    arity: -3,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: WRITE | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RW | DELETE)],
+    run: zrem,
+};
+
 pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     ctx.zset_write(key)?;
@@ -56,7 +69,45 @@ pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     Ok(())
 }
 
-/// ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX key min max
+pub(super) const ZREMRANGEBYLEX: Command = command! {
+    name: "zremrangebylex",
+    summary: "Removes the members within a lexicographic range, if all scores are equal.",
+    arguments: "key min max",
+    arity: 4,
+    group: SortedSet,
+    since: "2.8.9",
+    flags: WRITE,
+    categories: SORTED_SET,
+    keys: [one(1, RW | DELETE)],
+    run: |ctx, args, out| range(ctx, args, out, By::Lex, "zremrangebylex"),
+};
+
+pub(super) const ZREMRANGEBYRANK: Command = command! {
+    name: "zremrangebyrank",
+    summary: "Removes the members within a rank range.",
+    arguments: "key start stop",
+    arity: 4,
+    group: SortedSet,
+    since: "2.0.0",
+    flags: WRITE,
+    categories: SORTED_SET,
+    keys: [one(1, RW | DELETE)],
+    run: |ctx, args, out| range(ctx, args, out, By::Rank, "zremrangebyrank"),
+};
+
+pub(super) const ZREMRANGEBYSCORE: Command = command! {
+    name: "zremrangebyscore",
+    summary: "Removes the members within a score range.",
+    arguments: "key min:double max:double",
+    arity: 4,
+    group: SortedSet,
+    since: "1.2.0",
+    flags: WRITE,
+    categories: SORTED_SET,
+    keys: [one(1, RW | DELETE)],
+    run: |ctx, args, out| range(ctx, args, out, By::Score, "zremrangebyscore"),
+};
+
 pub fn range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -74,7 +125,32 @@ pub fn range(
     remove_span(ctx, key, span, event)
 }
 
-/// ZPOPMIN and ZPOPMAX key [count]
+pub(super) const ZPOPMAX: Command = command! {
+    name: "zpopmax",
+    summary: "Pops the members with the highest scores.",
+    arguments: "key [count]",
+    arity: -2,
+    group: SortedSet,
+    since: "5.0.0",
+    flags: WRITE | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| zpop(ctx, args, out, End::Max),
+};
+
+pub(super) const ZPOPMIN: Command = command! {
+    name: "zpopmin",
+    summary: "Pops the members with the lowest scores.",
+    arguments: "key [count]",
+    arity: -2,
+    group: SortedSet,
+    since: "5.0.0",
+    flags: WRITE | FAST,
+    categories: SORTED_SET,
+    keys: [one(1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| zpop(ctx, args, out, End::Min),
+};
+
 pub fn zpop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -105,7 +181,19 @@ pub fn zpop(
     remove_span(ctx, args[1], span, end.event())
 }
 
-/// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
+pub(super) const ZMPOP: Command = command! {
+    name: "zmpop",
+    summary: "Pops the lowest- or highest-scored members of the first non-empty sorted set.",
+    arguments: "numkeys key... (MIN | MAX) [COUNT count]",
+    arity: -4,
+    group: SortedSet,
+    since: "7.0.0",
+    flags: WRITE,
+    categories: SORTED_SET,
+    keys: [counted(1, RW | ACCESS | DELETE)],
+    run: zmpop,
+};
+
 pub fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (keys, end, count) = mpop_arguments(args, 1)?;
     if !pop_first(ctx, keys, end, count, out)? {

@@ -7,6 +7,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::remove::{End, mpop_arguments, pop, pop_first};
 use crate::command::blocking::{Block, Kind, timeout_seconds};
+use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx};
 
 /// Blocks the client on `keys`. `timeout_at` is the index of the timeout argument.
@@ -22,7 +23,34 @@ fn block_on(ctx: &mut Ctx<'_>, keys: Args<'_>, timeout_ms: u64, timeout_at: usiz
     });
 }
 
-/// BZPOPMIN and BZPOPMAX key [key ...] timeout
+pub(super) const BZPOPMAX: Command = command! {
+    name: "bzpopmax",
+    summary: "Pops the highest-scored member of the first non-empty sorted set, blocking until \
+        there is one.",
+    arguments: "key... timeout",
+    arity: -3,
+    group: SortedSet,
+    since: "5.0.0",
+    flags: WRITE | BLOCKING | FAST,
+    categories: SORTED_SET,
+    keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| bzpop(ctx, args, out, End::Max),
+};
+
+pub(super) const BZPOPMIN: Command = command! {
+    name: "bzpopmin",
+    summary: "Pops the lowest-scored member of the first non-empty sorted set, blocking until \
+        there is one.",
+    arguments: "key... timeout",
+    arity: -3,
+    group: SortedSet,
+    since: "5.0.0",
+    flags: WRITE | BLOCKING | FAST,
+    categories: SORTED_SET,
+    keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
+    run: |ctx, args, out| bzpop(ctx, args, out, End::Min),
+};
+
 pub(super) fn bzpop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -48,7 +76,19 @@ pub(super) fn bzpop(
     Ok(())
 }
 
-/// BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
+pub(super) const BZMPOP: Command = command! {
+    name: "bzmpop",
+    summary: "Like ZMPOP, but blocks while all the sorted sets are empty.",
+    arguments: "timeout numkeys key... (MIN | MAX) [COUNT count]",
+    arity: -5,
+    group: SortedSet,
+    since: "7.0.0",
+    flags: WRITE | BLOCKING,
+    categories: SORTED_SET,
+    keys: [counted(2, RW | ACCESS | DELETE)],
+    run: bzmpop,
+};
+
 pub(super) fn bzmpop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 
 use pontoon_engine::Role;
 use pontoon_engine::clock::{self, ClusterClock};
-use pontoon_engine::command::table::{self, runs_as};
+use pontoon_engine::command::table;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::evict;
@@ -523,14 +523,9 @@ pub(super) fn cpu(_: &Exec<'_>, text: &mut String) {
 }
 
 pub(super) fn commandstats(exec: &Exec<'_>, text: &mut String) {
-    for spec in table::all().map(runs_as) {
-        let [calls, usec, failed, rejected] = exec
-            .server
-            .counters
-            .calls
-            .at(table::row(spec))
-            .each_ref()
-            .map(load);
+    for spec in table::all() {
+        let [calls, usec, failed, rejected] =
+            exec.server.counters.calls.at(spec.id).each_ref().map(load);
         if calls == 0 && failed == 0 && rejected == 0 {
             continue;
         }
@@ -559,8 +554,8 @@ pub(super) fn latencystats(exec: &Exec<'_>, text: &mut String) {
     }
 
     let percentiles = config::shown(exec, "latency-tracking-info-percentiles");
-    for spec in table::all().map(runs_as) {
-        let Some(histogram) = exec.server.stats.latency_of(table::row(spec)) else {
+    for spec in table::all() {
+        let Some(histogram) = exec.server.stats.histogram(spec.id) else {
             continue;
         };
         let parts: Vec<String> = percentiles

@@ -325,3 +325,38 @@ fn replicas_get_the_string_additions_as_commands_of_redis_7_2() {
         assert_eq!(sent(request), expected, "{request}");
     }
 }
+
+#[test]
+fn client_durability_is_listed_like_any_subcommand() {
+    let mut shell = Shell::new();
+    shell.run("client durability");
+    for line in [
+        "command",
+        "command docs client",
+        "command list",
+        "acl cat connection",
+        "latency histogram client",
+    ] {
+        assert!(shell.run(line).contains("\"client|durability\""), "{line}");
+    }
+}
+
+#[test]
+fn acl_rules_cover_client_durability() {
+    let mut shell = Shell::new();
+    for (rules, is_allowed) in [
+        ("+client", true),
+        ("+@connection", true),
+        ("+@slow", true),
+        ("+client|durability", true),
+        ("+@all -client +client|durability", true),
+        ("+client|id", false),
+        ("+@all -client", false),
+        ("+@all -@connection", false),
+        ("+client -client|durability", false),
+    ] {
+        assert_eq!(shell.run(&format!("acl setuser u reset {rules}")), "OK");
+        let verdict = shell.run("acl dryrun u client durability");
+        assert_eq!(verdict == "OK", is_allowed, "{rules}: {verdict}");
+    }
+}

@@ -1,0 +1,61 @@
+//! The declarations of COMMANDLOG. The functions are in `server/commands/commandlog.rs`.
+
+use crate::command::table::{Command, command};
+
+pub(super) const COMMANDS: &[Command] = &[
+    command! {
+        name: "commandlog",
+        summary: "Reports slow commands, large requests and large replies.",
+        arity: -2,
+        group: Server,
+        since: "8.1.0",
+        cluster_version: 2,
+        properties: LOCAL,
+    },
+    command! {
+        name: "commandlog|get",
+        summary: "Lists the latest entries of a command log.",
+        arguments: "count (SLOW | LARGE-REQUEST | LARGE-REPLY)",
+        arity: 4,
+        group: Server,
+        since: "8.1.0",
+        cluster_version: 2,
+        flags: ADMIN | LOADING | STALE,
+        properties: LOCAL,
+        tips: [ALL_NODES, NONDETERMINISTIC_OUTPUT],
+    },
+    command! {
+        name: "commandlog|help",
+        summary: "Lists the subcommands of COMMANDLOG.",
+        arity: 2,
+        group: Server,
+        since: "8.1.0",
+        cluster_version: 2,
+        flags: LOADING | STALE,
+        properties: LOCAL,
+    },
+    command! {
+        name: "commandlog|len",
+        summary: "Counts the entries of a command log.",
+        arguments: "(SLOW | LARGE-REQUEST | LARGE-REPLY)",
+        arity: 3,
+        group: Server,
+        since: "8.1.0",
+        cluster_version: 2,
+        flags: ADMIN | LOADING | STALE,
+        properties: LOCAL,
+        tips: [ALL_NODES, AGG_SUM, NONDETERMINISTIC_OUTPUT],
+    },
+    command! {
+        name: "commandlog|reset",
+        summary: "Empties a command log.",
+        arguments: "(SLOW | LARGE-REQUEST | LARGE-REPLY)",
+        arity: 3,
+        group: Server,
+        since: "8.1.0",
+        cluster_version: 2,
+        flags: ADMIN | LOADING | STALE,
+        properties: LOCAL,
+        tips: [ALL_NODES, ALL_SUCCEEDED],
+    },
+];
