@@ -1,6 +1,10 @@
 //! Items that exist only because a past release exported them.
 
+pub mod blocking;
+pub mod command;
 pub mod data;
+mod ids;
+pub mod table;
 
 use pontoon_keyspace::Layout;
 

@@ -32,8 +32,8 @@ use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_psync::limits::{CLOCK_ERROR_MAX_MS};
 use pontoon_keyspace::{Keys, SystemTables};
+use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 
 use super::Server;
 use crate::limits::FOLLOWER_THREADS_MAX;

@@ -7,10 +7,8 @@ use pontoon_keyspace::types::{Hash, List, Set, Stream, ZSet};
 use pontoon_keyspace::{EntryRef, KeyRef, Keys};
 
 use crate::command::blocking::Kind;
-use crate::command::propagate::{self, Record};
-use crate::command::table::Spec;
 use crate::command::testing::Shell;
-use crate::command::{Args, CommandError, Ctx, generic};
+use crate::command::{CommandError, Ctx, generic};
 
 impl Ctx<'_> {
     /// Applies a mutation. A failed mutation changes nothing.
@@ -96,34 +94,4 @@ pub fn build<E>(
     generic::build(key, value, expire_at, &mut |mutation| {
         apply(to_released(mutation).expect("the value has a released type"))
     })
-}
-
-/// An executed command with its mutations and reply.
-pub struct Done<'a> {
-    pub spec: &'static Spec,
-    pub args: Args<'a>,
-    pub db: u32,
-    pub changes: Vec<Mutation<'a>>,
-    pub reply: &'a [u8],
-    pub unlink_expired: bool,
-    pub unlink_replaced: bool,
-    pub stream_len: usize,
-    pub expire_at: u64,
-}
-
-impl Record {
-    /// Records a finished command, in a form that a replica can run deterministically.
-    pub fn add(&mut self, done: &Done<'_>) {
-        self.add_command(&propagate::Done {
-            spec: done.spec,
-            args: done.args,
-            db: done.db,
-            changes: done.changes.iter().copied().map(to_current).collect(),
-            reply: done.reply,
-            unlink_expired: done.unlink_expired,
-            unlink_replaced: done.unlink_replaced,
-            stream_len: done.stream_len,
-            expire_at: done.expire_at,
-        });
-    }
 }

@@ -17,8 +17,8 @@ use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
 use pontoon_keyspace::{IMPORT_LEASE, SystemTables};
+use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
 use pontoon_resp::number::parse_u64;
 
 use crate::Server;
