@@ -260,35 +260,7 @@ impl EngineState {
             undo: None,
         };
 
-        // Reassemble each mutation that was split across parts.
-        let mut reassembled = Vec::new();
-        let mut parts = std::mem::take(&mut self.parts).into_iter();
-        while let Some(part) = parts.next() {
-            let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
-                continue;
-            };
-
-            if cut && reassembled.is_empty() {
-                // Reserve space for all remaining parts, because growing the buffer would copy it.
-                let rest: usize = parts.as_slice().iter().map(Bytes::len).sum();
-                reassembled.reserve_exact(part.len() + rest + payload.len());
-            }
-            if cut || !reassembled.is_empty() {
-                reassembled.extend_from_slice(mutations);
-                // Return freed memory to the OS. Otherwise the allocator would retain the memory of
-                // the parts that were already copied.
-                memory::relieve();
-            }
-
-            match (cut, reassembled.is_empty()) {
-                (true, _) => {}
-                (false, true) => self.apply_mutations(mutations, &mut effects)?,
-                (false, false) => {
-                    self.apply_mutations(&std::mem::take(&mut reassembled), &mut effects)?
-                }
-            }
-        }
-
+        let mut reassembled = self.replay_earlier_parts(payload.len(), &mut effects)?;
         let mutations = if reassembled.is_empty() {
             mutations
         } else {
@@ -300,6 +272,57 @@ impl EngineState {
             let _ = self.apply_mutations(mutations, &mut effects);
         }
 
+        let digest = self.verify_digest(header)?;
+        self.flush_invalidations(true);
+        self.committed_digest = digest;
+        self.committed_gen = self.ks.next_gen();
+        Ok(Applied {
+            rows: effects.rows,
+            complete: true,
+            digest,
+            garbage: effects.garbage,
+        })
+    }
+
+    /// Applies the buffered parts of a batch, and reassembles each mutation that was split across
+    /// parts. Returns the bytes that the last part, of `last_len` bytes, continues.
+    fn replay_earlier_parts(
+        &mut self,
+        last_len: usize,
+        effects: &mut Effects,
+    ) -> Result<Vec<u8>, ApplyError> {
+        let mut reassembled = Vec::new();
+        let mut parts = std::mem::take(&mut self.parts).into_iter();
+        while let Some(part) = parts.next() {
+            let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
+                continue;
+            };
+
+            if cut && reassembled.is_empty() {
+                // Reserve space for all remaining parts, because growing the buffer would copy it.
+                let rest: usize = parts.as_slice().iter().map(Bytes::len).sum();
+                reassembled.reserve_exact(part.len() + rest + last_len);
+            }
+            if cut || !reassembled.is_empty() {
+                reassembled.extend_from_slice(mutations);
+                // Return freed memory to the OS. Otherwise the allocator would retain the memory of
+                // the parts that were already copied.
+                memory::relieve();
+            }
+
+            match (cut, reassembled.is_empty()) {
+                (true, _) => {}
+                (false, true) => self.apply_mutations(mutations, effects)?,
+                (false, false) => {
+                    self.apply_mutations(&std::mem::take(&mut reassembled), effects)?
+                }
+            }
+        }
+        Ok(reassembled)
+    }
+
+    /// Returns the digest of the data, which must equal the primary's after the same batch.
+    fn verify_digest(&mut self, header: &Header) -> Result<u128, ApplyError> {
         let digest = self.ks.digest();
         if digest != header.digest && pontoon_common::fault_injection::any() {
             self.differed += 1;
@@ -311,16 +334,7 @@ impl EngineState {
                 leader: header.digest,
             });
         }
-
-        self.flush_invalidations(true);
-        self.committed_digest = digest;
-        self.committed_gen = self.ks.next_gen();
-        Ok(Applied {
-            rows: effects.rows,
-            complete: true,
-            digest,
-            garbage: effects.garbage,
-        })
+        Ok(digest)
     }
 
     /// Whether some, but not all, log entries of a multi-part batch have been applied. The batch

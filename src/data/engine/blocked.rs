@@ -19,6 +19,7 @@ use pontoon_resp::ReplyBuffer;
 use super::state::EngineState;
 use crate::budget;
 use crate::command::acl::Denied;
+use crate::command::batch::Savepoint;
 use crate::command::blocking::{BlockedReply, Kind, Ran, Waiter};
 use crate::command::{self, CommandError};
 
@@ -67,6 +68,7 @@ impl EngineState {
         })
     }
 
+    /// Reruns a blocked client's command, and delivers its reply unless it blocks again.
     fn serve(&mut self, waiter: Waiter) {
         let Some(handler) = command::handler(waiter.command) else {
             return;
@@ -108,20 +110,7 @@ impl EngineState {
             (result, ctx.wait.max(acl_batch), ctx.block.take())
         });
 
-        // Report the reply's memory now: one write can unblock thousands of readers, each with its
-        // own copy of the data, before any reply is sent.
-        pressure::note_growth(out.len());
-        let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
-        let refusal = if self.bytes_since(&savepoint) > BATCH_LEN_MAX {
-            Some(CommandError::TOO_MUCH)
-        } else if result == Err(CommandError::NO_MEMORY) {
-            Some(CommandError::NO_MEMORY)
-        } else if is_large_copy && pressure::is_low() {
-            Some(CommandError::NO_MEMORY_FOR_REPLY)
-        } else {
-            CommandError::of_overflow(&mut out)
-        };
-        if let Some(error) = refusal {
+        if let Some(error) = self.exceeded_limit(&waiter, &savepoint, &result, &mut out) {
             self.rollback(savepoint);
             out = ReplyBuffer::new(waiter.proto);
             result = Err(error);
@@ -160,6 +149,31 @@ impl EngineState {
             }),
             unserved: None,
         });
+    }
+
+    /// Returns the error for a rerun command that must be rolled back, because its changes or its
+    /// reply are too large.
+    fn exceeded_limit(
+        &self,
+        waiter: &Waiter,
+        savepoint: &Savepoint,
+        result: &Result<(), CommandError>,
+        out: &mut ReplyBuffer,
+    ) -> Option<CommandError> {
+        // Report the reply's memory now: one write can unblock thousands of readers, each with its
+        // own copy of the data, before any reply is sent.
+        pressure::note_growth(out.len());
+
+        let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
+        if self.bytes_since(savepoint) > BATCH_LEN_MAX {
+            Some(CommandError::TOO_MUCH)
+        } else if *result == Err(CommandError::NO_MEMORY) {
+            Some(CommandError::NO_MEMORY)
+        } else if is_large_copy && pressure::is_low() {
+            Some(CommandError::NO_MEMORY_FOR_REPLY)
+        } else {
+            CommandError::of_overflow(out)
+        }
     }
 
     /// Unblocks a client with the given reply. Returns whether the client was blocked.

@@ -411,12 +411,61 @@ fn store_if_changed(flag: &AtomicBool, value: bool) {
     }
 }
 
+impl Engine {
+    /// Publishes the era and its last committed batch, for [`Engine::outcome`].
+    #[inline]
+    fn publish_commits(&self, state: &EngineState) {
+        // Batch numbers restart in each era. Reset `committed` before publishing a new era, so that
+        // `outcome` never compares a new batch number with the old era's last commit.
+        if self.era.load(Ordering::Relaxed) != state.era {
+            self.committed.store(0, Ordering::Release);
+            self.era.store(state.era, Ordering::Release);
+        }
+        if self.committed.load(Ordering::Relaxed) != state.committed {
+            self.committed.store(state.committed, Ordering::Release);
+        }
+    }
+
+    /// Publishes whether the node is loading and whether it is the primary.
+    #[inline]
+    fn publish_role(&self, state: &EngineState) {
+        if state.role == Role::Loading {
+            self.loading.begin();
+        } else if self.loading.active() {
+            self.loading.end();
+        }
+
+        let is_leading = state.leading_role();
+        if self.leading.load(Ordering::Relaxed) != is_leading {
+            self.leading.store(is_leading, Ordering::Release);
+            self.leading_sender.send_replace(is_leading);
+        }
+    }
+
+    /// Publishes whether the pending batch is ready and whether it is full. Returns whether the
+    /// proposer must be woken.
+    #[inline]
+    fn publish_batch(&self, state: &mut EngineState) -> bool {
+        let wakes_proposer = state.take_needs_hold_timer() || state.wants_proposal();
+        store_if_changed(&self.proposable, wakes_proposer || state.is_held_back());
+
+        if state.is_turn_full() {
+            self.crowded.begin();
+        } else if self.crowded.active() {
+            // This must happen under the lock, or it could end a pause that another thread began.
+            self.crowded.end();
+        }
+        wakes_proposer
+    }
+}
+
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         let Some(mut guard) = self.state.take() else {
             return;
         };
 
+        // Bring everything that derives from the data up to date.
         let state = &mut *guard;
         state.update_indexes();
         state.ks.drop_unpacked();
@@ -425,47 +474,17 @@ impl Drop for Guard<'_> {
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 
-        // Batch numbers restart in each era. Reset `committed` before publishing a new era, so that
-        // `outcome` never compares a new batch number with the old era's last commit.
-        if self.engine.era.load(Ordering::Relaxed) != state.era {
-            self.engine.committed.store(0, Ordering::Release);
-            self.engine.era.store(state.era, Ordering::Release);
-        }
-        if self.engine.committed.load(Ordering::Relaxed) != state.committed {
-            self.engine
-                .committed
-                .store(state.committed, Ordering::Release);
-        }
-
-        if state.role == Role::Loading {
-            self.engine.loading.begin();
-        } else if self.engine.loading.active() {
-            self.engine.loading.end();
-        }
-        let is_leading = matches!(state.role, Role::Leading { .. });
-        if self.engine.leading.load(Ordering::Relaxed) != is_leading {
-            self.engine.leading.store(is_leading, Ordering::Release);
-            self.engine.leading_sender.send_replace(is_leading);
-        }
-
-        let propose = state.take_needs_hold_timer() || state.wants_proposal();
-        let proposable = propose || state.is_held_back();
-        store_if_changed(&self.engine.proposable, proposable);
-        let wake = std::mem::take(&mut state.wake);
-
-        if state.is_turn_full() {
-            self.engine.crowded.begin();
-        } else if self.engine.crowded.active() {
-            // This must happen under the lock, or it could end a pause that another thread began.
-            self.engine.crowded.end();
-        }
+        self.engine.publish_commits(state);
+        self.engine.publish_role(state);
+        let wakes_proposer = self.engine.publish_batch(state);
+        let wakers = std::mem::take(&mut state.wake);
 
         // Unlock first, because the woken tasks need the lock.
         drop(guard);
-        if propose {
+        if wakes_proposer {
             self.engine.propose.notify_one();
         }
-        for waker in wake {
+        for waker in wakers {
             waker.wake();
         }
     }

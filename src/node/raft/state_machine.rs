@@ -16,7 +16,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
-use pontoon_engine::{Engine, Role};
+use pontoon_engine::{ApplyError, Engine, EngineState, Role};
 use pontoon_keyspace::Layout;
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
@@ -30,7 +30,7 @@ use pontoon_wal::Log;
 use super::codec;
 use super::snapshot_stream::SnapshotDir;
 use super::snapshots::{Builder, Snapshot, Snapshots};
-use super::types::{Applied, Config, LogId, Payload, SnapshotMeta, StoredMembership};
+use super::types::{Applied, Config, Entry, LogId, Payload, SnapshotMeta, StoredMembership};
 use crate::limits;
 
 /// Replicated state that is stored as JSON in the store's metadata (`Position::extra`) instead of
@@ -299,13 +299,58 @@ impl StateMachine {
         Ok(())
     }
 
-    fn position(
-        &self,
-        core: &pontoon_engine::EngineState,
-        index: u64,
-        term: u64,
-        digest: u128,
-    ) -> Position {
+    /// Applies a committed entry in memory, which releases the replies that wait for it, and queues
+    /// its rows for the store.
+    async fn apply_to_data(&mut self, entry: &Entry) -> io::Result<()> {
+        if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().serves() {
+            tokio::time::sleep(std::time::Duration::from_millis(3)).await;
+        }
+        if let EntryPayload::Normal(Payload(payload)) = &entry.payload {
+            pontoon_engine::budget::make_room_for_entry(&self.engine, payload.len()).await;
+        }
+
+        let index = entry.log_id.index;
+        let term = entry.log_id.leader_id.term;
+        let mut core = self.engine.locked().await;
+        let was_serving = core.serves();
+        let applied = match &entry.payload {
+            EntryPayload::Normal(Payload(payload)) => {
+                apply_payload(&mut core, index, term, payload).map_err(io::Error::other)?
+            }
+            _ => core.apply_other(index, term),
+        };
+
+        let free_now = applied.rows.is_empty()
+            || applied.rows.weight() > LARGE_ENTRY_LEN
+            || lazyfree::bytes(&applied.garbage) > LARGE_ENTRY_LEN;
+        if applied.complete {
+            let position = self.position(&core, index, term, applied.digest);
+            self.store.submit(applied.rows, position);
+        }
+        if !was_serving && core.serves() {
+            // Raise the cluster version before releasing the lock, so that the change precedes
+            // every client's command.
+            super::cluster_version::raise(&mut core);
+        }
+        drop(core);
+
+        self.free_garbage(applied.garbage, free_now);
+        Ok(())
+    }
+
+    /// Passes replaced and deleted values to the thread that frees them. Unless they are large or
+    /// `now` is set, those of several batches are collected first, because waking that thread costs
+    /// more than freeing a typical batch.
+    fn free_garbage(&mut self, garbage: Garbage, now: bool) {
+        let pending = self.pending_garbage.get_mut();
+        self.freed.add(garbage.objects());
+        pending.append(garbage);
+        if now || pending.len() >= GARBAGE_BATCHES || pending.objects() > 0 {
+            let _ = self.garbage.send(std::mem::take(pending));
+        }
+    }
+
+    fn position(&self, core: &EngineState, index: u64, term: u64, digest: u128) -> Position {
         let extra = Extra {
             seed: [core.ks.seed.k0, core.ks.seed.k1],
             next_gen: core.committed_next_gen(),
@@ -322,6 +367,25 @@ impl StateMachine {
             membership: self.membership_bytes.clone(),
             extra: serde_json::to_vec(&extra).unwrap_or_default().into(),
         }
+    }
+}
+
+/// Applies one of the engine's own entries. This thread also answers heartbeats, so other tasks are
+/// first moved off it for a slow entry. Otherwise all standbys would stop answering at once.
+fn apply_payload(
+    core: &mut EngineState,
+    index: u64,
+    term: u64,
+    payload: &Bytes,
+) -> Result<pontoon_engine::Applied, ApplyError> {
+    let is_slow = payload.len() > LARGE_ENTRY_LEN
+        || core.within_batch()
+        || core.is_much(LARGE_ENTRY_LEN as u64, payload);
+    let mut apply = || core.apply(index, term, payload);
+    if is_slow {
+        background::in_place(apply)
+    } else {
+        apply()
     }
 }
 
@@ -342,8 +406,6 @@ impl RaftStateMachine<Config> for StateMachine {
         self.load_installed()?;
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
-            let index = entry.log_id.index;
-            let term = entry.log_id.leader_id.term;
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
@@ -351,73 +413,15 @@ impl RaftStateMachine<Config> for StateMachine {
 
             if self.witness {
                 self.store_witness_position(entry.log_id);
-                self.applied = Some(entry.log_id);
-                if let Some(responder) = responder {
-                    responder.send(Applied);
-                }
-                continue;
+            } else {
+                self.apply_to_data(&entry).await?;
             }
-
-            if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().serves()
-            {
-                tokio::time::sleep(std::time::Duration::from_millis(3)).await;
-            }
-            if let EntryPayload::Normal(Payload(payload)) = &entry.payload {
-                pontoon_engine::budget::make_room_for_entry(&self.engine, payload.len()).await;
-            }
-
-            let (garbage, free_now) = {
-                let mut core = self.engine.locked().await;
-                let was_serving = core.serves();
-                let applied = match &entry.payload {
-                    EntryPayload::Normal(Payload(payload)) => {
-                        let large = payload.len() > LARGE_ENTRY_LEN
-                            || core.within_batch()
-                            || core.is_much(LARGE_ENTRY_LEN as u64, payload);
-                        let mut apply = || core.apply(index, term, payload);
-                        // This thread also answers heartbeats, so move other tasks off it for a
-                        // large batch. Otherwise all standbys would stop answering at the same
-                        // time.
-                        let applied = if large {
-                            background::in_place(apply)
-                        } else {
-                            apply()
-                        };
-                        applied.map_err(io::Error::other)?
-                    }
-                    _ => core.apply_other(index, term),
-                };
-
-                let free_now = applied.rows.is_empty()
-                    || applied.rows.weight() > LARGE_ENTRY_LEN
-                    || lazyfree::bytes(&applied.garbage) > LARGE_ENTRY_LEN;
-                if applied.complete {
-                    let position = self.position(&core, index, term, applied.digest);
-                    self.store.submit(applied.rows, position);
-                }
-                if !was_serving && core.serves() {
-                    // Raise the cluster version before releasing the lock, so that the change
-                    // precedes every client's command.
-                    super::cluster_version::raise(&mut core);
-                }
-                (applied.garbage, free_now)
-            };
-
-            let pending_garbage = self.pending_garbage.get_mut();
-            self.freed.add(garbage.objects());
-            pending_garbage.append(garbage);
-            // Collect the garbage of several batches, because waking the garbage thread costs more
-            // than freeing a typical batch. Large values are sent at once.
-            if free_now || pending_garbage.len() >= GARBAGE_BATCHES || pending_garbage.objects() > 0
-            {
-                let _ = self.garbage.send(std::mem::take(pending_garbage));
-            }
-
             self.applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(Applied);
             }
-            if self.store.over_limit() {
+
+            if !self.witness && self.store.over_limit() {
                 self.store.room().await;
             }
         }

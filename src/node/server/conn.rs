@@ -1,10 +1,13 @@
 //! One client connection. It reads requests, runs them, and sends each reply once the writes that
 //! the reply depends on are committed. With `async` durability, replies may be sent before the
 //! commit (`early_replies`).
+//!
+//! `execute` describes the stages of a request, and `event_loop` decides what to do next.
 
 mod buffer_limits;
 mod busy;
 mod early_replies;
+mod event_loop;
 mod execute;
 mod forwarding;
 mod intake;
@@ -22,7 +25,6 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use pontoon_common::memory::pressure;
 use pontoon_engine::command::blocking::{BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
 use pontoon_net::transport::Stream;
@@ -36,11 +38,8 @@ use super::{Server, Session, forward, staleness};
 use crate::limits::REPLY_BACKLOG_MAX;
 pub(crate) use buffer_limits::shrink_if_empty;
 use early_replies::EarlyReplies;
-use intake::{Admission, Backlog, Intake};
+use intake::Intake;
 
-/// Maximum rounds of the event loop before a connection yields to the other connections of its
-/// thread.
-const ROUNDS_MAX: usize = 8;
 const READ_LEN: usize = 64 * 1024;
 
 thread_local! {
@@ -135,6 +134,39 @@ struct BlockedRequest {
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
+impl BlockedRequest {
+    /// Returns the request's reply once it has one. After the deadline, that is the timeout reply.
+    fn take_reply(
+        &mut self,
+        server: &Server,
+        client: u64,
+        cx: &mut Context<'_>,
+    ) -> Option<BlockedReply> {
+        if let Some(reply) = self.reply_slot.take(cx.waker()) {
+            return Some(reply);
+        }
+        if self.deadline.as_mut()?.as_mut().poll(cx).is_pending() {
+            return None;
+        }
+
+        let mut core = lock_or_retry(server, cx)?;
+        server.end_wait(&mut core, client);
+        // The reply slot now holds either the timeout reply, or a real reply if another client's
+        // write served the request just before the timeout.
+        self.reply_slot.take(cx.waker())
+    }
+}
+
+/// Locks the engine. If a slow script holds the lock, returns `None` and has the task woken when
+/// the script ends.
+fn lock_or_retry<'a>(server: &'a Server, cx: &Context<'_>) -> Option<pontoon_engine::Guard<'a>> {
+    let core = server.engine.try_lock();
+    if core.is_none() && !server.engine.long.holds(cx.waker()) {
+        cx.waker().wake_by_ref();
+    }
+    core
+}
+
 /// A blocking request that was put back at the front of the input buffer when its primary stepped
 /// down, so that it runs again at the next primary.
 struct RequeuedRequest {
@@ -204,21 +236,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Serves the client until the connection closes, and then releases its session.
     pub async fn run(mut self) {
         self.session.client.footprint.adopt_sockets();
+        // The engine's lock guard borrows this handle, which leaves `self` free to be changed.
+        let server = self.server.clone();
         loop {
-            match poll_fn(|cx| self.next_event(cx)).await {
+            match poll_fn(|cx| self.next_event(&server, cx)).await {
                 Event::Closed => break,
-                Event::Needs(Need::ReadIndex) => {
-                    self.need = None;
-                    // Use the read index only for the requests that have already arrived. A later
-                    // request must see writes that may commit after this index.
-                    let covered_len = self.input.len();
-                    match staleness::ask(&self.server).await {
-                        Ok(index) => self.read_index = (covered_len, index),
-                        Err(reason) => self.refuse_next(&format!(
-                            "STALE this standby cannot confirm with the primary that its data is recent enough: {reason}"
-                        )),
-                    }
-                }
+                Event::Needs(Need::ReadIndex) => self.request_read_index().await,
                 Event::Needs(need) => {
                     if !self.commit_early_replies().await || !self.reach_primary(need).await {
                         break;
@@ -227,6 +250,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
 
+        self.release_session().await;
+        self.close().await;
+    }
+
+    /// Gets a read index from the primary for the buffered requests, or refuses the next request.
+    async fn request_read_index(&mut self) {
+        self.need = None;
+        // Use the read index only for the requests that have already arrived. A later request must
+        // see writes that may commit after this index.
+        let covered_len = self.input.len();
+        match staleness::ask(&self.server).await {
+            Ok(index) => self.read_index = (covered_len, index),
+            Err(reason) => self.refuse_next(&format!(
+                "STALE this standby cannot confirm with the primary that its data is recent enough: {reason}"
+            )),
+        }
+    }
+
+    /// Removes the client from the engine and from the server's lists.
+    async fn release_session(&mut self) {
         // Do this first, because the next steps can wait for a slow script.
         self.session.client.footprint.discard_if_evicted();
 
@@ -264,8 +307,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.session.unwatch();
             self.intake.release();
         }
-
-        self.close().await;
     }
 
     /// Removes `len` bytes of answered or blocked requests from the input.
@@ -324,183 +365,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         dispatch::suppress_reply(&mut self.session, &mut self.replies.out, from);
         self.consume(consumed);
         self.replies.mark(0, 0);
-    }
-
-    /// The connection's event loop. Each round collects messages and finished requests, sends the
-    /// committed replies, and then runs or reads more requests.
-    fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        for _ in 0..ROUNDS_MAX {
-            if self.session.client.killed() {
-                return Poll::Ready(Event::Closed);
-            }
-            if self.replies.is_cut() {
-                // A client that does not read the remaining replies can still be killed.
-                self.session.client.wake_at_end(cx.waker());
-                // A reply's outcome is unknown. Close without an error reply, as if the primary had
-                // crashed: drivers handle a disconnect, but would treat an error as the command's
-                // result.
-                return self.write(cx).map(|_| Event::Closed);
-            }
-            if self.server.engine.holds_up(cx.waker()) {
-                return Poll::Pending;
-            }
-
-            // While connections are paused for lack of memory, run no requests but keep sending
-            // replies, because sending them frees memory.
-            let lacks_memory = pressure::is_paused(cx.waker());
-            let mut progress = !lacks_memory && self.push_messages(cx);
-            if self.pushing.is_empty() {
-                progress |= self.poll_blocked(cx);
-                progress |= self.poll_worker(cx);
-            }
-            if self.needs_engine_sync {
-                self.sync_with_engine(cx);
-            }
-
-            let full = self.replies.len() >= REPLY_BACKLOG_MAX;
-            if full {
-                self.session.client.wake_at_end(cx.waker());
-            }
-
-            let engine = &self.server.engine;
-            if !self.replies.is_empty() || self.early.is_exposed() {
-                // A batch's outcome may be unavailable while a script holds the engine lock, so ask
-                // to be woken when the script ends.
-                engine.long.holds(cx.waker());
-            }
-            self.replies
-                .release(|era, batch| engine.outcome(era, batch));
-            if self.saw_undone_writes() {
-                return Poll::Ready(Event::Closed);
-            }
-            if self.replies.is_cut() {
-                continue;
-            }
-
-            let deferred = self.replies.defers();
-            match self.write(cx) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(_)) => return Poll::Ready(Event::Closed),
-                Poll::Pending => {}
-            }
-            if lacks_memory {
-                self.session.client.wake_at_end(cx.waker());
-                return Poll::Pending;
-            }
-
-            progress |= full && self.replies.len() < REPLY_BACKLOG_MAX;
-            progress |= deferred && !self.replies.defers();
-            // While a pushed message is only partly written, run no request: its reply would land
-            // in the middle of the message.
-            match (self.pushing.is_empty(), progress) {
-                (true, _) => {}
-                (false, true) => continue,
-                (false, false) => return self.poll_idle(cx),
-            }
-
-            let left_while_blocked = self.eof && self.blocked.is_some();
-            let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
-            // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
-            let copying = self.session.copy_alone && self.blocked.is_some();
-            let is_finished = self.session.closing && !copying
-                || self.eof && self.worker_job.is_none() && !has_backlog;
-            if is_finished && self.replies.is_empty() && !self.flushing || left_while_blocked {
-                return Poll::Ready(Event::Closed);
-            }
-
-            let is_waiting = self.blocked.is_some() || self.worker_job.is_some();
-            if self.session.tied() && !is_waiting && !self.server.engine.leading() {
-                // Move the session to the primary, because subscribers get no messages at a
-                // standby.
-                self.need = Some(Need::Primary);
-            }
-            if let Some(need) = self.need
-                && self.replies.is_empty()
-                && !self.flushing
-            {
-                // If an oversized request was refused and its remaining bytes are still being
-                // skipped, close the connection instead of moving the session. Another node would
-                // parse those bytes as commands.
-                return Poll::Ready(if self.intake.is_discarding() {
-                    Event::Closed
-                } else {
-                    Event::Needs(need)
-                });
-            }
-
-            // Run no requests while the session needs another node, a reply waits for pushed
-            // messages, the client has too many unread replies, or the log cannot keep up with
-            // writes.
-            let log_is_behind =
-                !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker());
-            let is_held = self.need.is_some() || self.replies.is_withholding();
-            let is_backlogged =
-                is_held || self.replies.len() >= self.backlog_max() || log_is_behind;
-            if !self.session.closing {
-                if !is_backlogged && !self.input.is_empty() && !is_waiting {
-                    let ran = self.execute(cx);
-                    progress |= ran || std::mem::take(&mut self.has_backlog);
-                    if self.need.is_some() {
-                        continue;
-                    }
-                    // Yield, so that the thread's other ready connections execute their requests
-                    // before this one writes its replies. Grouping the work this way keeps each
-                    // phase's code in the CPU cache, and wakes a client process once for several
-                    // replies.
-                    if ran {
-                        break;
-                    }
-                }
-
-                // Keep reading from a waiting client, to notice a disconnect and because many
-                // drivers send a whole pipeline before they read the first reply.
-                let is_stalled = self.paused_until.is_some() || self.input_unexamined;
-                let is_waiting = is_stalled || self.blocked.is_some() || self.worker_job.is_some();
-                let has_room =
-                    !is_waiting && !is_backlogged || self.input.len() < self.pipeline_len_max();
-                let backlog = if is_waiting || is_held {
-                    Backlog::Command
-                } else if self.replies.len() >= self.backlog_max() {
-                    Backlog::Replies
-                } else if log_is_behind {
-                    Backlog::Log
-                } else {
-                    Backlog::None
-                };
-
-                let admission = if !progress && !self.eof && has_room {
-                    self.admit(cx, backlog)
-                } else {
-                    Admission::Wait
-                };
-                if admission == Admission::Close {
-                    return Poll::Ready(Event::Closed);
-                }
-                if admission == Admission::Read {
-                    match self.read(cx) {
-                        Poll::Ready(Ok(len)) => {
-                            self.eof = len == 0;
-                            self.received(len);
-                            if is_backlogged {
-                                self.has_backlog = true;
-                                self.session.memory.input = self.input.len();
-                                self.session.show();
-                            }
-                            progress = true;
-                        }
-                        Poll::Ready(Err(_)) => return Poll::Ready(Event::Closed),
-                        Poll::Pending => self.intake.stalled(cx, self.input.len()),
-                    }
-                }
-            }
-
-            if !progress {
-                return self.poll_idle(cx);
-            }
-        }
-
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// Appends pushed messages to the pending replies. Returns whether there were any.
@@ -685,23 +549,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return false;
         };
 
-        let mut delivery = blocked.reply_slot.take(cx.waker());
-        let has_expired =
-            |sleep: &mut Pin<Box<tokio::time::Sleep>>| sleep.as_mut().poll(cx).is_ready();
-        if delivery.is_none() && blocked.deadline.as_mut().is_some_and(has_expired) {
-            let Some(mut core) = self.server.engine.try_lock() else {
-                if !self.server.engine.long.holds(cx.waker()) {
-                    cx.waker().wake_by_ref();
-                }
-                return false;
-            };
-            self.server.end_wait(&mut core, self.session.client.id);
-            // The reply slot now holds either the timeout reply, or a real reply if another
-            // client's write served the request just before the timeout.
-            delivery = blocked.reply_slot.take(cx.waker());
-        }
-
-        let Some(mut delivery) = delivery else {
+        let client = self.session.client.id;
+        let Some(mut delivery) = blocked.take_reply(&self.server, client, cx) else {
             return false;
         };
         let command = blocked.command;
@@ -753,11 +602,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// this needs the engine lock, so it is postponed while a slow script holds the lock.
     fn sync_with_engine(&mut self, cx: &mut Context<'_>) {
         self.needs_engine_sync = false;
-        let Some(mut core) = self.server.engine.try_lock() else {
+        let Some(mut core) = lock_or_retry(&self.server, cx) else {
             self.needs_engine_sync = true;
-            if !self.server.engine.long.holds(cx.waker()) {
-                cx.waker().wake_by_ref();
-            }
             return;
         };
 
@@ -770,8 +616,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             &mut self.session,
             &mut self.replies,
         );
-        for batch in self.replies.waits_for(core.era()) {
-            core.wait(batch, cx.waker());
-        }
+        self.subscribe_to_commits(&mut core, cx);
     }
 }

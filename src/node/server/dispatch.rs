@@ -1,8 +1,11 @@
-//! Dispatch: the checks that every request passes, in Redis's order. `execute` runs the requests
-//! that pass.
+//! Dispatch: the checks that every request passes, which `Request::check` lists in Redis's order.
+//! `execute` runs the requests that pass.
+//!
+//! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 
 mod execute;
 mod index_wait;
+mod standby;
 mod tally;
 
 use std::sync::Arc;
@@ -24,8 +27,8 @@ use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
-use pontoon_engine::command::{self, Args, CommandError};
-use pontoon_engine::{EngineState, Role, durability, indexes};
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::{EngineState, Role, durability};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -134,71 +137,25 @@ pub fn run(
     let errors = out.error_count();
     let names_changed = session.names_changed;
     let mut result = check_and_execute(server, core, session, args, out);
+
     if session.names_changed != names_changed && session.last_command == "exec" {
         // Rolling back a transaction discards its events, but not its subscription changes.
         server.hub.repeat_marker(core);
     }
-
-    match result {
-        DispatchResult::Long => {
-            session.progress.again();
-            session.errors_counted = 0;
-        }
-        // The request will be retried, so keep the count of its commands that have already run.
-        DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
-        _ => session.progress = Progress::default(),
-    }
+    update_progress(session, &result);
+    update_caching(session, args, &result);
 
     let evicted_keys = std::mem::take(&mut session.told_ahead);
-    if session.tracking.caching
-        && matches!(
-            result,
-            DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
-        )
-    {
-        // CLIENT CACHING applies to the next command, even a rejected one, or to a whole
-        // transaction.
-        let spec = table::resolve(args);
-        let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
-        session.tracking.caching = session.multi.is_some() || is_client_command;
-    }
-
     if let DispatchResult::Replied { wait } = &mut result {
         // Every reply depends on the ACL rules, so it waits for uncommitted changes to them.
         *wait = (*wait).max(core.gate.system());
         session.memory.args = 0;
 
-        // Count every error in the reply, except those that a script has counted already.
-        let counted = std::mem::take(&mut session.errors_counted);
-        let uncounted = (out.error_count() - errors).saturating_sub(counted);
-        if uncounted > 0 {
-            server.counters.errors.fetch_add(uncounted, Relaxed);
-        }
-
-        // Subscription confirmations are pushed messages, which CLIENT REPLY does not suppress.
-        let is_push = || session.last_command.ends_with("subscribe");
-        match session.reply {
-            ReplyMode::On => {}
-            ReplyMode::Off | ReplyMode::Skip if is_push() && out.error_count() == errors => {
-                if session.reply == ReplyMode::Skip {
-                    session.reply = ReplyMode::On;
-                }
-            }
-            ReplyMode::Off => out.truncate(from),
-            ReplyMode::SkipNext => session.reply = ReplyMode::Skip,
-            ReplyMode::Skip => {
-                session.reply = ReplyMode::On;
-                out.truncate(from);
-            }
-        }
-
+        let errors = out.error_count() - errors;
+        count_errors(server, session, errors);
+        apply_reply_mode(session, out, from, errors > 0);
         if !evicted_keys.is_empty() {
-            let reply = out.as_slice()[from..].to_vec();
-            out.truncate(from);
-            evicted_keys
-                .iter()
-                .for_each(|key| out.raw(&invalidation::forget(key)));
-            out.raw(&reply);
+            prepend_invalidations(out, from, &evicted_keys);
             // An eviction must not be revealed before it is committed.
             *wait = (*wait).max(core.unsettled().unwrap_or(0));
         }
@@ -209,6 +166,72 @@ pub fn run(
         }));
     }
     result
+}
+
+/// Resets the count of the request's commands that have run, unless the request will run again.
+#[inline]
+fn update_progress(session: &mut Session, result: &DispatchResult) {
+    match result {
+        DispatchResult::Long => {
+            session.progress.again();
+            session.errors_counted = 0;
+        }
+        DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
+        _ => session.progress = Progress::default(),
+    }
+}
+
+/// Ends the effect of CLIENT CACHING, which applies to the next command, even a rejected one, or to
+/// a whole transaction.
+#[inline]
+fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult) {
+    use DispatchResult::{Blocked, Replied};
+
+    if session.tracking.caching && matches!(result, Replied { .. } | Blocked(_)) {
+        let spec = table::resolve(args);
+        let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
+        session.tracking.caching = session.multi.is_some() || is_client_command;
+    }
+}
+
+/// Counts the `errors` in a reply, except those that a script has counted already.
+#[inline]
+fn count_errors(server: &Server, session: &mut Session, errors: u64) {
+    let uncounted = errors.saturating_sub(std::mem::take(&mut session.errors_counted));
+    if uncounted > 0 {
+        server.counters.errors.fetch_add(uncounted, Relaxed);
+    }
+}
+
+/// Applies CLIENT REPLY to the reply that starts at offset `from`.
+#[inline]
+fn apply_reply_mode(session: &mut Session, out: &mut ReplyBuffer, from: usize, has_error: bool) {
+    match session.reply {
+        ReplyMode::On => return,
+        ReplyMode::SkipNext => {
+            session.reply = ReplyMode::Skip;
+            return;
+        }
+        ReplyMode::Skip => session.reply = ReplyMode::On,
+        ReplyMode::Off => {}
+    }
+
+    // Subscription confirmations are pushed messages, which CLIENT REPLY does not suppress.
+    let is_push = session.last_command.ends_with("subscribe") && !has_error;
+    if !is_push {
+        out.truncate(from);
+    }
+}
+
+/// Inserts a cache invalidation for each key before the reply that starts at offset `from`.
+#[cold]
+fn prepend_invalidations(out: &mut ReplyBuffer, from: usize, keys: &[Bytes]) {
+    let reply = out.as_slice()[from..].to_vec();
+    out.truncate(from);
+    for key in keys {
+        out.raw(&invalidation::forget(key));
+    }
+    out.raw(&reply);
 }
 
 const NO_AUTH: CommandError = CommandError::new("NOAUTH Authentication required.");
@@ -286,59 +309,231 @@ fn check_and_execute(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    let needs_auth = !session.authenticated && !core.users.open();
     let spec = match table::resolve(args) {
         Ok(spec) => spec,
         Err(unknown) => return refuse_unknown(server, session, out, unknown, args),
     };
-    if !spec.accepts(args.len()) {
-        return refuse(
-            server,
-            session,
-            Some(spec),
-            out,
-            &CommandError::text(table::wrong_arity(spec)),
-        );
-    }
 
-    if needs_auth && !spec.has(Flags::NO_AUTH) {
-        return refuse(server, session, Some(spec), out, &NO_AUTH);
+    let mut request = Request {
+        server,
+        core,
+        session,
+        spec,
+        args,
+        proto: out.proto(),
+    };
+    match request.check() {
+        Ok(Action::Execute) => execute(server, core, session, spec, args, out),
+        Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
+        Err(Stop::Refuse(error)) => refuse(server, session, Some(spec), out, &error),
+        Err(Stop::Retry(result)) => result,
     }
-    if session.multi.is_some() && spec.has(Flags::NO_MULTI) {
-        return refuse(server, session, Some(spec), out, &NOT_IN_MULTI);
-    }
-    if let Some(error) = restricted(server, core, session, spec, args) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
+}
 
-    // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
-    // rules.
-    let leading = core.leading_role();
-    if leading && let Err(denied) = authorize::check(server, core, session, spec, args) {
-        let error = authorize::fail(denied, session, spec);
-        return refuse(server, session, Some(spec), out, &error);
-    }
+/// A request for a known command, with the state that it is checked against.
+struct Request<'a> {
+    server: &'a Server,
+    core: &'a mut EngineState,
+    session: &'a mut Session,
+    spec: &'static Spec,
+    args: Args<'a>,
+    proto: Proto,
+}
 
-    if core.role == Role::Loading && !spec.has(Flags::LOADING) {
-        return refuse(server, session, Some(spec), out, &CommandError::LOADING);
-    }
-    if server.live.redirects()
-        && let Some(error) = check_cross_slot(spec, args)
-    {
-        return refuse(server, session, Some(spec), out, &error);
-    }
+/// What to do with a request that has passed all checks.
+enum Action {
+    Execute,
+    /// Add the command, which has these effective flags, to the open transaction.
+    Queue(Flags),
+}
 
-    if !leading {
-        if let Some(result) = route_at_standby(server, core, session, spec, args, out) {
-            return result;
+/// Why a request does not run now.
+enum Stop {
+    Refuse(CommandError),
+    /// The connection tries the request again, later or at another node.
+    Retry(DispatchResult),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Refuse(error)
+    }
+}
+
+#[inline]
+fn refuse_with(error: Option<CommandError>) -> Result<(), Stop> {
+    error.map_or(Ok(()), |error| Err(error.into()))
+}
+
+#[inline]
+fn postpone_until(time: Option<Instant>) -> Result<(), Stop> {
+    time.map_or(Ok(()), |until| {
+        Err(Stop::Retry(DispatchResult::Held { until }))
+    })
+}
+
+impl Request<'_> {
+    /// Runs the checks. Their order decides which error a client sees, so it follows Redis's.
+    #[inline]
+    fn check(&mut self) -> Result<Action, Stop> {
+        self.check_arity()?;
+        self.check_command_allowed()?;
+
+        // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
+        // rules.
+        let is_primary = self.core.leading_role();
+        if is_primary {
+            self.check_acl()?;
         }
-        if let Err(denied) = authorize::check(server, core, session, spec, args) {
-            let error = authorize::fail(denied, session, spec);
-            return refuse(server, session, Some(spec), out, &error);
+        self.check_loaded()?;
+        self.check_slots()?;
+        if !is_primary {
+            self.route_at_standby()?;
+            self.check_acl()?;
         }
+
+        let flags = effective_flags(self.server, self.core, self.session, self.spec, self.args);
+        let queues = self.session.multi.is_some() && !controls_transaction(self.spec);
+        postpone_until(self.server.live.asleep())?;
+        self.check_memory(flags, queues)?;
+        self.check_writable(flags)?;
+        self.check_subscriber()?;
+        self.check_stream_client(flags)?;
+        // This check is last, so that a rejected command does not wait for the pause to end.
+        postpone_until(held_back(self.core, flags))?;
+
+        if queues {
+            return Ok(Action::Queue(flags));
+        }
+        self.check_ready()?;
+        Ok(Action::Execute)
     }
 
-    let controls_transaction = matches!(
+    #[inline]
+    fn check_arity(&self) -> Result<(), Stop> {
+        if !self.spec.accepts(self.args.len()) {
+            return Err(CommandError::text(table::wrong_arity(self.spec)).into());
+        }
+        Ok(())
+    }
+
+    /// Refuses a command that needs a login, may not be part of a transaction, or is restricted.
+    #[inline]
+    fn check_command_allowed(&mut self) -> Result<(), Stop> {
+        let needs_auth = !self.session.authenticated && !self.core.users.open();
+        if needs_auth && !self.spec.has(Flags::NO_AUTH) {
+            return Err(NO_AUTH.into());
+        }
+        if self.session.multi.is_some() && self.spec.has(Flags::NO_MULTI) {
+            return Err(NOT_IN_MULTI.into());
+        }
+
+        let error = restricted(self.server, self.core, self.session, self.spec, self.args);
+        refuse_with(error)
+    }
+
+    #[inline]
+    fn check_acl(&mut self) -> Result<(), Stop> {
+        authorize::check(self.server, self.core, self.session, self.spec, self.args)
+            .map_err(|denied| authorize::fail(denied, self.session, self.spec).into())
+    }
+
+    #[inline]
+    fn check_loaded(&self) -> Result<(), Stop> {
+        if self.core.role == Role::Loading && !self.spec.has(Flags::LOADING) {
+            return Err(CommandError::LOADING.into());
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn check_slots(&self) -> Result<(), Stop> {
+        if !self.server.live.redirects() {
+            return Ok(());
+        }
+        refuse_with(check_cross_slot(self.spec, self.args))
+    }
+
+    /// Evicts keys if necessary, and stops a request that needs memory while there is none. This
+    /// precedes every command, because the previous one may have exceeded maxmemory.
+    #[inline]
+    fn check_memory(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
+        // Queuing a command takes memory too.
+        let grows = queues && !budget::frees_memory(self.spec) || flags.intersects(Flags::DENYOOM);
+        let is_primary = self.core.leading_role();
+        let mut fits = !is_primary || self.core.make_room();
+        if is_primary && fits && pressure::is_exhausted() {
+            if grows && pressure::may_recover() {
+                return postpone_until(Some(Instant::now() + MEMORY_RETRY_INTERVAL));
+            }
+            fits = false;
+        }
+        self.session.full = !fits;
+
+        if self.session.tracking.on && self.proto == Proto::Resp3 {
+            self.session.told_ahead = self.core.tracking.take_own(self.session.client.id);
+        }
+        if !fits && grows {
+            return Err(CommandError::OOM.into());
+        }
+        Ok(())
+    }
+
+    /// Refuses what a full disk, min-replicas-to-write or REPLICAOF does not allow.
+    #[inline]
+    fn check_writable(&self, flags: Flags) -> Result<(), Stop> {
+        refuse_with(no_room(self.server.disk.for_commands(), flags))?;
+        refuse_with(no_replicas(self.server, self.core, flags))?;
+
+        let missing_flags = match &self.session.multi {
+            Some(multi) if self.spec.full_name == "exec" => multi.lacks,
+            _ => flags.missing(),
+        };
+        let error = replicaof::refusal(self.server, self.core, self.spec, flags, missing_flags);
+        refuse_with(error)
+    }
+
+    /// Refuses ordinary commands from a RESP2 client that has subscriptions.
+    #[inline]
+    fn check_subscriber(&self) -> Result<(), Stop> {
+        if self.session.subscriptions() > 0
+            && self.proto == Proto::Resp2
+            && !is_allowed_while_subscribed(self.spec.full_name)
+        {
+            let text = format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                self.spec.full_name
+            );
+            return Err(CommandError::text(text).into());
+        }
+        Ok(())
+    }
+
+    /// Refuses data commands from a replica or a monitor.
+    #[inline]
+    fn check_stream_client(&self, flags: Flags) -> Result<(), Stop> {
+        let data_flags = Flags::READONLY
+            .union(Flags::WRITE)
+            .union(Flags::MAY_REPLICATE);
+        if (self.session.replica || self.session.monitor) && flags.intersects(data_flags) {
+            return Err(STREAM_ONLY.into());
+        }
+        Ok(())
+    }
+
+    /// Postpones DEBUG SLEEP until its time has passed, and a search until its index is built.
+    #[inline]
+    fn check_ready(&mut self) -> Result<(), Stop> {
+        let Request { spec, args, .. } = *self;
+        let sleep_end = commands::debug::falls_asleep(self.server, self.session, spec, args);
+        postpone_until(sleep_end)?;
+        postpone_until(index_wait::retry_at(self.core, self.session, spec, args)?)
+    }
+}
+
+/// Whether a command runs at once inside MULTI, instead of being queued.
+fn controls_transaction(spec: &Spec) -> bool {
+    matches!(
         spec.id,
         CommandId::Exec
             | CommandId::Discard
@@ -346,81 +541,7 @@ fn check_and_execute(
             | CommandId::Watch
             | CommandId::Quit
             | CommandId::Reset
-    );
-    let flags = effective_flags(server, core, session, spec, args);
-    if let Some(until) = server.live.asleep() {
-        return DispatchResult::Held { until };
-    }
-
-    // Evict before every command, because the previous one may have exceeded maxmemory. Queuing a
-    // command takes memory too.
-    let queues = session.multi.is_some() && !controls_transaction;
-    let grows = queues && !budget::frees_memory(spec) || flags.intersects(Flags::DENYOOM);
-    let mut fits = !leading || core.make_room();
-    if leading && fits && pressure::is_exhausted() {
-        if grows && pressure::may_recover() {
-            let until = Instant::now() + MEMORY_RETRY_INTERVAL;
-            return DispatchResult::Held { until };
-        }
-        fits = false;
-    }
-    session.full = !fits;
-
-    if session.tracking.on && out.proto() == Proto::Resp3 {
-        session.told_ahead = core.tracking.take_own(session.client.id);
-    }
-    if !fits && grows {
-        return refuse(server, session, Some(spec), out, &CommandError::OOM);
-    }
-
-    if let Some(error) = no_room(server.disk.for_commands(), flags) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-    if let Some(error) = no_replicas(server, core, flags) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-    let missing_flags = match &session.multi {
-        Some(multi) if spec.full_name == "exec" => multi.lacks,
-        _ => flags.missing(),
-    };
-    if let Some(error) = replicaof::refusal(server, core, spec, flags, missing_flags) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-
-    if session.subscriptions() > 0
-        && out.proto() == Proto::Resp2
-        && !is_allowed_while_subscribed(spec.full_name)
-    {
-        let text = format!(
-            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            spec.full_name
-        );
-        return refuse(server, session, Some(spec), out, &CommandError::text(text));
-    }
-
-    let data_flags = Flags::READONLY
-        .union(Flags::WRITE)
-        .union(Flags::MAY_REPLICATE);
-    if (session.replica || session.monitor) && flags.intersects(data_flags) {
-        return refuse(server, session, Some(spec), out, &STREAM_ONLY);
-    }
-
-    // This check is last, so that a rejected command does not wait for the pause to end.
-    if let Some(until) = held_back(core, flags) {
-        return DispatchResult::Held { until };
-    }
-
-    if queues {
-        return queue(server, session, spec, flags, args, out);
-    }
-    if let Some(until) = commands::debug::falls_asleep(server, session, spec, args) {
-        return DispatchResult::Held { until };
-    }
-    match index_wait::retry_at(core, session, spec, args) {
-        Ok(None) => execute(server, core, session, spec, args, out),
-        Ok(Some(until)) => DispatchResult::Held { until },
-        Err(error) => refuse(server, session, Some(spec), out, &error),
-    }
+    )
 }
 
 /// Returns the error for a write while fewer standbys are reachable than min-replicas-to-write
@@ -540,100 +661,6 @@ fn queue(
         .push(args.iter().map(|a| Bytes::copy_from_slice(a)).collect());
     out.simple("QUEUED");
     REPLIED
-}
-
-/// Whether a standby should forward a command that it could run itself, so that the session appears
-/// among the primary's clients and gets its notifications from there. This is false for READONLY
-/// and admin sessions, in redirect mode, for handshake commands such as AUTH, and while no other
-/// node is known to be the primary.
-fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
-    let stays_here = session.readonly || session.operator || server.live.redirects();
-    let view = server.view.borrow();
-    let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
-    !stays_here && has_other_primary && !commands::is_of_handshake(spec.full_name)
-}
-
-/// Decides whether a command at a node that is not the primary must be forwarded, be redirected, or
-/// wait for a read index. Returns `None` if the command can run on this node now.
-fn route_at_standby(
-    server: &Server,
-    core: &mut EngineState,
-    session: &mut Session,
-    spec: &Spec,
-    args: Args<'_>,
-    out: &mut ReplyBuffer,
-) -> Option<DispatchResult> {
-    if core.role == Role::Loading {
-        return None;
-    }
-
-    if commands::is_local(spec.full_name) {
-        let primary_unreachable = std::mem::take(&mut session.alone);
-        if !primary_unreachable && should_forward(server, session, spec) {
-            return Some(DispatchResult::WantsPrimary);
-        }
-
-        // Before rejecting a login, catch up with the primary: a new user or password may not have
-        // been replicated to this node yet.
-        core.refresh_users();
-        let stale = session.read_index.is_none_or(|i| core.applied.0 < i);
-        let login_fails = commands::connection::credentials(spec.full_name, args)
-            .is_some_and(|(user, password)| core.users.login(user, password).is_none());
-        return (login_fails && stale).then_some(DispatchResult::NeedsReadIndex);
-    }
-
-    // A session with CLIENT TRACKING REDIRECT must read at the primary, because the client that
-    // receives its invalidations is served there.
-    let redirects = session.tracking.redirects;
-    let reads = !redirects
-        && spec.has(Flags::READONLY)
-        && !spec.has(Flags::BLOCKING)
-        && (command::handler_of(spec).is_some() || indexes::handles(spec));
-    if session.readonly && reads && session.multi.is_none() {
-        if server.options.linearizable {
-            // Compare the read index with the applied index again: the data may have been reloaded
-            // from an earlier point since the read index was applied.
-            if session.read_index.is_none_or(|i| core.applied.0 < i) {
-                return Some(DispatchResult::NeedsReadIndex);
-            }
-            core.tick();
-            return None;
-        }
-
-        let age = server.freshness.age_ms(core.applied.0);
-        let allowed = server.options.staleness_ms;
-        if age > allowed && session.read_index.is_none_or(|i| core.applied.0 < i) {
-            return Some(DispatchResult::NeedsReadIndex);
-        }
-        if age > allowed / 2 {
-            server.freshness.want();
-        }
-        core.tick();
-        return None;
-    }
-
-    if !server.live.redirects() {
-        return Some(DispatchResult::NeedsPrimary);
-    }
-    let view = server.view.borrow();
-    match &view.leader {
-        Some(leader) if leader.id != view.node_id => {
-            let slot = table::routed_keys(spec, args)
-                .first()
-                .map_or(0, |key| slot::of(args[key.at]));
-            // Redis writes an IPv6 address without brackets.
-            let text = format!("MOVED {slot} {}", leader.announced.replace(['[', ']'], ""));
-            drop(view);
-            Some(refuse(
-                server,
-                session,
-                Some(spec),
-                out,
-                &CommandError::text(text),
-            ))
-        }
-        _ => Some(DispatchResult::NeedsPrimary),
-    }
 }
 
 /// Returns a NOPERM error, and records it in ACL LOG, if the configuration denies the command to

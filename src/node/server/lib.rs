@@ -8,8 +8,9 @@
 //! never before their batch is committed. If a batch's outcome is unknown, the connection is
 //! closed.
 //!
-//! Reading order: `listener`, `conn` (one connection), `dispatch` (the checks before a command),
-//! `session`, `pending_replies`, `commands`; then `forward` (clients of a standby) and `scripts`.
+//! Start with `conn/execute.rs`, which lists the stages of a request. Then read `dispatch` (the
+//! checks before a command), `session`, `pending_replies` and `commands`; then `listener`,
+//! `forward` (clients of a standby) and `scripts`.
 
 pub mod acllog;
 pub mod allowlist;

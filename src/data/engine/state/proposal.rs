@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use pontoon_common::memory;
-use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece};
+use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece, Writer};
 use pontoon_keyspace::mutation::entry::{Header, encode_batch};
 use pontoon_keyspace::undo::retained::retained_bytes;
 
@@ -150,6 +152,27 @@ impl EngineState {
         let proposed_us = self.time.boottime_us();
         self.group_commit.finish_hold(proposed_us, size.changes);
 
+        let payloads = self.encode_entries(epoch, batch, pending.mutations);
+        let next_gen_before = std::mem::replace(&mut self.pending_next_gen, self.ks.next_gen());
+        self.in_flight.push_back(InFlight {
+            batch,
+            effects: pending.effects,
+            events: pending.events,
+            later_events: Vec::new(),
+            next_gen_before,
+            size,
+            proposed_us,
+            started_us: self.async_writes.proposed().unwrap_or(proposed_us),
+        });
+        Some(Proposal {
+            era: self.era,
+            batch,
+            payloads,
+        })
+    }
+
+    /// Encodes a batch as one log entry, or as several if it is longer than `piece_len`.
+    fn encode_entries(&self, epoch: u64, batch: u64, mutations: Writer) -> Vec<Bytes> {
         let header = Header {
             epoch,
             sequence: batch,
@@ -168,23 +191,6 @@ impl EngineState {
             };
             encode_batch(&header, piece.bytes).into()
         };
-        let payloads = pending.mutations.into_pieces(self.piece_len, encode);
-
-        let next_gen_before = std::mem::replace(&mut self.pending_next_gen, self.ks.next_gen());
-        self.in_flight.push_back(InFlight {
-            batch,
-            effects: pending.effects,
-            events: pending.events,
-            later_events: Vec::new(),
-            next_gen_before,
-            size,
-            proposed_us,
-            started_us: self.async_writes.proposed().unwrap_or(proposed_us),
-        });
-        Some(Proposal {
-            era: self.era,
-            batch,
-            payloads,
-        })
+        mutations.into_pieces(self.piece_len, encode)
     }
 }

@@ -1,246 +1,380 @@
-//! Runs the requests in a connection's input buffer.
+//! Runs the requests in a connection's input buffer. Start here to follow a request.
+//!
+//! A connection takes the engine lock once for a whole pipeline. That is called a turn, and
+//! [`Conn::execute`] lists its steps. From the socket to the reply, a request passes these stages:
+//!
+//! 1. **Read.** `Conn::read_input` (`event_loop`) appends the socket's bytes to the input buffer.
+//! 2. **Parse.** `Conn::parse_requests` splits them into requests, before the lock is taken.
+//! 3. **Check.** `dispatch::run` applies authentication, ACLs and limits. At a standby, it may
+//!    instead send the session to the primary (`forwarding`).
+//! 4. **Execute.** `dispatch::execute` calls the command's handler, which changes the data in
+//!    memory, adds mutations to the engine's pending batch, and writes the reply.
+//! 5. **Hold.** `Conn::queue_reply` marks the reply with the last uncommitted batch that the
+//!    command read or wrote. Without a lease, `Conn::confirm_leadership` makes reads wait too.
+//! 6. **Propose.** Releasing the lock wakes the proposer (`Group::propose` in the `raft` crate),
+//!    which appends the batch to the Raft log.
+//! 7. **Commit.** Once a majority has the batch on disk, `EngineState::apply` wakes the
+//!    connections that registered for it in `Conn::subscribe_to_commits`.
+//! 8. **Reply.** `Conn::send_committed_replies` (`event_loop`) writes to the socket.
+//!
+//! A read of committed data skips stages 6 and 7. With `async` durability, a write's reply need not
+//! wait for them either (`Conn::release_async_replies`).
 //!
 //! Invariant: the batch that each reply waits for is decided before the engine's lock is released.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use pontoon_common::memory::pressure;
+use pontoon_common::memory::{Credit, pressure};
+use pontoon_engine::EngineState;
+use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, blocking, table};
 use pontoon_engine::durability::take_barrier;
+use pontoon_resp::ProtocolError;
 
 use super::prefetch::Prefetcher;
 use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
-use crate::Session;
 use crate::dispatch::{self, Blocked, DispatchResult, Tally};
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::worker;
+use crate::{Server, Session};
+
+/// The state of one turn: the requests that a connection runs while it holds the engine lock once.
+struct Turn<'a> {
+    /// The index of the turn's first span in `PendingReplies`.
+    first_span: usize,
+    /// The position in the pending batch at which the turn started.
+    savepoint: Savepoint,
+    /// The size of the pending batch in bytes when the turn started.
+    batch_bytes: usize,
+    /// The number of requests that were answered or have blocked.
+    ran: usize,
+    /// The length of those requests in the input buffer.
+    consumed: usize,
+    /// The arguments and the length of a request that must restart on the slow-script worker.
+    slow_request: Option<(Vec<Bytes>, usize)>,
+    /// Lets the commands use the memory that was reserved for a large request.
+    credit: Option<Credit>,
+    tally: Tally<'a>,
+}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Takes the engine lock once and runs buffered requests, up to `COMMANDS_PER_TURN_MAX`.
-    /// Returns whether it made progress.
-    pub(super) fn execute(&mut self, cx: &mut Context<'_>) -> bool {
-        let live = &self.server.live;
-        self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
-        self.parser.request_len_max = live.request_len_max.load(Relaxed);
-        self.session.memory.input = self.input.len();
-        self.session.memory.input_free = self.input.capacity() - self.input.len();
-        self.session.memory.output = 0;
-        self.paused_until = None;
+    /// Runs one turn of up to `COMMANDS_PER_TURN_MAX` requests. Returns whether it made progress.
+    pub(super) fn execute(&mut self, server: &Server, cx: &mut Context<'_>) -> bool {
+        let mut requests = Prefetcher::default();
+        self.parse_requests(&mut requests);
 
-        let mut prefetcher = Prefetcher::default();
-        if self.session.authenticated {
-            prefetcher.parse(&mut self.parser, &self.input);
-        }
-
-        let Some(mut core) = self.server.engine.try_lock() else {
-            prefetcher.finish(&mut self.parser, 0);
-            self.input_unexamined = true;
+        let Some(mut core) = server.engine.try_lock() else {
+            self.postpone_requests(&requests);
             return self.execute_busy(cx);
         };
-        if self.server.engine.holds_up(cx.waker()) {
-            prefetcher.finish(&mut self.parser, 0);
-            self.input_unexamined = true;
+        if server.engine.holds_up(cx.waker()) {
+            self.postpone_requests(&requests);
             return false;
         }
         if self.early.close_if_undone(&mut core, &self.session) {
             return true;
         }
 
+        let mut turn = self.begin_turn(server, &mut core);
+        self.run_requests(&mut core, &mut requests, &mut turn);
+        self.confirm_leadership(&mut core, &turn);
+        self.release_async_replies(&mut core, &turn);
+        self.subscribe_to_commits(&mut core, cx);
+        let now = self.sample_statistics(&core);
+        let batch_bytes = core.turn_len();
+        drop(core);
+
+        self.end_turn(turn, batch_bytes, now)
+    }
+
+    /// Parses the first requests in the input buffer, which needs no lock.
+    fn parse_requests(&mut self, requests: &mut Prefetcher) {
+        let live = &self.server.live;
+        self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
+        self.parser.request_len_max = live.request_len_max.load(Relaxed);
+        self.record_input_size();
+        self.session.memory.output = 0;
+        self.paused_until = None;
+
+        if self.session.authenticated {
+            requests.parse(&mut self.parser, &self.input);
+        }
+    }
+
+    /// Leaves the requests in the input buffer for a later turn.
+    fn postpone_requests(&mut self, requests: &Prefetcher) {
+        requests.finish(&mut self.parser, 0);
+        self.input_unexamined = true;
+    }
+
+    /// Advances the clock that commands see, and records where the turn starts.
+    fn begin_turn<'a>(&mut self, server: &'a Server, core: &mut EngineState) -> Turn<'a> {
         // If an earlier call could not try the buffered requests, keep the connection open for them
-        // by setting `has_backlog`. `drive` clears that flag when nothing runs, so the connection
-        // still closes if the input is an incomplete request followed by EOF.
+        // by setting `has_backlog`. The event loop clears that flag when nothing runs, so the
+        // connection still closes if the input is an incomplete request followed by EOF.
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         core.tick();
+
         // Discard the previous command's timestamps: it may have run long ago on the worker thread.
         self.session.begins = None;
         self.session.ended = None;
 
-        let credit = self.intake.credit();
-        let batch_bytes = core.turn_len();
-        let run = self.replies.begin_run();
-        let savepoint = core.mark();
-        let tally = Tally::start(&self.server);
+        Turn {
+            credit: self.intake.credit(),
+            batch_bytes: core.turn_len(),
+            first_span: self.replies.begin_run(),
+            savepoint: core.mark(),
+            tally: Tally::start(server),
+            ran: 0,
+            consumed: 0,
+            slow_request: None,
+        }
+    }
 
-        let mut slow_request = None;
-        let mut ran = 0;
-        let mut consumed = 0;
-        while ran < COMMANDS_PER_TURN_MAX
-            && !self.session.closing
-            && self.blocked.is_none()
-            && self.replies.len() < self.backlog_max()
+    /// Runs requests until the input has no complete one, one cannot run now, or a limit is
+    /// reached.
+    fn run_requests(
+        &mut self,
+        core: &mut EngineState,
+        requests: &mut Prefetcher,
+        turn: &mut Turn<'_>,
+    ) {
+        while self.may_run_request(turn)
+            && self.next_request(core, requests, turn)
+            && self.run_request(core, requests, turn).is_continue()
         {
-            let buffer = (&self.input[..], consumed);
-            let authenticated = self.session.authenticated || core.users.open();
-            let keys = (&mut core.ks, self.session.db);
-            match prefetcher.step(&mut self.parser, buffer, authenticated, keys) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(e) => {
-                    self.replies.out.error_bytes(&e.message());
-                    if self.replies.is_withholding() {
-                        self.replies.withhold(0, 0);
-                    } else {
-                        self.replies.mark(0, 0);
-                    }
-                    self.session.closing = true;
-                    ran += 1;
-                    break;
-                }
-            }
-
-            // Fill the vector in place, because `collect` would copy its whole inline array.
-            let mut args = smallvec::SmallVec::<[&[u8]; 16]>::new();
-            args.extend(prefetcher.words(&self.input[consumed..]));
-            if !args.is_empty() {
-                // Consecutive subscription changes wait for earlier messages together. Any other
-                // request runs afterwards, because its reply must follow theirs.
-                let is_withholding = self.replies.is_withholding();
-                if is_withholding && !is_subscription_command(&args) {
-                    break;
-                }
-
-                let names_changed = self.session.names_changed;
-                let (covered, index) = self.read_index;
-                self.session.read_index = (consumed < covered).then_some(index);
-                match dispatch::run(
-                    &self.server,
-                    &mut core,
-                    &mut self.session,
-                    &args,
-                    &mut self.replies.out,
-                ) {
-                    DispatchResult::Replied { wait }
-                        if is_withholding || self.session.names_changed != names_changed =>
-                    {
-                        take_barrier(&mut core);
-                        self.replies.withhold(core.era(), wait);
-                    }
-                    DispatchResult::Replied { wait } => {
-                        let may_leave_early =
-                            !take_barrier(&mut core) && wait > 0 && self.session.is_async(&core);
-                        self.replies.mark_as(core.era(), wait, may_leave_early);
-                    }
-                    DispatchResult::Blocked(Blocked {
-                        parcel: reply_slot,
-                        command,
-                        timeout_ms,
-                    }) => {
-                        if take_barrier(&mut core) {
-                            self.early.hold_later_replies(&mut self.replies);
-                        }
-                        let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-                        self.blocked = Some(BlockedRequest {
-                            reply_slot,
-                            command,
-                            deadline: timeout.map(|d| Box::pin(tokio::time::sleep(d))),
-                        });
-                    }
-                    DispatchResult::NeedsPrimary => {
-                        self.need = Some(Need::Primary);
-                        break;
-                    }
-                    DispatchResult::WantsPrimary => {
-                        self.need = Some(Need::PrimaryOrHere);
-                        break;
-                    }
-                    DispatchResult::NeedsReadIndex => {
-                        self.need = Some(Need::ReadIndex);
-                        break;
-                    }
-                    DispatchResult::Held { until } => {
-                        self.paused_until = Some(until);
-                        break;
-                    }
-                    DispatchResult::Long => {
-                        slow_request = Some((blocking::own(&args), prefetcher.len()));
-                        break;
-                    }
-                }
-            }
-
-            consumed += prefetcher.len();
-            ran += 1;
+            turn.consumed += requests.len();
+            turn.ran += 1;
             self.session.begins = self.session.ended.take();
-
-            // After READONLY, the forwarding standby may serve the following requests itself.
-            let sent_readonly =
-                self.state_sender.is_some() && self.session.last_command == "readonly";
-            // A full batch must be proposed before more commands run.
-            let full = core.is_turn_full();
-            if sent_readonly || full || self.server.engine.pause.active() {
+            if self.must_release_lock(core) {
                 break;
             }
         }
-        prefetcher.finish(&mut self.parser, consumed);
+
+        requests.finish(&mut self.parser, turn.consumed);
         if self.replies.is_withholding() {
             self.server.hub.signal_when_delivered(&self.session.client);
         }
+    }
 
-        // Check the leader lease after running the reads: if it is still valid, they saw current
-        // data. Without a lease, hold the replies until a new batch commits, which confirms that
-        // this node is still the leader. A batch that was already proposed cannot confirm that:
-        // while this process was paused, the next leader may have committed it and then overwritten
-        // its keys.
+    #[inline]
+    fn may_run_request(&self, turn: &Turn<'_>) -> bool {
+        turn.ran < COMMANDS_PER_TURN_MAX
+            && !self.session.closing
+            && self.blocked.is_none()
+            && self.replies.len() < self.backlog_max()
+    }
+
+    /// Advances `requests` to the next request. Returns whether that is complete and well formed.
+    #[inline]
+    fn next_request(
+        &mut self,
+        core: &mut EngineState,
+        requests: &mut Prefetcher,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let buffer = (&self.input[..], turn.consumed);
+        let authenticated = self.session.authenticated || core.users.open();
+        let keys = (&mut core.ks, self.session.db);
+        match requests.step(&mut self.parser, buffer, authenticated, keys) {
+            Ok(is_complete) => is_complete,
+            Err(error) => {
+                self.close_with_error(&error);
+                turn.ran += 1;
+                false
+            }
+        }
+    }
+
+    /// Queues the reply to a protocol error, after which the connection closes.
+    #[cold]
+    fn close_with_error(&mut self, error: &ProtocolError) {
+        self.replies.out.error_bytes(&error.message());
+        if self.replies.is_withholding() {
+            self.replies.withhold(0, 0);
+        } else {
+            self.replies.mark(0, 0);
+        }
+        self.session.closing = true;
+    }
+
+    /// Dispatches the current request. Breaks if the request must stay in the input buffer.
+    #[inline]
+    fn run_request(
+        &mut self,
+        core: &mut EngineState,
+        requests: &Prefetcher,
+        turn: &mut Turn<'_>,
+    ) -> ControlFlow<()> {
+        let names_changed = self.session.names_changed;
+        let result = {
+            // Fill the vector in place, because `collect` would copy its whole inline array.
+            let mut args = SmallVec::<[&[u8]; 16]>::new();
+            args.extend(requests.words(&self.input[turn.consumed..]));
+            if args.is_empty() {
+                return Continue(());
+            }
+            // Consecutive subscription changes wait for earlier messages together. Any other
+            // request runs afterwards, because its reply must follow theirs.
+            if self.replies.is_withholding() && !is_subscription_command(&args) {
+                return Break(());
+            }
+
+            let (covered_len, index) = self.read_index;
+            self.session.read_index = (turn.consumed < covered_len).then_some(index);
+            let out = &mut self.replies.out;
+            let result = dispatch::run(&self.server, core, &mut self.session, &args, out);
+            if matches!(result, DispatchResult::Long) {
+                turn.slow_request = Some((blocking::own(&args), requests.len()));
+            }
+            result
+        };
+
+        match result {
+            DispatchResult::Replied { wait } => {
+                self.queue_reply(core, wait, self.session.names_changed != names_changed);
+                return Continue(());
+            }
+            DispatchResult::Blocked(blocked) => {
+                self.block_client(core, blocked);
+                return Continue(());
+            }
+            DispatchResult::NeedsPrimary => self.need = Some(Need::Primary),
+            DispatchResult::WantsPrimary => self.need = Some(Need::PrimaryOrHere),
+            DispatchResult::NeedsReadIndex => self.need = Some(Need::ReadIndex),
+            DispatchResult::Held { until } => self.paused_until = Some(until),
+            DispatchResult::Long => {}
+        }
+        Break(())
+    }
+
+    /// Holds the reply that was just written until `batch` commits; 0 means no batch.
+    #[inline]
+    fn queue_reply(&mut self, core: &mut EngineState, batch: u64, changed_subscriptions: bool) {
+        let requires_commit = take_barrier(core);
+        if changed_subscriptions || self.replies.is_withholding() {
+            self.replies.withhold(core.era(), batch);
+        } else {
+            let may_leave_early = !requires_commit && batch > 0 && self.session.is_async(core);
+            self.replies.mark_as(core.era(), batch, may_leave_early);
+        }
+    }
+
+    /// Stops running requests until the blocked command has a reply or times out.
+    fn block_client(&mut self, core: &mut EngineState, blocked: Blocked) {
+        if take_barrier(core) {
+            self.early.hold_later_replies(&mut self.replies);
+        }
+
+        let timeout = (blocked.timeout_ms > 0).then(|| Duration::from_millis(blocked.timeout_ms));
+        self.blocked = Some(BlockedRequest {
+            reply_slot: blocked.parcel,
+            command: blocked.command,
+            deadline: timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout))),
+        });
+    }
+
+    /// Whether the turn must end after the request that has just run.
+    #[inline]
+    fn must_release_lock(&self, core: &EngineState) -> bool {
+        // After READONLY, the forwarding standby may serve the following requests itself.
+        let sent_readonly = self.state_sender.is_some() && self.session.last_command == "readonly";
+        // A full batch must be proposed before more commands run.
+        sent_readonly || core.is_turn_full() || self.server.engine.pause.active()
+    }
+
+    /// Makes sure that the turn's reads saw current data. They did if the leader's lease is still
+    /// valid after they ran. Otherwise their replies wait for a new batch, whose commit confirms
+    /// that this node is still the leader.
+    ///
+    /// A batch that was already proposed cannot confirm that: while this process was paused, the
+    /// next leader may have committed it and then overwritten its keys.
+    fn confirm_leadership(&mut self, core: &mut EngineState, turn: &Turn<'_>) {
         if core.leading_role()
-            && self.replies.unproven(run, core.batch())
+            && self.replies.unproven(turn.first_span, core.batch())
             && !self.server.engine.lease_valid()
         {
-            let era = core.era();
             let batch = core.want_mark();
-            self.replies.hold_back(run, era, batch);
+            self.replies.hold_back(turn.first_span, core.era(), batch);
         }
+    }
 
-        if let Some(batch) = early_replies::open_window(&self.server, &mut core, &mut self.session)
-        {
-            self.replies.hold_back(run, core.era(), batch);
+    /// With `async` durability, lets the turn's replies be sent before their commit.
+    fn release_async_replies(&mut self, core: &mut EngineState, turn: &Turn<'_>) {
+        let server = &self.server;
+        let session = &mut self.session;
+        if let Some(batch) = early_replies::open_window(server, core, session) {
+            self.replies.hold_back(turn.first_span, core.era(), batch);
         }
-        if self.early.release(
-            &self.server,
-            &mut core,
-            &mut self.session,
-            &mut self.replies,
-        ) {
-            early_replies::invalidate_caches(&self.server, &mut core, &savepoint);
+        if self.early.release(server, core, session, &mut self.replies) {
+            early_replies::invalidate_caches(server, core, &turn.savepoint);
         }
+    }
+
+    /// Asks the engine to wake this task when a batch commits that its replies wait for.
+    pub(super) fn subscribe_to_commits(&self, core: &mut EngineState, cx: &Context<'_>) {
         for batch in self.replies.waits_for(core.era()) {
             core.wait(batch, cx.waker());
         }
+    }
 
-        let asleep = self.session.asleep.is_some();
-        // Reuse the last command's end time for the statistics, which saves reading the clock.
+    /// Updates the rates and the peak memory that INFO reports. Returns the current time.
+    fn sample_statistics(&mut self, core: &EngineState) -> Instant {
+        // Reuse the last command's end time, which saves reading the clock.
         let now = self.session.begins.take().unwrap_or_else(Instant::now);
-        let counts = self.server.counters.rated();
-        self.server.stats.sample(now, counts, || core.memory());
-        let changed_bytes = core.turn_len().saturating_sub(batch_bytes);
-        drop((core, credit, tally));
-        pressure::note_growth(consumed + changed_bytes);
+        let totals = self.server.counters.rated();
+        self.server.stats.sample(now, totals, || core.memory());
+        now
+    }
 
-        self.count_blocked(self.paused_until.is_some() && !asleep || self.blocked.is_some());
-        self.consume(consumed);
+    /// Removes the requests that ran from the input, and does the bookkeeping that needs no lock.
+    /// `batch_bytes` is the size that the pending batch reached. Returns whether the turn made
+    /// progress.
+    fn end_turn(&mut self, turn: Turn<'_>, batch_bytes: usize, now: Instant) -> bool {
+        drop((turn.credit, turn.tally));
+        pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
+
+        let is_paused = self.paused_until.is_some() && self.session.asleep.is_none();
+        self.count_blocked(is_paused || self.blocked.is_some());
+        self.consume(turn.consumed);
         shrink_if_empty(&mut self.input);
-        self.session.memory.input = self.input.len();
-        self.session.memory.input_free = self.input.capacity() - self.input.len();
+
+        self.record_input_size();
         self.session.memory.output = self.replies.len();
         self.session.memory.room = self.replies.room();
         self.session.show_at(now);
 
-        if ran > 0 && self.need.is_none() && self.standby_can_take_over() {
+        if turn.ran > 0 && self.need.is_none() && self.standby_can_take_over() {
             self.need = Some(Need::ForwardingNode);
         }
-        if let Some((args, len)) = slow_request {
-            // The connection keeps an unused placeholder until the worker returns the session.
-            let placeholder = Session::new(self.session.client.clone());
-            let session = std::mem::replace(&mut self.session, placeholder);
-            let receiver = worker::hand(&self.server, session, args, self.replies.out.proto());
-            self.worker_job = Some((receiver, len));
-            self.intake.release();
+        if let Some((args, len)) = turn.slow_request {
+            self.restart_on_worker(args, len);
             return true;
         }
-        ran > 0 || self.need.is_some()
+        turn.ran > 0 || self.need.is_some()
+    }
+
+    fn record_input_size(&mut self) {
+        self.session.memory.input = self.input.len();
+        self.session.memory.input_free = self.input.capacity() - self.input.len();
+    }
+
+    /// Passes the session and its next request, of `len` bytes, to the slow-script worker.
+    #[cold]
+    fn restart_on_worker(&mut self, args: Vec<Bytes>, len: usize) {
+        // The connection keeps an unused placeholder until the worker returns the session.
+        let placeholder = Session::new(self.session.client.clone());
+        let session = std::mem::replace(&mut self.session, placeholder);
+        let receiver = worker::hand(&self.server, session, args, self.replies.out.proto());
+        self.worker_job = Some((receiver, len));
+        self.intake.release();
     }
 }
 

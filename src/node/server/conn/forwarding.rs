@@ -21,8 +21,8 @@ use pontoon_resp::{Parser, Proto};
 
 use super::{Conn, Event, Need, RequeuedRequest};
 use crate::forward::{self, Primary};
-use crate::invalidation;
 use crate::limits::{RELAY_TAIL_MAX, REPLY_BACKLOG_MAX};
+use crate::{Server, invalidation};
 
 /// Maximum number of times in a row that a session's requests are sent again because the primary
 /// was lost before it answered any. The client is then disconnected, so that a request that crashes
@@ -51,9 +51,9 @@ pub(super) struct State {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Serves the client until the connection closes or needs another node.
-    pub(super) fn next_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+    pub(super) fn next_event(&mut self, server: &Server, cx: &mut Context<'_>) -> Poll<Event> {
         self.forwarding.had_primary |= self.server.engine.leading();
-        let event = self.drive(cx);
+        let event = self.drive(server, cx);
         self.count_buffers();
         match event {
             Poll::Pending if self.poll_stall(cx).is_ready() => Poll::Ready(Event::Closed),
@@ -219,10 +219,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && !self.replies.is_cut()
             && self.worker_job.is_none()
         {
-            let requeued_len = self
-                .requeued
-                .as_ref()
-                .map_or(0, |requeued_len| requeued_len.len);
+            let requeued_len = self.requeued.as_ref().map_or(0, |requeued| requeued.len);
             let consumed = self.bytes_received - (self.input.len() - requeued_len) as u64;
             let progress = (consumed, self.blocked.is_some() || requeued_len > 0);
             self.flushing |=

@@ -13,7 +13,9 @@ use smallvec::SmallVec;
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory;
 use pontoon_engine::budget::transactions::{self, Meter};
+use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
+use pontoon_engine::command::ctx::Stats;
 use pontoon_engine::command::table::{CommandId, Flags, Spec};
 use pontoon_engine::command::{self, Args, CommandError, Ctx};
 use pontoon_engine::state::events;
@@ -38,152 +40,284 @@ pub fn execute(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    let from = out.len();
-    // Update the last command that CLIENT LIST shows, except for commands inside a transaction or
-    // script. The REPLICAOF source's session always has `in_exec` set, but is updated too.
-    if !session.in_exec || session.source {
-        session.last_command = spec.full_name;
-    }
-    let args_len = args.iter().map(|a| a.len()).sum();
-    session.memory.args = args_len;
-
-    let db = session.db;
-    let started = match session.asleep.take() {
-        Some((sleep_start, _)) if spec.id == CommandId::Debug => sleep_start,
-        // In a pipeline, one request's end is the next one's start, which saves reading the clock.
-        _ => session.begins.take().unwrap_or_else(Instant::now),
-    };
-
-    let errors = out.error_count();
-    let savepoint = core.mark();
-    let stats = core.stats.clone();
+    let call = Call::begin(server, core, session, spec, args, out);
     // Start recording this command for the stream that is sent to Redis replicas. Each command
     // inside EXEC or a script gets its own nested record.
     let record = core.begin_record();
-    let nested = session.in_exec;
-    let meter = nested.then(|| Meter::start(core));
+    let meter = call.is_nested.then(|| Meter::start(core));
 
-    // Clear the engine's flag that a mutation was refused for needing a newer cluster version, so
-    // that the check below reflects only this command. The flag may have been set outside any
-    // command, for example while a blocked client was served.
-    core.take_version_refused();
-    let exempt = budget::exempt(spec);
-    let mut run = |core: &mut EngineState| call_handler(server, core, session, spec, args, out);
-    let mut outcome = if nested {
-        run(core)
-    } else {
-        transactions::begin(core);
-        core.within_budget(run)
-    };
-    if exempt.is_some() && memory::crosses_step(from, out.len()) {
-        session.client.footprint.spare();
+    let mut outcome = call.run_within_budget(core, session, out);
+    let exceeded = call.take_exceeded_limits(core, out, &outcome);
+    if let Some(retry) = call.roll_back_for_retry(core, session, out, &exceeded) {
+        return retry;
     }
-    drop(exempt);
-
-    let version_refused = core.take_version_refused();
-    let overflow = CommandError::of_overflow(out);
-    // A transaction or script is refused as a whole if one of its writes does not fit in memory.
-    let refused = outcome.result == Err(CommandError::NO_MEMORY);
-    let out_of_memory = if nested {
-        core.out_of_memory |= refused && spec.has(Flags::WRITE);
-        refused
-    } else {
-        std::mem::take(&mut core.out_of_memory) || refused
-    };
-
-    if std::mem::take(&mut session.overran) {
-        // Keep the flag set inside EXEC, so that the whole transaction restarts on the worker
-        // thread.
-        session.overran = session.in_exec;
-        core.rollback(savepoint);
-        core.stats = stats;
-        out.truncate(from);
-        return DispatchResult::Long;
-    }
-
-    if overflow == Some(CommandError::NO_MEMORY_FOR_REPLY)
-        && !nested
-        && spec.has(Flags::READONLY)
-        && memory::store_is_busy()
-    {
-        // Roll back only if this read changed something by deleting expired data, because a
-        // rollback invalidates every client's cache.
-        if core.bytes_since(&savepoint) > 0 {
-            core.rollback(savepoint);
-        }
-        core.stats = stats;
-        out.truncate(from);
-        let until = Instant::now() + REPLY_RETRY_INTERVAL;
-        return DispatchResult::Held { until };
-    }
-
-    let should_count = session.counts();
-    let limit_error = if core.bytes_since(&savepoint) > BATCH_LEN_MAX {
-        Some(CommandError::TOO_MUCH)
-    } else if out_of_memory {
-        session.db = db;
-        Some(CommandError::NO_MEMORY)
-    } else {
-        overflow
-    };
-    if let Some(error) = limit_error {
-        core.rollback(savepoint);
-        out.truncate(from);
-        if should_count {
-            server.stats.error(error.as_str().as_bytes());
-        }
-        out.error(error.as_str());
-        outcome.wait = 0;
-    } else if let Err(error) = &outcome.result {
-        if version_refused {
-            core.rollback(savepoint);
-            outcome.wait = 0;
-        }
-        if should_count {
-            server.stats.error(error.as_str().as_bytes());
-        }
-        out.truncate(from);
-        out.error(error.as_str());
-    }
+    call.reply_if_failed(core, session, out, exceeded, &mut outcome);
 
     if let Some(record) = &record {
-        core.record_done(record, spec, args, db, &out.as_slice()[from..]);
+        core.record_done(
+            record,
+            spec,
+            args,
+            call.db,
+            &out.as_slice()[call.reply_at..],
+        );
     }
     if let Some(meter) = meter {
-        meter.charge(core, spec, &savepoint);
+        meter.charge(core, spec, &call.savepoint);
     }
+
     let failed = outcome.result.is_err();
     let mut wait = outcome.wait;
     let blocked = outcome
         .pending
         .and_then(|pending| reply_later(server, core, session, spec, args, out, (*pending, wait)));
-
     if !session.in_exec {
-        core.end_unit(!spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
-        core.serve_blocked();
-        if core.events_since(&savepoint) {
-            events::count_since(core, &savepoint);
-            wait = wait.max(core.settle_events());
+        wait = wait.max(call.publish_effects(core));
+    }
+
+    call.record_statistics(core, session, out, failed, blocked.is_some());
+    blocked.map_or(DispatchResult::Replied { wait }, DispatchResult::Blocked)
+}
+
+/// One execution of a command, with the state from before it that a rollback restores.
+struct Call<'a> {
+    server: &'a Server,
+    spec: &'static Spec,
+    args: Args<'a>,
+    /// The total length of the arguments in bytes.
+    args_len: usize,
+    /// The command is part of a transaction, a script or a replication source's stream.
+    is_nested: bool,
+    started: Instant,
+    db: u32,
+    /// The offset of the command's reply in the reply buffer.
+    reply_at: usize,
+    /// The number of errors that had been written to the reply buffer.
+    errors: u64,
+    savepoint: Savepoint,
+    stats: Stats,
+}
+
+/// The limits that a command ran into.
+struct ExceededLimits {
+    /// A mutation needs a newer cluster version.
+    cluster_version: bool,
+    /// A write did not fit in memory.
+    memory: bool,
+    /// The error for a reply that is too large or did not fit in memory.
+    reply: Option<CommandError>,
+}
+
+impl<'a> Call<'a> {
+    #[inline]
+    fn begin(
+        server: &'a Server,
+        core: &EngineState,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: Args<'a>,
+        out: &ReplyBuffer,
+    ) -> Call<'a> {
+        // Update the last command that CLIENT LIST shows, except for commands inside a transaction
+        // or script. The REPLICAOF source's session always has `in_exec` set, but is updated too.
+        if !session.in_exec || session.source {
+            session.last_command = spec.full_name;
+        }
+        let args_len = args.iter().map(|a| a.len()).sum();
+        session.memory.args = args_len;
+
+        Call {
+            server,
+            spec,
+            args,
+            args_len,
+            is_nested: session.in_exec,
+            started: start_time(session, spec),
+            db: session.db,
+            reply_at: out.len(),
+            errors: out.error_count(),
+            savepoint: core.mark(),
+            stats: core.stats.clone(),
         }
     }
 
-    let ended = Instant::now();
-    session.ended = Some(ended);
-    let elapsed = ended.saturating_duration_since(started);
-    let own_errors = spec.id != CommandId::Exec && out.error_count() != errors;
-    // A blocked command is counted later, in `served`.
-    if blocked.is_none() && should_count {
-        tally::count(server, spec, elapsed, failed || own_errors);
-        log_if_slow(server, core, session, spec, args, elapsed);
-        let reply_len = out.len().saturating_sub(from);
-        commandlog::log_if_large(server, session, spec, args, args_len, reply_len);
+    /// Calls the handler under the memory budget, which a nested command shares with its request.
+    #[inline]
+    fn run_within_budget(
+        &self,
+        core: &mut EngineState,
+        session: &mut Session,
+        out: &mut ReplyBuffer,
+    ) -> HandlerOutcome {
+        // Clear a refusal that was recorded outside any command, for example while a blocked client
+        // was served.
+        core.take_version_refused();
+
+        let exempt = budget::exempt(self.spec);
+        let mut run = |core: &mut EngineState| {
+            call_handler(self.server, core, session, self.spec, self.args, out)
+        };
+        let outcome = if self.is_nested {
+            run(core)
+        } else {
+            transactions::begin(core);
+            core.within_budget(run)
+        };
+
+        if exempt.is_some() && memory::crosses_step(self.reply_at, out.len()) {
+            session.client.footprint.spare();
+        }
+        outcome
     }
 
-    if should_count && server.monitors.watched() {
-        feed_monitors(server, session, spec, args);
+    /// Reads and clears the flags with which the engine and the reply buffer report a limit.
+    #[inline]
+    fn take_exceeded_limits(
+        &self,
+        core: &mut EngineState,
+        out: &mut ReplyBuffer,
+        outcome: &HandlerOutcome,
+    ) -> ExceededLimits {
+        // A transaction or script is refused as a whole if one of its writes does not fit in
+        // memory.
+        let mut memory = outcome.result == Err(CommandError::NO_MEMORY);
+        if self.is_nested {
+            core.out_of_memory |= memory && self.spec.has(Flags::WRITE);
+        } else {
+            memory |= std::mem::take(&mut core.out_of_memory);
+        }
+
+        ExceededLimits {
+            cluster_version: core.take_version_refused(),
+            memory,
+            reply: CommandError::of_overflow(out),
+        }
     }
-    session.progress.step();
-    blocked.map_or(DispatchResult::Replied { wait }, DispatchResult::Blocked)
+
+    /// Rolls back a command that must run again: a slow script, or a read for whose reply there
+    /// will soon be memory. Returns `None` for any other command.
+    #[inline]
+    fn roll_back_for_retry(
+        &self,
+        core: &mut EngineState,
+        session: &mut Session,
+        out: &mut ReplyBuffer,
+        exceeded: &ExceededLimits,
+    ) -> Option<DispatchResult> {
+        let retry = if std::mem::take(&mut session.overran) {
+            // Keep the flag set inside EXEC, so that the whole transaction restarts on the worker
+            // thread.
+            session.overran = session.in_exec;
+            core.rollback(self.savepoint);
+            DispatchResult::Long
+        } else if exceeded.reply == Some(CommandError::NO_MEMORY_FOR_REPLY)
+            && !self.is_nested
+            && self.spec.has(Flags::READONLY)
+            && memory::store_is_busy()
+        {
+            // Roll back only if this read changed something by deleting expired data, because a
+            // rollback invalidates every client's cache.
+            if core.bytes_since(&self.savepoint) > 0 {
+                core.rollback(self.savepoint);
+            }
+            let until = Instant::now() + REPLY_RETRY_INTERVAL;
+            DispatchResult::Held { until }
+        } else {
+            return None;
+        };
+
+        core.stats = self.stats.clone();
+        out.truncate(self.reply_at);
+        Some(retry)
+    }
+
+    /// Replaces the reply of a failed command with its error. A command that exceeded a limit is
+    /// also rolled back.
+    #[inline]
+    fn reply_if_failed(
+        &self,
+        core: &mut EngineState,
+        session: &mut Session,
+        out: &mut ReplyBuffer,
+        exceeded: ExceededLimits,
+        outcome: &mut HandlerOutcome,
+    ) {
+        let limit_error = if core.bytes_since(&self.savepoint) > BATCH_LEN_MAX {
+            Some(CommandError::TOO_MUCH)
+        } else if exceeded.memory {
+            session.db = self.db;
+            Some(CommandError::NO_MEMORY)
+        } else {
+            exceeded.reply
+        };
+        let Some(error) = limit_error.as_ref().or(outcome.result.as_ref().err()) else {
+            return;
+        };
+
+        if limit_error.is_some() || exceeded.cluster_version {
+            core.rollback(self.savepoint);
+            outcome.wait = 0;
+        }
+        if session.counts() {
+            self.server.stats.error(error.as_str().as_bytes());
+        }
+        out.truncate(self.reply_at);
+        out.error(error.as_str());
+    }
+
+    /// After a whole request, queues its commands for Redis replicas, serves the clients that it
+    /// unblocked, and schedules its events. Returns the batch that those events wait for, or 0.
+    #[inline]
+    fn publish_effects(&self, core: &mut EngineState) -> u64 {
+        core.end_unit(!self.spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
+        core.serve_blocked();
+        if !core.events_since(&self.savepoint) {
+            return 0;
+        }
+        events::count_since(core, &self.savepoint);
+        core.settle_events()
+    }
+
+    /// Reports the command to the statistics, the command logs and the MONITOR clients.
+    #[inline]
+    fn record_statistics(
+        &self,
+        core: &EngineState,
+        session: &mut Session,
+        out: &ReplyBuffer,
+        failed: bool,
+        is_blocked: bool,
+    ) {
+        let Call {
+            server, spec, args, ..
+        } = *self;
+        let ended = Instant::now();
+        session.ended = Some(ended);
+
+        // A blocked command is counted when it gets its reply.
+        if session.counts() && !is_blocked {
+            let elapsed = ended.saturating_duration_since(self.started);
+            let own_errors = spec.id != CommandId::Exec && out.error_count() != self.errors;
+            tally::count(server, spec, elapsed, failed || own_errors);
+            log_if_slow(server, core, session, spec, args, elapsed);
+            let reply_len = out.len().saturating_sub(self.reply_at);
+            commandlog::log_if_large(server, session, spec, args, self.args_len, reply_len);
+        }
+        if session.counts() && server.monitors.watched() {
+            feed_monitors(server, session, spec, args);
+        }
+        session.progress.step();
+    }
+}
+
+/// Returns the time from which a command's duration is measured.
+#[inline]
+fn start_time(session: &mut Session, spec: &Spec) -> Instant {
+    match session.asleep.take() {
+        Some((sleep_start, _)) if spec.id == CommandId::Debug => sleep_start,
+        // In a pipeline, one request's end is the next one's start, which saves reading the clock.
+        _ => session.begins.take().unwrap_or_else(Instant::now),
+    }
 }
 
 /// The outcome of a handler, apart from the reply in `out`.

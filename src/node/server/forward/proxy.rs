@@ -48,13 +48,14 @@ pub enum After {
     Back(Box<Returned>),
 }
 
-/// A session that has returned from a primary.
+/// A forwarded session that continues on this node, because its primary handed it back or was lost.
 pub struct Returned {
     pub session: Preamble,
-    /// Input that no primary has run, or that is safe to run again.
+    /// The requests that this node must run or forward next: those that the former primary handed
+    /// back without running them, and unanswered ones that are safe to repeat.
     pub input: BytesMut,
-    /// Whether a request has an unknown outcome. This is always false, because such a session is
-    /// closed instead of being returned.
+    /// Always false, and kept for the released API. A session is closed instead of returned if it
+    /// is unknown whether one of its writes took effect.
     pub unknown: bool,
 }
 
@@ -67,7 +68,8 @@ pub(super) struct Pipe {
     pub(super) accepted: bool,
     /// The total bytes sent to the primary.
     sent: u64,
-    /// The unanswered input, or `None` while it exceeds `RELAY_TAIL_MAX`.
+    /// A copy of the unanswered input, for the next primary. `None` from when it exceeds
+    /// `RELAY_TAIL_MAX` until all of it has been answered.
     tail: Option<BytesMut>,
     /// Bytes went to the client since the last state update, so a reply may be half sent.
     pub(super) mid_reply: bool,
@@ -101,6 +103,7 @@ impl Pipe {
         }
     }
 
+    /// Records input that is being sent to the primary.
     pub(super) fn send(&mut self, bytes: &[u8]) {
         self.sent += bytes.len() as u64;
         match &mut self.tail {
@@ -111,6 +114,8 @@ impl Pipe {
         }
     }
 
+    /// Records the primary's report that it has consumed the first `consumed` bytes of input, and
+    /// whether the last of those requests is blocked.
     pub(super) fn answered(&mut self, consumed: u64, blocked: bool) -> std::io::Result<()> {
         let newly_consumed = consumed
             .checked_sub(self.state.consumed)

@@ -90,25 +90,7 @@ pub fn run(
     plan: &Plan<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // Reuse the memory check from the start of the request instead of evicting keys again. Evicting
-    // now could delete keys that earlier commands of the same transaction wrote.
-    let full = exec.session.full;
-    if !exec.session.source
-        && let Some(error) = replicaof::script_refusal(exec.server, exec.core, plan.marks)
-    {
-        return Err(error);
-    }
-    if let Some(flags) = plan.marks {
-        if flags.no_cluster() && exec.server.live.redirects() {
-            return Err(NO_CLUSTER);
-        }
-        if plan.read_only && !flags.no_writes() {
-            return Err(WRITES_IN_RO);
-        }
-        if full && !flags.runs_when_full() {
-            return Err(OOM_FLAG);
-        }
-    }
+    check_flags(exec, plan)?;
 
     // If the script was slow last time, send it straight to the worker thread. Starting it on this
     // thread would probably waste `SCRIPT_INLINE_MAX`.
@@ -117,44 +99,90 @@ pub fn run(
         return Ok(());
     }
 
-    let server = exec.server;
     let started = Instant::now();
     let savepoint = exec.core.mark();
+    let from = out.len();
+    let errors = out.error_count();
+    let scripts = &exec.server.scripts;
+
+    let on_worker = exec.session.patient.is_some();
+    exec.server.engine.begin_script(on_worker);
+    if on_worker {
+        scripts.begin(plan.name, plan.command, plan.function);
+    }
+    let until = exec.session.patient.unwrap_or(started + SCRIPT_INLINE_MAX);
+    let (ended, is_overgrown) = with_script_session(exec, |exec| {
+        run_in_vm(Caller::new(exec, plan, savepoint), plan, until, out)
+    });
+
+    if on_worker {
+        scripts.end();
+        if started.elapsed() > SCRIPT_INLINE_MAX {
+            plan.script.note_slow();
+        }
+    }
+    if is_overgrown {
+        scripts.forget_machine();
+    }
+    let ended = ended.ok_or(CommandError::new("ERR cannot start Lua"))?;
+    finish(exec, ended, savepoint, out, (from, errors))
+}
+
+/// Checks the flags that a script declares against the calling command and the node's state.
+fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
+    if !exec.session.source
+        && let Some(error) = replicaof::script_refusal(exec.server, exec.core, plan.marks)
+    {
+        return Err(error);
+    }
+    let Some(flags) = plan.marks else {
+        return Ok(());
+    };
+
+    if flags.no_cluster() && exec.server.live.redirects() {
+        return Err(NO_CLUSTER);
+    }
+    if plan.read_only && !flags.no_writes() {
+        return Err(WRITES_IN_RO);
+    }
+    // Reuse the memory check from the start of the request instead of evicting keys again. Evicting
+    // now could delete keys that earlier commands of the same transaction wrote.
+    if exec.session.full && !flags.runs_when_full() {
+        return Err(OOM_FLAG);
+    }
+    Ok(())
+}
+
+/// Calls `run` with the session marked as running a script, and then restores the fields that the
+/// script's commands change.
+fn with_script_session<T>(exec: &mut Exec<'_>, run: impl FnOnce(&mut Exec<'_>) -> T) -> T {
     let db = exec.session.db;
     let last_command = exec.session.last_command;
     let in_exec = exec.session.in_exec;
     let args_bytes = exec.session.memory.args;
 
-    server.engine.begin_script(exec.session.patient.is_some());
-    let until = match exec.session.patient {
-        Some(until) => {
-            server.scripts.begin(plan.name, plan.command, plan.function);
-            until
-        }
-        None => started + SCRIPT_INLINE_MAX,
-    };
-
     exec.session.in_exec = true;
     exec.session.in_script = true;
-    let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
-    let mut host = Caller {
-        read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
-        full: full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
-        savepoint,
-        wrote: false,
-        popped_bytes: 0,
-        exempt: None,
-        out: None,
-        slot: (server.live.redirects() && !cross_slot).then(|| {
-            let first = plan.command.get(3).filter(|_| plan.keys > 0);
-            first.map(|key| slot::of(key))
-        }),
-        exec,
-    };
+    let result = run(exec);
 
-    let from = out.len();
-    let errors = out.error_count();
-    let vm_slot = server.scripts.machine.lock();
+    exec.session.in_exec = in_exec;
+    exec.session.in_script = false;
+    exec.session.db = db;
+    exec.session.last_command = last_command;
+    exec.session.memory.args = args_bytes;
+    result
+}
+
+/// Runs the script until at most `until`. Returns how it ended, or `None` if there is no VM, and
+/// whether the VM has grown so large that it should be dropped.
+fn run_in_vm(
+    mut host: Caller<'_, '_>,
+    plan: &Plan<'_>,
+    until: Instant,
+    out: &mut ReplyBuffer,
+) -> (Option<Ended>, bool) {
+    let scripts = &host.exec.server.scripts;
+    let vm_slot = scripts.machine.lock();
     let (keys, args) = plan.command[3..].split_at(plan.keys);
     let run = Run {
         name: plan.name,
@@ -169,47 +197,42 @@ pub fn run(
     drop(host);
 
     let vm_bytes = vm_slot.as_ref().map_or(0, |cached| cached.vm.memory());
-    pressure::note_growth(vm_bytes.saturating_sub(server.scripts.memory.load(Relaxed)));
+    pressure::note_growth(vm_bytes.saturating_sub(scripts.memory.load(Relaxed)));
     let is_overgrown = vm_slot.as_ref().is_some_and(|cached| cached.is_overgrown());
-    drop(vm_slot);
+    (ended, is_overgrown)
+}
 
-    exec.session.in_exec = in_exec;
-    exec.session.in_script = false;
-    exec.session.db = db;
-    exec.session.last_command = last_command;
-    exec.session.memory.args = args_bytes;
-
+/// Rolls back a script that was stopped, and counts the errors of one that finished. `from` and
+/// `errors` are the reply buffer's length and error count before the script.
+fn finish(
+    exec: &mut Exec<'_>,
+    ended: Ended,
+    savepoint: Savepoint,
+    out: &mut ReplyBuffer,
+    (from, errors): (usize, u64),
+) -> Result<(), CommandError> {
+    let server = exec.server;
     let on_worker = exec.session.patient.is_some();
-    if on_worker {
-        server.scripts.end();
-        if started.elapsed() > SCRIPT_INLINE_MAX {
-            plan.script.note_slow();
-        }
-    }
-    if is_overgrown {
-        server.scripts.forget_machine();
-    }
-
     match ended {
-        Some(Ended::OutOfTime) if on_worker => {
+        Ended::OutOfTime if on_worker => {
             exec.core.rollback(savepoint);
             return Err(TOO_LONG);
         }
-        Some(Ended::OutOfTime) => exec.session.overran = true,
+        Ended::OutOfTime => exec.session.overran = true,
         // The script was stopped because this node is losing leadership. Roll back now, or its
         // partial changes could still be proposed to Raft.
-        Some(Ended::Failed { .. }) if server.engine.scripts_ended() => {
+        Ended::Failed { .. } if server.engine.scripts_ended() => {
             exec.core.rollback(savepoint);
             return Err(NOT_PRIMARY);
         }
-        Some(Ended::Failed { text, counted }) => {
+        Ended::Failed { text, counted } => {
             if !counted && exec.session.counts() {
                 server.stats.error(&text);
             }
             exec.session.errors_counted += u64::from(counted);
             out.error_bytes(&text);
         }
-        Some(Ended::Replied { counted }) => {
+        Ended::Replied { counted } => {
             let reply = &out.as_slice()[from..];
             if reply.first() == Some(&b'-') {
                 exec.session.errors_counted += u64::from(counted);
@@ -221,7 +244,6 @@ pub fn run(
                 exec.session.errors_counted += out.error_count() - errors;
             }
         }
-        None => return Err(CommandError::new("ERR cannot start Lua")),
     }
     Ok(())
 }
@@ -249,7 +271,25 @@ struct Caller<'a, 'b> {
     out: Option<ReplyBuffer>,
 }
 
-impl Caller<'_, '_> {
+impl<'a, 'b> Caller<'a, 'b> {
+    fn new(exec: &'a mut Exec<'b>, plan: &Plan<'_>, savepoint: Savepoint) -> Self {
+        let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
+        Caller {
+            read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
+            full: exec.session.full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
+            savepoint,
+            wrote: false,
+            popped_bytes: 0,
+            exempt: None,
+            out: None,
+            slot: (exec.server.live.redirects() && !cross_slot).then(|| {
+                let first = plan.command.get(3).filter(|_| plan.keys > 0);
+                first.map(|key| slot::of(key))
+            }),
+            exec,
+        }
+    }
+
     /// Checks a command against the restricted list and the user's ACL rules, and logs a denial.
     fn check_permission(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), Denied> {
         let Exec {

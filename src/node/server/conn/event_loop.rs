@@ -1,0 +1,268 @@
+//! A connection's event loop. Each round collects finished work, sends the committed replies, and
+//! then runs or reads more requests.
+//!
+//! Invariant: no request runs while a pushed message is only partly written, because its reply
+//! would land in the middle of the message.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use pontoon_common::memory::pressure;
+
+use super::intake::{Admission, Backlog};
+use super::{Conn, Event, Need};
+use crate::Server;
+use crate::limits::REPLY_BACKLOG_MAX;
+
+/// Maximum rounds of the event loop before a connection yields to the other connections of its
+/// thread.
+const ROUNDS_MAX: usize = 8;
+
+/// The result of one step of a round. `Break` ends the event loop with the given result.
+type Step<T = ()> = ControlFlow<Poll<Event>, T>;
+
+const CLOSED: Poll<Event> = Poll::Ready(Event::Closed);
+
+/// The reasons for which a connection that is not blocked may run no requests.
+#[derive(Clone, Copy)]
+struct Backpressure {
+    /// The session needs another node, or a reply waits for pushed messages.
+    is_held: bool,
+    /// The client has too many unread replies.
+    has_unread_replies: bool,
+    /// The log cannot keep up with writes.
+    log_is_behind: bool,
+}
+
+impl Backpressure {
+    fn is_active(self) -> bool {
+        self.is_held || self.has_unread_replies || self.log_is_behind
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
+    /// Runs the event loop until the connection must wait, close or reach another node.
+    pub(super) fn drive(&mut self, server: &Server, cx: &mut Context<'_>) -> Poll<Event> {
+        for _ in 0..ROUNDS_MAX {
+            match self.run_round(server, cx) {
+                Continue(true) => {}
+                Continue(false) => return self.poll_idle(cx),
+                Break(result) => return result,
+            }
+        }
+        yield_to_others(cx)
+    }
+
+    /// Runs one round, and continues with whether it made progress.
+    fn run_round(&mut self, server: &Server, cx: &mut Context<'_>) -> Step<bool> {
+        self.check_interrupted(cx)?;
+
+        let lacks_memory = pressure::is_paused(cx.waker());
+        let mut progress = !lacks_memory && self.push_messages(cx);
+        progress |= self.collect_finished_requests(cx);
+        progress |= self.send_committed_replies(cx)?;
+        if self.replies.is_cut() {
+            // The next round closes the connection.
+            return Continue(true);
+        }
+
+        // Without memory, a connection only sends replies, because that frees memory.
+        if lacks_memory {
+            self.session.client.wake_at_end(cx.waker());
+            return Break(Poll::Pending);
+        }
+        if !self.pushing.is_empty() {
+            return Continue(progress);
+        }
+
+        self.check_finished()?;
+        self.check_needs_other_node()?;
+        let backpressure = self.backpressure(cx);
+        if self.session.closing {
+            return Continue(progress);
+        }
+
+        if !backpressure.is_active() && !self.input.is_empty() && !self.has_running_request() {
+            progress |= self.run_input(server, cx)?;
+        }
+        Continue(progress || self.read_input(cx, backpressure)?)
+    }
+
+    /// Stops if the client was killed, a reply's outcome is unknown, or sessions are paused.
+    fn check_interrupted(&mut self, cx: &mut Context<'_>) -> Step {
+        if self.session.client.killed() {
+            return Break(CLOSED);
+        }
+        if self.replies.is_cut() {
+            // A client that does not read the remaining replies can still be killed.
+            self.session.client.wake_at_end(cx.waker());
+            // Close without an error reply, as if the primary had crashed: drivers handle a
+            // disconnect, but would treat an error as the command's result.
+            return Break(self.write(cx).map(|_| Event::Closed));
+        }
+        if self.server.engine.holds_up(cx.waker()) {
+            return Break(Poll::Pending);
+        }
+        Continue(())
+    }
+
+    /// Collects the reply of a blocked request or a slow script. Returns whether one has finished.
+    fn collect_finished_requests(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut finished = false;
+        if self.pushing.is_empty() {
+            finished |= self.poll_blocked(cx);
+            finished |= self.poll_worker(cx);
+        }
+        if self.needs_engine_sync {
+            self.sync_with_engine(cx);
+        }
+        finished
+    }
+
+    /// Writes the replies whose batches have committed to the socket. Continues with whether that
+    /// made room for more requests or replies.
+    fn send_committed_replies(&mut self, cx: &mut Context<'_>) -> Step<bool> {
+        let was_full = self.replies.len() >= REPLY_BACKLOG_MAX;
+        if was_full {
+            self.session.client.wake_at_end(cx.waker());
+        }
+
+        let engine = &self.server.engine;
+        if !self.replies.is_empty() || self.early.is_exposed() {
+            // A batch's outcome may be unavailable while a script holds the engine lock, so ask to
+            // be woken when the script ends.
+            engine.long.holds(cx.waker());
+        }
+        self.replies
+            .release(|era, batch| engine.outcome(era, batch));
+        if self.saw_undone_writes() {
+            return Break(CLOSED);
+        }
+        if self.replies.is_cut() {
+            return Continue(false);
+        }
+
+        let was_postponed = self.replies.defers();
+        if let Poll::Ready(Err(_)) = self.write(cx) {
+            return Break(CLOSED);
+        }
+        let has_room = was_full && self.replies.len() < REPLY_BACKLOG_MAX;
+        Continue(has_room || was_postponed && !self.replies.defers())
+    }
+
+    /// Closes the connection once a client that has quit or left has nothing more to receive.
+    fn check_finished(&self) -> Step {
+        let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
+        let has_left = self.eof && self.worker_job.is_none() && !has_backlog;
+        // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
+        let is_copying = self.session.copy_alone && self.blocked.is_some();
+        let has_quit = self.session.closing && !is_copying;
+
+        let left_while_blocked = self.eof && self.blocked.is_some();
+        if (has_quit || has_left) && self.has_sent_all() || left_while_blocked {
+            return Break(CLOSED);
+        }
+        Continue(())
+    }
+
+    /// Stops once a session that needs another node has sent all its replies.
+    fn check_needs_other_node(&mut self) -> Step {
+        if self.session.tied() && !self.has_running_request() && !self.server.engine.leading() {
+            // Move the session to the primary, because subscribers get no messages at a standby.
+            self.need = Some(Need::Primary);
+        }
+
+        match self.need.filter(|_| self.has_sent_all()) {
+            None => Continue(()),
+            // The rest of a refused, oversized request is still being skipped. Another node would
+            // parse those bytes as commands.
+            Some(_) if self.intake.is_discarding() => Break(CLOSED),
+            Some(need) => Break(Poll::Ready(Event::Needs(need))),
+        }
+    }
+
+    fn backpressure(&self, cx: &Context<'_>) -> Backpressure {
+        Backpressure {
+            is_held: self.need.is_some() || self.replies.is_withholding(),
+            has_unread_replies: self.replies.len() >= self.backlog_max(),
+            log_is_behind: !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker()),
+        }
+    }
+
+    /// Runs the buffered requests, and continues with whether the connection's state has changed.
+    fn run_input(&mut self, server: &Server, cx: &mut Context<'_>) -> Step<bool> {
+        if !self.execute(server, cx) {
+            return Continue(std::mem::take(&mut self.has_backlog));
+        }
+        if self.need.is_some() {
+            return Continue(true);
+        }
+
+        // Let the thread's other ready connections execute their requests before this one writes
+        // its replies. Grouping the work this way keeps each phase's code in the CPU cache, and
+        // wakes a client process once for several replies.
+        Break(yield_to_others(cx))
+    }
+
+    /// Reads from the socket if there is memory for more input. Continues with whether it read
+    /// anything, including EOF.
+    fn read_input(&mut self, cx: &mut Context<'_>, backpressure: Backpressure) -> Step<bool> {
+        let is_waiting =
+            self.paused_until.is_some() || self.input_unexamined || self.has_running_request();
+        let backlog = if is_waiting || backpressure.is_held {
+            Backlog::Command
+        } else if backpressure.has_unread_replies {
+            Backlog::Replies
+        } else if backpressure.log_is_behind {
+            Backlog::Log
+        } else {
+            Backlog::None
+        };
+
+        // Keep reading from a waiting client, to notice a disconnect and because many drivers send
+        // a whole pipeline before they read the first reply.
+        let has_room = backlog == Backlog::None || self.input.len() < self.pipeline_len_max();
+        if self.eof || !has_room {
+            return Continue(false);
+        }
+        match self.admit(cx, backlog) {
+            Admission::Read => {}
+            Admission::Wait => return Continue(false),
+            Admission::Close => return Break(CLOSED),
+        }
+
+        let len = match self.read(cx) {
+            Poll::Ready(Ok(len)) => len,
+            Poll::Ready(Err(_)) => return Break(CLOSED),
+            Poll::Pending => {
+                self.intake.stalled(cx, self.input.len());
+                return Continue(false);
+            }
+        };
+        self.eof = len == 0;
+        self.received(len);
+        if backpressure.is_active() {
+            self.has_backlog = true;
+            self.session.memory.input = self.input.len();
+            self.session.show();
+        }
+        Continue(true)
+    }
+
+    /// Whether a request is blocked or runs on the slow-script worker.
+    fn has_running_request(&self) -> bool {
+        self.blocked.is_some() || self.worker_job.is_some()
+    }
+
+    fn has_sent_all(&self) -> bool {
+        self.replies.is_empty() && !self.flushing
+    }
+}
+
+/// Makes the task run again after the thread's other ready tasks.
+fn yield_to_others(cx: &Context<'_>) -> Poll<Event> {
+    cx.waker().wake_by_ref();
+    Poll::Pending
+}

@@ -1,0 +1,118 @@
+//! Decides what a standby does with a request: run it, first get a read index from the primary,
+//! forward the session, or redirect the client.
+//!
+//! Invariant: a standby reads its own data for a client only after READONLY, and only if that data
+//! is within the staleness limit or includes the session's read index.
+
+use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::command::{self, CommandError};
+use pontoon_engine::{Role, indexes};
+use pontoon_resp::slot;
+
+use super::{DispatchResult, Request, Stop};
+use crate::{Server, Session, commands};
+
+impl Request<'_> {
+    /// Succeeds if the command can run now on this node, which is not the primary.
+    pub(super) fn route_at_standby(&mut self) -> Result<(), Stop> {
+        if self.core.role == Role::Loading {
+            return Ok(());
+        }
+        if commands::is_local(self.spec.full_name) {
+            return self.route_local_command();
+        }
+
+        // A session with CLIENT TRACKING REDIRECT must read at the primary, because the client that
+        // receives its invalidations is served there.
+        let session = &self.session;
+        let reads_here = session.readonly && !session.tracking.redirects && session.multi.is_none();
+        if !reads_here || !is_plain_read(self.spec) {
+            return Err(self.send_to_primary());
+        }
+
+        self.check_staleness()?;
+        self.core.tick();
+        Ok(())
+    }
+
+    /// Routes a command that needs no data, such as PING or AUTH.
+    fn route_local_command(&mut self) -> Result<(), Stop> {
+        let primary_unreachable = std::mem::take(&mut self.session.alone);
+        if !primary_unreachable && should_forward(self.server, self.session, self.spec) {
+            return Err(Stop::Retry(DispatchResult::WantsPrimary));
+        }
+
+        // Before rejecting a login, catch up with the primary: a new user or password may not have
+        // been replicated to this node yet.
+        self.core.refresh_users();
+        let login_fails = commands::connection::credentials(self.spec.full_name, self.args)
+            .is_some_and(|(user, password)| self.core.users.login(user, password).is_none());
+        if login_fails {
+            return self.require_read_index();
+        }
+        Ok(())
+    }
+
+    /// Succeeds if this node's data is recent enough for a READONLY read.
+    fn check_staleness(&self) -> Result<(), Stop> {
+        if self.server.options.linearizable {
+            return self.require_read_index();
+        }
+
+        let age_ms = self.server.freshness.age_ms(self.core.applied.0);
+        let allowed_ms = self.server.options.staleness_ms;
+        if age_ms > allowed_ms {
+            self.require_read_index()?;
+        }
+        if age_ms > allowed_ms / 2 {
+            self.server.freshness.want();
+        }
+        Ok(())
+    }
+
+    /// Succeeds if the request has a read index that is applied. An index that was applied once is
+    /// compared again, because the data may since have been reloaded from an earlier point.
+    fn require_read_index(&self) -> Result<(), Stop> {
+        match self.session.read_index {
+            Some(index) if index <= self.core.applied.0 => Ok(()),
+            _ => Err(Stop::Retry(DispatchResult::NeedsReadIndex)),
+        }
+    }
+
+    /// Forwards the session or, in redirect mode, replies with `-MOVED` if the primary is known.
+    fn send_to_primary(&self) -> Stop {
+        let forward = Stop::Retry(DispatchResult::NeedsPrimary);
+        if !self.server.live.redirects() {
+            return forward;
+        }
+        let view = self.server.view.borrow();
+        let Some(primary) = view.leader.as_ref().filter(|l| l.id != view.node_id) else {
+            return forward;
+        };
+
+        let slot = table::routed_keys(self.spec, self.args)
+            .first()
+            .map_or(0, |key| slot::of(self.args[key.at]));
+        // Redis writes an IPv6 address without brackets.
+        let address = primary.announced.replace(['[', ']'], "");
+        CommandError::text(format!("MOVED {slot} {address}")).into()
+    }
+}
+
+/// Whether a command only reads data, and never blocks.
+fn is_plain_read(spec: &Spec) -> bool {
+    spec.has(Flags::READONLY)
+        && !spec.has(Flags::BLOCKING)
+        && (command::handler_of(spec).is_some() || indexes::handles(spec))
+}
+
+/// Whether a standby should forward a command that it could run itself, so that the session appears
+/// among the primary's clients and gets its notifications from there. This is false for READONLY
+/// and admin sessions, in redirect mode, for handshake commands such as AUTH, and while no other
+/// node is known to be the primary.
+fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
+    let stays_here = session.readonly || session.operator || server.live.redirects();
+    let view = server.view.borrow();
+    let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
+    !stays_here && has_other_primary && !commands::is_of_handshake(spec.full_name)
+}
