@@ -12,7 +12,7 @@ use std::path::Path;
 const NEWEST_RELEASE: &str = include_str!("e2e/releases/ac6ad85/rust_api.in");
 
 #[test]
-#[allow(unused, clippy::all)]
+#[allow(deprecated, unused, clippy::all)]
 fn release_382cf59() {
     include!("e2e/releases/382cf59/rust_api.in");
 }

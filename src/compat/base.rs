@@ -177,7 +177,8 @@ pub mod prefetch {
     pub use pontoon_common::prefetch::prefetch;
 }
 pub mod preflight {
-    pub use pontoon_common::preflight::{directory, is_in_use, listen_address, log_file, overlap};
+    pub use pontoon_common::compat::{directory, listen_address, log_file};
+    pub use pontoon_common::preflight::{is_in_use, overlap};
 }
 pub mod program {
     pub use pontoon_supervisor::self_exec::{asked, is_replaced, ours, path, report_failure};
@@ -188,7 +189,8 @@ pub mod remains {
     };
 }
 pub mod rlimit {
-    pub use pontoon_common::rlimit::{ensure_open_files, gateway_capacity, open_files_limit};
+    pub use pontoon_common::compat::ensure_open_files;
+    pub use pontoon_common::rlimit::{gateway_capacity, open_files_limit};
 }
 pub mod rows {
     pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch as Rows, WriteBatch};

@@ -123,7 +123,8 @@ pub mod forward {
     };
 }
 pub mod freshness {
-    pub use pontoon_server::staleness::{Asked, Freshness, ask, renew};
+    pub use pontoon_server::compat::ask;
+    pub use pontoon_server::staleness::{Asked, Freshness, renew};
 }
 pub mod handed {
     pub use pontoon_server::handoff::{GatewayPermit, GatewayPermit as Place, accept};
@@ -218,7 +219,8 @@ pub mod session {
     pub use pontoon_server::session::{Memory, Multi, Progress, ReplyMode, Session, Tracks, Watch};
 }
 pub mod staleness {
-    pub use pontoon_server::staleness::{Asked, Freshness, ask, renew};
+    pub use pontoon_server::compat::ask;
+    pub use pontoon_server::staleness::{Asked, Freshness, renew};
 }
 pub mod stats {
     pub use pontoon_server::stats::{Rates, Series, Stats};

@@ -12,6 +12,7 @@ use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::glob;
 use pontoon_resp::{Parser, Proto, ReplyBuffer, parse_value};
+use pontoon_script::ext::VmExt;
 use pontoon_script::{Ended, Host, Run, Vm};
 use pontoon_wal::record::{self, Found};
 
@@ -134,7 +135,7 @@ pub(crate) fn lua(data: &[u8]) {
         }
     }
 
-    let vm = Vm::new(Arc::default()).expect("a VM");
+    let vm = Vm::start(Arc::default()).expect("a VM");
     let run = Run {
         name: "fuzz",
         keys: &[],
@@ -143,7 +144,7 @@ pub(crate) fn lua(data: &[u8]) {
         until: Instant::now() + Duration::from_millis(100),
     };
 
-    let script = vm.compile(SCRIPT).expect("valid Lua");
+    let script = vm.compile_script(SCRIPT).expect("valid Lua");
     let mut out = ReplyBuffer::new(Proto::Resp3);
     if let Ended::Failed { text, .. } = vm.run(&script, &run, &mut Mirror, &mut out) {
         panic!("an error escaped pcall: {}", text.escape_ascii());

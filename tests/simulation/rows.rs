@@ -84,9 +84,9 @@ fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
 
     let position = take().filter(|p| !p.is_empty());
     let position = position
-        .map(|p| Position::decode(&p))
+        .map(|p| Position::try_from(&p[..]))
         .transpose()
-        .map_err(|what| corruption(dir, &what))?;
+        .map_err(|error| corruption(dir, &error.to_string()))?;
 
     let mut rows = Rows::new();
     while let (Some(key), Some(value)) = (take(), take()) {

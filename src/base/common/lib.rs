@@ -6,9 +6,12 @@
 pub mod background;
 pub mod backoff;
 pub mod clock;
+#[doc(hidden)]
+pub mod compat;
 pub mod data_dir;
 pub mod delete_scheduler;
 pub mod disk_space;
+mod extension;
 pub mod fault_injection;
 pub mod fs;
 pub mod ids;

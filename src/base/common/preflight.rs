@@ -5,26 +5,45 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 use tokio::net::TcpSocket;
+
+/// Why a path or an address cannot be used. Each message suggests a fix.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{} is not a directory; choose another path", .0.display())]
+    NotDirectory(PathBuf),
+    #[error("{} is a directory; specify a file", .0.display())]
+    IsDirectory(PathBuf),
+    #[error("cannot write to {}: {error}; change its owner or choose another path", path.display())]
+    NotWritable { path: PathBuf, error: io::Error },
+    #[error("cannot listen on {addr}: {error}; use a port above 1023")]
+    PrivilegedPort { addr: SocketAddr, error: io::Error },
+    #[error("cannot listen on {addr}: {error}; use an address of this host, or 0.0.0.0")]
+    ForeignAddress { addr: SocketAddr, error: io::Error },
+}
 
 /// Checks that `path` is a writable directory, or could be created as one.
 ///
 /// # Errors
 /// Fails if `path`, or its nearest existing ancestor, is not a writable directory. The message
 /// names that path and suggests a fix.
-pub fn directory(path: &Path) -> Result<(), String> {
+pub fn directory(path: &Path) -> Result<(), Error> {
     let mut ancestors = path.ancestors();
     let existing = ancestors.find(|ancestor| ancestor.symlink_metadata().is_ok());
     let existing = existing.unwrap_or(Path::new("."));
-    let shown = existing.display();
     if !existing.is_dir() {
-        return Err(format!("{shown} is not a directory; choose another path"));
+        return Err(Error::NotDirectory(existing.into()));
     }
-    access(existing, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
-        format!("cannot write to {shown}: {error}; change its owner or choose another path")
+    check_access(existing, Access::WRITE_OK | Access::EXEC_OK)
+}
+
+fn check_access(path: &Path, mode: Access) -> Result<(), Error> {
+    access(path, mode).map_err(|error| Error::NotWritable {
+        path: path.into(),
+        error: error.into(),
     })
 }
 
@@ -33,17 +52,14 @@ pub fn directory(path: &Path) -> Result<(), String> {
 /// # Errors
 /// Fails if `path` is a directory, is not writable or could not be created. The message names the
 /// path and suggests a fix.
-pub fn log_file(path: &Path) -> Result<(), String> {
-    let shown = path.display();
+pub fn log_file(path: &Path) -> Result<(), Error> {
     if path.is_dir() {
-        return Err(format!("{shown} is a directory; specify a file"));
+        return Err(Error::IsDirectory(path.into()));
     }
     if !path.exists() {
         return directory(path.parent().unwrap_or(path));
     }
-    access(path, Access::WRITE_OK).map_err(|error| {
-        format!("cannot write to {shown}: {error}; change its owner or choose another path")
-    })
+    check_access(path, Access::WRITE_OK)
 }
 
 /// Checks that this process may listen on `addr`. A port that is already in use is not an error,
@@ -51,16 +67,15 @@ pub fn log_file(path: &Path) -> Result<(), String> {
 ///
 /// # Errors
 /// Fails if binding fails for any other reason. The message names the address and suggests a fix.
-pub fn listen_address(addr: SocketAddr) -> Result<(), String> {
+pub fn listen_address(addr: SocketAddr) -> Result<(), Error> {
     let Err(error) = bind(addr) else {
         return Ok(());
     };
-    let fix = match error.kind() {
-        ErrorKind::AddrInUse => return Ok(()),
-        ErrorKind::PermissionDenied => "use a port above 1023",
-        _ => "use an address of this host, or 0.0.0.0",
-    };
-    Err(format!("cannot listen on {addr}: {error}; {fix}"))
+    match error.kind() {
+        ErrorKind::AddrInUse => Ok(()),
+        ErrorKind::PermissionDenied => Err(Error::PrivilegedPort { addr, error }),
+        _ => Err(Error::ForeignAddress { addr, error }),
+    }
 }
 
 /// Whether another socket listens on `addr`.
@@ -91,13 +106,14 @@ mod tests {
     #[test]
     fn a_directory_may_be_missing_but_not_below_a_file() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(directory(&dir.path().join("a/b")), Ok(()));
-        assert_eq!(log_file(&dir.path().join("a/node.log")), Ok(()));
+        directory(&dir.path().join("a/b")).unwrap();
+        log_file(&dir.path().join("a/node.log")).unwrap();
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
         std::fs::write(dir.path().join("a"), "").unwrap();
-        let error = directory(&dir.path().join("a/b")).unwrap_err();
+        let error = directory(&dir.path().join("a/b")).unwrap_err().to_string();
         assert!(error.contains("/a is not a directory"), "{error}");
-        assert!(log_file(dir.path()).unwrap_err().contains("is a directory"));
+        let error = log_file(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("is a directory"), "{error}");
     }
 
     #[test]
@@ -105,7 +121,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
         assert!(is_in_use(addr));
-        assert_eq!(listen_address(addr), Ok(()));
+        listen_address(addr).unwrap();
         assert!(!is_in_use("127.0.0.1:0".parse().unwrap()));
     }
 

@@ -3,6 +3,19 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// The open file limit is too low and cannot be raised.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this process may open {current} files and needs {needed} for {purpose}: raise the limit \
+     (`ulimit -n {needed}` as root, LimitNOFILE={needed} in a systemd unit, \
+     `--ulimit nofile={needed}` in Docker, or nofile in /etc/security/limits.conf)"
+)]
+pub struct LimitTooLow {
+    current: u64,
+    needed: u64,
+    purpose: String,
+}
+
 /// Raises the soft limit on open files to the hard limit, and returns the resulting limit.
 #[must_use]
 pub fn open_files_limit() -> u64 {
@@ -26,7 +39,7 @@ pub fn open_files_limit() -> u64 {
 ///
 /// # Errors
 /// Fails if the limit is too low and cannot be raised. The message explains how to raise it.
-pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), String> {
+pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), LimitTooLow> {
     let current = open_files_limit();
     if current >= needed {
         return Ok(());
@@ -40,11 +53,11 @@ pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), String> {
         return Ok(());
     }
 
-    Err(format!(
-        "this process may open {current} files and needs {needed} for {purpose}: raise the limit \
-         (`ulimit -n {needed}` as root, LimitNOFILE={needed} in a systemd unit, \
-         `--ulimit nofile={needed}` in Docker, or nofile in /etc/security/limits.conf)"
-    ))
+    Err(LimitTooLow {
+        current,
+        needed,
+        purpose: purpose.into(),
+    })
 }
 
 /// The number of connections that the open file limit allows a gateway. A proxied connection needs
@@ -65,7 +78,9 @@ mod tests {
         assert_eq!(ensure_open_files(1, "one client"), Ok(()));
         // No kernel allows 2^40 open files.
         let needed = 1 << 40;
-        let message = ensure_open_files(needed, "its clients").unwrap_err();
+        let message = ensure_open_files(needed, "its clients")
+            .unwrap_err()
+            .to_string();
         assert!(
             message.contains("needs 1099511627776 for its clients"),
             "{message}"

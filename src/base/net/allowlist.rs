@@ -5,13 +5,25 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
 
 use ipnet::IpNet;
 
 use super::limits::ALLOWED_MAX;
 
+/// Why a text is not a valid allow-list. The messages are meant for users.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    #[error("'{0}' is neither an IP address nor a CIDR block such as 10.0.0.0/8 or 2001:db8::/32")]
+    InvalidEntry(String),
+    #[error("'{entry}' has host bits set; use {network}")]
+    HostBits { entry: String, network: IpNet },
+    #[error("the allow-list has {0} entries; at most {ALLOWED_MAX} are allowed")]
+    TooManyEntries(usize),
+}
+
 /// Parses an IP address or a CIDR block.
-fn parse_block(text: &str) -> Result<IpNet, String> {
+fn parse_block(text: &str) -> Result<IpNet, ParseError> {
     let parse = || match text.split_once('/') {
         None => Some(IpNet::from(text.parse::<IpAddr>().ok()?.to_canonical())),
         Some((addr, bits)) => IpNet::new(
@@ -20,14 +32,13 @@ fn parse_block(text: &str) -> Result<IpNet, String> {
         )
         .ok(),
     };
-    let block = parse().ok_or_else(|| {
-        format!(
-            "'{text}' is neither an IP address nor a CIDR block such as 10.0.0.0/8 or 2001:db8::/32"
-        )
-    })?;
+    let block = parse().ok_or_else(|| ParseError::InvalidEntry(text.into()))?;
 
     if block != block.trunc() {
-        return Err(format!("'{text}' has host bits set; use {}", block.trunc()));
+        return Err(ParseError::HostBits {
+            entry: text.into(),
+            network: block.trunc(),
+        });
     }
     Ok(block)
 }
@@ -36,12 +47,11 @@ fn parse_block(text: &str) -> Result<IpNet, String> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allow(Vec<IpNet>);
 
-impl Allow {
+impl FromStr for Allow {
+    type Err = ParseError;
+
     /// Parses addresses and CIDR blocks separated by whitespace or commas.
-    ///
-    /// # Errors
-    /// Fails if an entry is invalid or there are too many. The message is meant for users.
-    pub fn parse(text: &str) -> Result<Allow, String> {
+    fn from_str(text: &str) -> Result<Allow, ParseError> {
         let parts = text.split(|c: char| c.is_whitespace() || c == ',');
         let mut blocks: Vec<IpNet> = Vec::new();
         for part in parts.filter(|p| !p.is_empty()) {
@@ -52,14 +62,13 @@ impl Allow {
         }
 
         if blocks.len() > ALLOWED_MAX {
-            return Err(format!(
-                "the allow-list has {} entries; at most {ALLOWED_MAX} are allowed",
-                blocks.len()
-            ));
+            return Err(ParseError::TooManyEntries(blocks.len()));
         }
         Ok(Allow(blocks))
     }
+}
 
+impl Allow {
     /// Whether a client at `addr` may connect.
     pub fn holds(&self, addr: IpAddr) -> bool {
         self.0.is_empty() || self.0.iter().any(|b| b.contains(&addr.to_canonical()))
@@ -95,7 +104,7 @@ mod tests {
 
     #[test]
     fn allows_only_the_listed_addresses_and_blocks() {
-        let allow = Allow::parse("10.1.0.0/16, 192.168.1.7\n2001:db8::/32").unwrap();
+        let allow = Allow::from_str("10.1.0.0/16, 192.168.1.7\n2001:db8::/32").unwrap();
         for inside in [
             "10.1.255.9",
             "192.168.1.7",
@@ -116,10 +125,10 @@ mod tests {
         assert_eq!(allow.to_string(), "10.1.0.0/16 192.168.1.7 2001:db8::/32");
 
         assert!(Allow::default().holds(ip("8.8.8.8")));
-        let all = Allow::parse("0.0.0.0/0").unwrap();
+        let all = Allow::from_str("0.0.0.0/0").unwrap();
         assert!(all.holds(ip("8.8.8.8")) && !all.holds(ip("2001:db8::1")));
 
-        let mapped = Allow::parse("::ffff:10.0.0.1").unwrap();
+        let mapped = Allow::from_str("::ffff:10.0.0.1").unwrap();
         assert!(
             mapped.holds(ip("10.0.0.1")),
             "one address, two ways to write it"
@@ -128,14 +137,14 @@ mod tests {
 
     #[test]
     fn client_addresses_include_a_port() {
-        let allow = Allow::parse("127.0.0.1 ::1").unwrap();
+        let allow = Allow::from_str("127.0.0.1 ::1").unwrap();
         assert!(allow.holds_client("127.0.0.1:6379") && allow.holds_client("[::1]:9"));
         assert!(!allow.holds_client("127.0.0.2:6379") && !allow.holds_client("what"));
     }
 
     #[test]
     fn invalid_entries_are_rejected_with_a_suggestion() {
-        let parse_error = |text: &str| Allow::parse(text).unwrap_err();
+        let parse_error = |text: &str| Allow::from_str(text).unwrap_err().to_string();
         assert!(parse_error("10.0.0.0/33").contains("10.0.0.0/8"));
         assert!(parse_error("localhost").contains("neither an IP address"));
         assert!(parse_error("10.0.0.5/8").contains("host bits set; use 10.0.0.0/8"));

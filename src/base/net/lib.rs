@@ -1,6 +1,7 @@
 //! The network layer: TLS, sockets, the transport between nodes, the allow-list and HTTP serving.
 
 pub mod allowlist;
+mod compat;
 pub mod fd_passing;
 pub mod http;
 pub mod limits;

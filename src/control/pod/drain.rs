@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 
 use crate::Shared;
@@ -44,9 +45,13 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
             let Some(to) = successor(shared, group) else {
                 return;
             };
-            match group.hand_over(to, SWITCHOVER_TIMEOUT).await {
+            match group.transfer_leadership(to, SWITCHOVER_TIMEOUT).await {
                 Ok(to) => tracing::info!(to, "switched over before shutdown"),
-                Err(error) => tracing::warn!(to, error, "switchover before shutdown failed"),
+                Err(error) => tracing::warn!(
+                    to,
+                    error = error.to_string(),
+                    "switchover before shutdown failed"
+                ),
             }
             listed_at = Instant::now();
             sleep(SWITCHOVER_PAUSE).await;

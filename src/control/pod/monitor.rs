@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::PROBE_PORT;
+use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 
 use crate::probes::{self, Ready};
@@ -51,7 +52,7 @@ async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
             .iter()
             .any(|m| m.id == group.id && m.is_voter);
         // A primary is ready even while a long script keeps it from applying entries.
-        if is_voter && (group.serving_term().is_some() || group.read_index().await.is_ok()) {
+        if is_voter && (group.serving_term().is_some() || group.apply_read_index().await.is_ok()) {
             shared.health.note_caught_up();
         }
         sleep(CHECK_INTERVAL).await;

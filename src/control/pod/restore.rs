@@ -117,7 +117,7 @@ async fn start_responder(
     progress: &Path,
 ) -> anyhow::Result<LoadingResponder> {
     let list = rules.current.as_ref().map(|rules| rules.allow_list());
-    let allow = Allow::parse(&list.unwrap_or_default()).map_err(anyhow::Error::msg)?;
+    let allow: Allow = list.unwrap_or_default().parse()?;
     let pair = Pair {
         cert: config.tls_cert.clone(),
         key: config.tls_key.clone(),

@@ -97,8 +97,8 @@ fn call(lua: &Lua, raises: bool) -> Result<()> {
     let resp3 = lua.context().resp3.get();
     lua.context().with_buffer(|reply| {
         match with_command(lua, |host, args| host.call(args, resp3, reply)) {
-            Err(text) if raises => Err(error::table(text)),
-            Err(text) => error::push_table(lua, format!("ERR {text}").as_bytes(), false),
+            Err(e) if raises => Err(error::table(&e.to_string())),
+            Err(e) => error::push_table(lua, format!("ERR {e}").as_bytes(), false),
             Ok(()) if raises && reply.first() == Some(&b'-') => Err(Box::new(Raised::Table {
                 err: error_text(&reply[1..]),
                 counted: true,
@@ -114,8 +114,21 @@ fn acl_check_cmd(lua: &Lua) -> Result<()> {
         Ok(None) => Err(error::table(
             "Invalid command passed to redis.acl_check_cmd()",
         )),
-        Err(text) => Err(error::table(text)),
+        Err(e) => Err(error::table(&e.to_string())),
     }
+}
+
+/// Why a script's call did not reach the server.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error("Please specify at least one argument for this redis lib call")]
+    NoArguments,
+    #[error("Lua redis lib command arguments must be strings or integers")]
+    ArgumentType,
+    #[error("not enough memory")]
+    TooLarge,
+    #[error("redis.call/pcall can only be called inside a script invocation")]
+    OutsideScript,
 }
 
 /// Converts the Lua call's arguments to Redis command arguments, and calls `f` with them and the
@@ -123,9 +136,9 @@ fn acl_check_cmd(lua: &Lua) -> Result<()> {
 fn with_command<T>(
     lua: &Lua,
     f: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,
-) -> Result<T, &'static str> {
+) -> Result<T, CallError> {
     if lua.count() == 0 {
-        return Err("Please specify at least one argument for this redis lib call");
+        return Err(CallError::NoArguments);
     }
 
     let mut digits = SmallVec::<[u8; 128]>::new();
@@ -143,20 +156,20 @@ fn with_command<T>(
                 numbers.push((at, from, digits.len()));
                 args.push(&[]);
             }
-            _ => return Err("Lua redis lib command arguments must be strings or integers"),
+            _ => return Err(CallError::ArgumentType),
         }
     }
 
     // Lua's memory limit does not bound this sum, because one string can be passed many times.
     if args.iter().map(|arg| arg.len()).sum::<usize>() > SCRIPT_REQUEST_MAX {
-        return Err("not enough memory");
+        return Err(CallError::TooLarge);
     }
 
     for &(at, from, to) in &numbers {
         args[at] = &digits[from..to];
     }
     lua.with_host(|host| f(host, &args))
-        .ok_or("redis.call/pcall can only be called inside a script invocation")
+        .ok_or(CallError::OutsideScript)
 }
 
 fn with_only_string(lua: &Lua, f: impl FnOnce(&[u8]) -> Result<()>) -> Result<()> {

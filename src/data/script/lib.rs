@@ -11,6 +11,7 @@ pub mod compat;
 mod context;
 mod convert;
 mod error;
+pub mod ext;
 mod flags;
 mod interrupt;
 mod json;
@@ -30,7 +31,9 @@ mod vm;
 
 pub use flags::ScriptFlags;
 pub use library::{BAD_NAME, Registered, is_name};
-pub use vm::{Ended, Run, Script, Vm, collect_garbage, compiled_bytes, sha1_hex};
+pub use vm::{
+    Ended, LoadError, LuaError, Run, Script, Vm, collect_garbage, compiled_bytes, sha1_hex,
+};
 
 /// The server side of `redis.call` and `redis.acl_check_cmd`.
 pub trait Host {

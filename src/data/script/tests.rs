@@ -44,9 +44,9 @@ fn eval(vm: &Vm, code: &str) -> String {
 }
 
 fn eval_within(vm: &Vm, code: &str, limit: Duration) -> String {
-    let script = match vm.compile(code.as_bytes()) {
+    let script = match vm.compile_script(code.as_bytes()) {
         Ok(script) => script,
-        Err(e) => return e,
+        Err(e) => return e.to_string(),
     };
 
     let mut out = ReplyBuffer::new(Proto::Resp2);
@@ -67,7 +67,7 @@ fn eval_within(vm: &Vm, code: &str, limit: Duration) -> String {
 }
 
 fn check(pairs: &[(&str, &str)]) {
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     for (code, reply) in pairs {
         assert_eq!(eval(&vm, code), *reply, "{code}");
     }
@@ -155,7 +155,7 @@ fn the_sandbox_is_closed() {
             "ERR user_script:1: Script attempted to access nonexistent global variable '{name}' script: sha, on @user_script:1."
         )
     };
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
 
     for name in [
         "print", "loadfile", "dofile", "io", "debug", "require", "package", "newproxy", "module",
@@ -274,7 +274,7 @@ fn libraries() {
 
 #[test]
 fn native_calls_are_bounded() {
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     for (code, reply) in [
         (
             "unpack({},-2147483648,2147483647)",
@@ -381,15 +381,15 @@ fn native_calls_are_bounded() {
 /// Lua's stack holds 8,000 values, and compiled scripts must not count against that.
 #[test]
 fn scripts_and_functions_run_beside_thousands_of_others() {
-    let vm = Vm::new(Arc::default()).unwrap();
-    let compile = |i: u32| vm.compile(format!("return {i}").as_bytes());
+    let vm = Vm::start(Arc::default()).unwrap();
+    let compile = |i: u32| vm.compile_script(format!("return {i}").as_bytes());
     let scripts: Vec<_> = (0..9000).map(|i| compile(i).unwrap()).collect();
     let many =
         "local a = {} for i = 1, 7000 do a[i] = 'v' .. i end return #redis.call('x', unpack(a))";
     assert_eq!(eval(&vm, many), ":7001|");
 
     let code = "for i = 1, 3000 do redis.register_function('f' .. i, function() return i end) end";
-    let load = || vm.load_library(code.as_bytes(), Duration::from_secs(10));
+    let load = || vm.register_library(code.as_bytes(), Duration::from_secs(10));
     let libraries: Vec<_> = (0..3).map(|_| load().unwrap()).collect();
     assert_eq!(call(&vm, &libraries[2][2999]), ":3000|");
     drop(scripts);
@@ -546,7 +546,7 @@ fn strings_and_tables_are_as_in_lua() {
 #[test]
 fn a_script_cannot_catch_its_interruption() {
     let kill = Arc::new(AtomicBool::new(false));
-    let vm = Vm::new(kill.clone()).unwrap();
+    let vm = Vm::start(kill.clone()).unwrap();
     for code in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -575,7 +575,7 @@ fn a_script_cannot_catch_its_interruption() {
 
     // An earlier kill must not abort the next FUNCTION LOAD.
     let code = b"for i = 1, 10000 do end redis.register_function('f', function() end)";
-    assert!(vm.load_library(code, LIBRARY_LOAD_MAX).is_ok());
+    assert!(vm.register_library(code, LIBRARY_LOAD_MAX).is_ok());
     assert_eq!(eval(&vm, "return 1"), ":1|");
 }
 
@@ -597,11 +597,13 @@ fn call(vm: &Vm, f: &Registered) -> String {
 
 #[test]
 fn libraries_register_functions() {
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     let code = "local function two() return 2 end
         redis.register_function('f1', function(keys, args) return {keys[1], args[1], two(), #redis.call('x')} end)
         redis.register_function{function_name='f2', callback=function() return KEYS end, flags={'no-writes'}, description='d'}";
-    let functions = vm.load_library(code.as_bytes(), LIBRARY_LOAD_MAX).unwrap();
+    let functions = vm
+        .register_library(code.as_bytes(), LIBRARY_LOAD_MAX)
+        .unwrap();
     assert_eq!(call(&vm, &functions[0]), "*4|$1|k|$1|a|:2|:1|");
     assert!(
         call(&vm, &functions[1])
@@ -635,8 +637,9 @@ fn libraries_register_functions() {
         ),
     ] {
         let got = vm
-            .load_library(code.as_bytes(), LIBRARY_LOAD_MAX)
+            .register_library(code.as_bytes(), LIBRARY_LOAD_MAX)
             .err()
+            .map(|error| error.to_string())
             .unwrap_or_default();
         assert!(
             got.starts_with("Error registering functions: ") && got.contains(error),
@@ -649,7 +652,9 @@ fn libraries_register_functions() {
         lib.register_function('f1', function() lib.math = math end)
         lib.register_function('f2', function() lib.register_function('f3', function() end) end)
         lib.register_function('f4', function() redis.register_function('f3', function() end) end)";
-    let functions = vm.load_library(code.as_bytes(), LIBRARY_LOAD_MAX).unwrap();
+    let functions = vm
+        .register_library(code.as_bytes(), LIBRARY_LOAD_MAX)
+        .unwrap();
     assert!(call(&vm, &functions[0]).contains("Attempt to modify a readonly table"));
     assert!(call(&vm, &functions[1]).contains("can only be called on FUNCTION LOAD command"));
     assert!(
@@ -661,11 +666,11 @@ fn libraries_register_functions() {
 /// A large live heap must not trigger a full collection after every run.
 #[test]
 fn a_large_live_heap_delays_collection() {
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     let code = "local t = {} for i = 1, 6e5 do t[i] = {} end
         redis.register_function('f', function() for i = 1, 1e4 do t[1] = {} end return #t end)";
     let functions = vm
-        .load_library(code.as_bytes(), Duration::from_secs(10))
+        .register_library(code.as_bytes(), Duration::from_secs(10))
         .unwrap();
     let in_use = vm.memory();
     assert!(in_use > SCRIPT_MEMORY_KEPT);
@@ -676,9 +681,11 @@ fn a_large_live_heap_delays_collection() {
 /// After 10,000 runs, the VM holds only a small amount of uncollected garbage.
 #[test]
 fn runs_do_not_leak_memory() {
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     let code = "redis.register_function('f', function(keys) return redis.call('x', keys[1]) end)";
-    let functions = vm.load_library(code.as_bytes(), LIBRARY_LOAD_MAX).unwrap();
+    let functions = vm
+        .register_library(code.as_bytes(), LIBRARY_LOAD_MAX)
+        .unwrap();
     for _ in 0..10_000 {
         assert_eq!(call(&vm, &functions[0]), "*2|$1|x|$1|k|");
     }

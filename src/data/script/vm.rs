@@ -134,16 +134,34 @@ impl Sandbox {
     }
 }
 
+/// Why a VM, a script or a library could not be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error("ERR cannot start Lua: {0}")]
+    Start(LuaError),
+    #[error("{0}")]
+    CompileScript(LuaError),
+    #[error("Error compiling function: {0}")]
+    CompileLibrary(LuaError),
+    #[error("Error registering functions: {0}")]
+    Register(LuaError),
+}
+
+/// The message of an error that was raised in Lua.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct LuaError(String);
+
 impl Vm {
     /// Creates a VM with all built-in libraries. A running script fails soon after `kill` is set.
     ///
     /// # Errors
     /// Fails if the sandbox cannot be built.
-    pub fn new(kill: Arc<AtomicBool>) -> Result<Vm, String> {
+    pub(crate) fn start(kill: Arc<AtomicBool>) -> Result<Vm, LoadError> {
         let mut state = State::new(Context::new(kill));
         let sandbox = enter(&mut state, None, Sandbox::build);
         Ok(Vm {
-            sandbox: sandbox.map_err(|e| format!("ERR cannot start Lua: {e}"))?,
+            sandbox: sandbox.map_err(LoadError::Start)?,
             used: AtomicUsize::new(state.used_memory()),
             live: AtomicUsize::new(0),
             state: Mutex::new(state),
@@ -189,8 +207,9 @@ impl Vm {
     /// # Errors
     /// Fails with Lua's error message if the script has a syntax error, is too large, or does not
     /// fit in memory.
-    pub fn compile(&self, code: &[u8]) -> Result<Script, String> {
+    pub(crate) fn compile_script(&self, code: &[u8]) -> Result<Script, LoadError> {
         self.with_memory_limit(|state| compile(state, code, SCRIPT_CHUNK))
+            .map_err(LoadError::CompileScript)
     }
 
     /// Compiles a library and runs it, for at most `time`, to register its functions.
@@ -198,12 +217,15 @@ impl Vm {
     /// # Errors
     /// Fails if the library does not compile, raises an error (including one from
     /// `redis.register_function`), or runs longer than `time`.
-    pub fn load_library(&self, code: &[u8], time: Duration) -> Result<Vec<Registered>, String> {
+    pub(crate) fn register_library(
+        &self,
+        code: &[u8],
+        time: Duration,
+    ) -> Result<Vec<Registered>, LoadError> {
         self.with_memory_limit(|state| {
-            let main = compile(state, code, LIBRARY_CHUNK)
-                .map_err(|e| format!("Error compiling function: {e}"))?;
+            let main = compile(state, code, LIBRARY_CHUNK).map_err(LoadError::CompileLibrary)?;
             self.register(state, &main, Instant::now() + time)
-                .map_err(|e| format!("Error registering functions: {e}"))
+                .map_err(LoadError::Register)
         })
     }
 
@@ -212,7 +234,7 @@ impl Vm {
         state: &mut State,
         main: &Script,
         until: Instant,
-    ) -> Result<Vec<Registered>, String> {
+    ) -> Result<Vec<Registered>, LuaError> {
         let context = state.context();
         context.loading.replace(Some(Vec::new()));
         context.watchdog.clear_kill();
@@ -331,11 +353,13 @@ fn enter<T>(
     state: &mut State,
     host: Option<&mut dyn Host>,
     f: impl FnOnce(&Lua) -> Result<T>,
-) -> Result<T, String> {
-    state.enter(host, |lua| f(lua).map_err(|e| error::message(lua, &e)))
+) -> Result<T, LuaError> {
+    state.enter(host, |lua| {
+        f(lua).map_err(|e| LuaError(error::message(lua, &e)))
+    })
 }
 
-fn compile(state: &mut State, code: &[u8], chunk: &CStr) -> Result<Script, String> {
+fn compile(state: &mut State, code: &[u8], chunk: &CStr) -> Result<Script, LuaError> {
     state.release();
     let before = state.allocated();
     let script = enter(state, None, |lua| {

@@ -7,6 +7,7 @@ use openraft::rt::WatchReceiver as _;
 use tokio::sync::{oneshot, watch};
 
 use pontoon_net::transport::Stream;
+use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 use pontoon_raft::standby_progress;
 use pontoon_server::forward::Dial;
@@ -186,7 +187,7 @@ impl Dial for GroupDialer {
     fn read_index(&self) -> Pin<Box<dyn Future<Output = Result<u64, String>> + Send + '_>> {
         Box::pin(async move {
             let group = self.0.get().ok_or("the node has not started yet")?;
-            group.read_index().await
+            group.apply_read_index().await.map_err(|e| e.to_string())
         })
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_net::tls::proxy::Key;
+use pontoon_raft::ext::GroupExt;
 use pontoon_server::{
     Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,
     metrics, replicaof, replicas, staleness, wait,
@@ -55,9 +56,10 @@ pub(crate) fn create(
         },
         reload: {
             let group = group.clone();
-            Arc::new(move || match group.get() {
-                Some(group) => group.reload(),
-                None => Err("the node has not started yet".into()),
+            Arc::new(move || {
+                let group = group.get().ok_or("the node has not started yet")?;
+                group.start_reload();
+                Ok(())
             })
         },
         ..Server::new(engine.clone(), options, clients, view, dialer)

@@ -40,8 +40,8 @@ const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Service(pub Arc<Group>);
 
-fn refused(text: impl Into<String>) -> Status {
-    Status::failed_precondition(text)
+fn refused(reason: impl ToString) -> Status {
+    Status::failed_precondition(reason.to_string())
 }
 
 /// The number of entries that a member lacks, or `None` if it has acknowledged none. Such a member
@@ -187,7 +187,7 @@ impl Service {
         let response = self
             .while_majority(self.0.raft.add_learner(request.id, node, false))
             .await?
-            .map_err(|e| refused(e.to_string()))?;
+            .map_err(refused)?;
         Ok(response.log_id.index)
     }
 
@@ -226,7 +226,7 @@ impl Service {
             .while_majority(changing)
             .await?
             .map_err(|e| Status::internal(e.to_string()))?
-            .map_err(|e| refused(e.to_string()))?;
+            .map_err(refused)?;
         Ok(response.log_id.index)
     }
 }
@@ -336,7 +336,10 @@ impl Admin for Service {
             .check_member_version(request.id, extent)
             .await
             .map_err(refused)?;
-        self.0.covered(0, request.id).await.map_err(refused)?;
+        self.0
+            .check_witness_gap(0, request.id)
+            .await
+            .map_err(refused)?;
 
         let index = self
             .change(ChangeMembers::AddVoterIds(BTreeSet::from([request.id])))
@@ -415,7 +418,8 @@ impl Admin for Service {
         // Use a separate task. If a disconnect cancelled the switchover, sessions would resume
         // before another node leads.
         let group = self.0.clone();
-        let transfer = tokio::spawn(async move { group.hand_over(id, SWITCHOVER_TIMEOUT).await });
+        let transfer =
+            tokio::spawn(async move { group.transfer_leadership(id, SWITCHOVER_TIMEOUT).await });
         let leader = transfer
             .await
             .map_err(|e| Status::internal(e.to_string()))?
@@ -485,7 +489,7 @@ impl Admin for Service {
             self.require_leader()?;
         }
 
-        while voter && let Err(reason) = self.0.covered(request.old_id, new.id).await {
+        while voter && let Err(reason) = self.0.check_witness_gap(request.old_id, new.id).await {
             if deadline.has_passed(Instant::now()) {
                 return Err(Status::deadline_exceeded(format!(
                     "{reason}; the old node is unchanged"

@@ -27,6 +27,22 @@ use super::extent::fetch_extent;
 use super::group::{Group, PURGE_INTERVAL};
 use super::types::NodeId;
 
+/// Why a node may not join at the cluster version in use.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MemberVersionError {
+    #[error("node {0} is loading its data and does not know the cluster version yet; try again")]
+    Loading(NodeId),
+    #[error(
+        "node {id} supports cluster version {supported}, but the cluster uses version {needed}; \
+         start it with the same release as the other nodes"
+    )]
+    TooOld {
+        id: NodeId,
+        supported: u32,
+        needed: u32,
+    },
+}
+
 /// The newest version that a node supports: 1 if it predates versioning, and 0 if it did not reply.
 fn supported_version(reply: Option<ExtentReply>) -> u32 {
     reply.map_or(0, |reply| reply.vocabulary.max(1))
@@ -143,20 +159,18 @@ impl Group {
         &self,
         id: NodeId,
         reply: Option<ExtentReply>,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberVersionError> {
         if self.engine.loading() && !self.is_witness() {
-            return Err(format!(
-                "node {} is loading its data and does not know the cluster version yet; try again",
-                self.id
-            ));
+            return Err(MemberVersionError::Loading(self.id));
         }
 
         let needed = self.engine.locked().await.ks.system.vocabulary();
         match supported_version(reply) {
-            old if reply.is_some() && old < needed => Err(format!(
-                "node {id} supports cluster version {old}, but the cluster uses version {needed}; \
-                 start it with the same release as the other nodes"
-            )),
+            supported if reply.is_some() && supported < needed => Err(MemberVersionError::TooOld {
+                id,
+                supported,
+                needed,
+            }),
             _ => Ok(()),
         }
     }

@@ -1,7 +1,9 @@
-//! Functions that are kept only for compatibility with the public Rust API of an earlier release.
+//! Items that are kept only for compatibility with the public Rust API of an earlier release.
 //! Pontoon itself does not call them.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
@@ -14,6 +16,7 @@ use pontoon_store::Store;
 use pontoon_wal as wal;
 
 use crate::force_recover::{ACCEPT_ANY, bootstrap_checked};
+use crate::group::Group;
 use crate::listener::serve_with_hints;
 use crate::state_machine::{Extra, load_data};
 use crate::types::{Member, NodeId};
@@ -87,4 +90,32 @@ pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
     )?;
     store.close()?;
     Ok((ks.digest(), ks.len() as u64))
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Group {
+    pub async fn covered(&self, removed: NodeId, added: NodeId) -> Result<(), String> {
+        let checked = self.check_witness_gap(removed, added).await;
+        checked.map_err(|error| error.to_string())
+    }
+
+    pub async fn hand_over(
+        self: &Arc<Self>,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<NodeId, String> {
+        let leader = self.transfer_leadership(to, timeout).await;
+        leader.map_err(|error| error.to_string())
+    }
+
+    pub async fn read_index(self: &Arc<Self>) -> Result<u64, String> {
+        let index = self.apply_read_index().await;
+        index.map_err(|error| error.to_string())
+    }
+
+    pub fn reload(self: &Arc<Self>) -> Result<(), String> {
+        self.start_reload();
+        Ok(())
+    }
 }

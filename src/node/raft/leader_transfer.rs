@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::errors::Fatal;
 use openraft::rt::WatchReceiver as _;
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ use pontoon_proto::ExtentRequest;
 use super::group::Group;
 use super::peers::Lane;
 use super::reload::SETTLE_TIMEOUT;
-use super::types::NodeId;
+use super::types::{Config, NodeId};
 
 /// How long the successor may take to catch up. After that, this node stays the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +29,25 @@ const LINGER_MAX: Duration = Duration::from_secs(1);
 const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a primary that is stopping checks whether its standbys have exited.
 const EXIT_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why leadership was not transferred.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    #[error("this node is reloading its data or already switching over")]
+    Paused,
+    #[error("a script is running; wait for it, or stop it with SCRIPT KILL or FUNCTION KILL")]
+    ScriptRunning,
+    #[error("pending writes did not commit; check that a majority of the nodes is reachable")]
+    UncommittedWrites,
+    #[error("node {0} is no longer the primary")]
+    NotPrimary(NodeId),
+    #[error("node {0} is behind and did not catch up in time")]
+    SuccessorBehind(NodeId),
+    #[error("node {to} did not take over within {} s", timeout.as_secs())]
+    TimedOut { to: NodeId, timeout: Duration },
+    #[error(transparent)]
+    RaftStopped(Box<Fatal<Config>>),
+}
 
 /// Resumes sessions when dropped, whether or not the transfer succeeded.
 struct PauseGuard<'a>(&'a Group);
@@ -70,13 +90,13 @@ impl Group {
     /// Fails if a reload or another switchover is running, pending writes do not commit, this node
     /// is no longer the leader, `to` does not catch up, or no node takes over within `timeout`.
     /// Only in the last case has the transfer been sent to the other nodes.
-    pub async fn hand_over(
+    pub(crate) async fn transfer_leadership(
         self: &Arc<Self>,
         to: NodeId,
         timeout: Duration,
-    ) -> Result<NodeId, String> {
+    ) -> Result<NodeId, TransferError> {
         if !self.engine.pause.begin() {
-            return Err("this node is reloading its data or already switching over".into());
+            return Err(TransferError::Paused);
         }
         let _pause = PauseGuard(self);
         super::follower_delay::suspend(self);
@@ -86,56 +106,60 @@ impl Group {
         }
         if !self.settle().await {
             return Err(if self.engine.long.active() {
-                "a script is running; wait for it, or stop it with SCRIPT KILL or FUNCTION KILL"
+                TransferError::ScriptRunning
             } else {
-                "pending writes did not commit; check that a majority of the nodes is reachable"
-            }
-            .into());
+                TransferError::UncommittedWrites
+            });
         }
+        self.wait_for_catch_up(to).await?;
 
+        self.lease.revoke();
+        let triggered = self.raft.trigger().transfer_leader(to).await;
+        triggered.map_err(|error| TransferError::RaftStopped(Box::new(error)))?;
+        let leader = self.wait_for_other_leader(timeout).await;
+        let leader = leader.ok_or(TransferError::TimedOut { to, timeout })?;
+
+        // Close the epoch before sessions resume. A client that still wrote here would lose the
+        // write and its connection.
+        self.end_epoch().await;
+        Ok(leader)
+    }
+
+    /// Waits until the successor has every log entry. Otherwise it ignores the transfer, and a new
+    /// leader is elected only after an election timeout.
+    async fn wait_for_catch_up(&self, to: NodeId) -> Result<(), TransferError> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let mut metrics = self.raft.metrics();
-        // Wait until the successor has every log entry. Otherwise it ignores the transfer, and a
-        // new leader is elected only after an election timeout.
         loop {
             let behind = {
                 let m = metrics.borrow_watched();
                 if m.current_leader != Some(self.id) {
-                    return Err(format!("node {} is no longer the primary", self.id));
+                    return Err(TransferError::NotPrimary(self.id));
                 }
                 let matched = m.replication.as_ref().and_then(|r| *r.get(&to)?);
                 m.last_log_index > matched.map(|l| l.index)
             };
             if !behind {
-                break;
+                return Ok(());
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
-                _ => return Err(format!("node {to} is behind and did not catch up in time")),
+                _ => return Err(TransferError::SuccessorBehind(to)),
             }
         }
+    }
 
-        self.lease.revoke();
-        let triggered = self.raft.trigger().transfer_leader(to).await;
-        triggered.map_err(|e| e.to_string())?;
-
-        let mut metrics = self.raft.server_metrics();
+    /// Returns the new leader, or `None` if no other node leads within `timeout`.
+    async fn wait_for_other_leader(&self, timeout: Duration) -> Option<NodeId> {
         let deadline = Instant::now() + timeout;
+        let mut metrics = self.raft.server_metrics();
         loop {
             let leader = metrics.borrow_watched().current_leader;
-            if let Some(leader) = leader.filter(|id| *id != self.id) {
-                // Close the epoch before sessions resume. A client that still wrote here would lose
-                // the write and its connection.
-                self.end_epoch().await;
-                return Ok(leader);
+            if leader.is_some_and(|id| id != self.id) {
+                return leader;
             }
-            match tokio::time::timeout_at(deadline, metrics.changed()).await {
-                Ok(Ok(())) => {}
-                _ => {
-                    let seconds = timeout.as_secs();
-                    return Err(format!("node {to} did not take over within {seconds} s"));
-                }
-            }
+            let changed = tokio::time::timeout_at(deadline, metrics.changed()).await;
+            changed.ok()?.ok()?;
         }
     }
 
@@ -150,7 +174,7 @@ impl Group {
         {
             tokio::select! {
                 biased;
-                result = self.hand_over(to, timeout) => match result {
+                result = self.transfer_leadership(to, timeout) => match result {
                     Ok(to) => tracing::info!(to, "switched over before shutdown"),
                     Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
                 },

@@ -23,6 +23,7 @@ mod codec;
 pub mod compat;
 mod early_election;
 mod event_log;
+pub mod ext;
 mod extent;
 pub mod follower_delay;
 pub mod force_recover;
@@ -52,3 +53,4 @@ pub mod wire;
 pub mod witness;
 
 pub use join_guard::LogLost;
+pub use leader_transfer::TransferError;

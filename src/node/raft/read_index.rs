@@ -12,15 +12,37 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use openraft::metrics::WaitError;
 use openraft::rt::WatchReceiver as _;
 use parking_lot::Mutex;
+use tonic::Status;
 
 use crate::limits::READ_INDEX_WAIT_MAX;
 
 use super::group::Group;
 use super::peer_service::RaftHandle as _;
 
-type Round = Shared<BoxFuture<'static, Result<u64, String>>>;
+/// Why a node cannot serve a linearizable read.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ReadIndexError {
+    #[error("no primary is known")]
+    NoPrimary,
+    #[error("the primary is not a member")]
+    PrimaryNotMember,
+    /// This node is the leader, but could not confirm that with a majority.
+    #[error("{0}")]
+    Unconfirmed(String),
+    /// The request to the leader failed.
+    #[error("{}", .0.message())]
+    Request(Arc<Status>),
+    /// This node did not apply the index.
+    #[error(transparent)]
+    NotApplied(Arc<WaitError>),
+    #[error("timed out after {} s", READ_INDEX_WAIT_MAX.as_secs())]
+    TimedOut,
+}
+
+type Round = Shared<BoxFuture<'static, Result<u64, ReadIndexError>>>;
 
 /// Lets concurrent linearizable reads on this node share one ReadIndex request to the leader.
 #[derive(Default)]
@@ -42,7 +64,7 @@ impl Group {
     /// # Errors
     /// Fails if the index cannot be obtained from a leader and applied within
     /// [`READ_INDEX_WAIT_MAX`].
-    pub async fn read_index(self: &Arc<Self>) -> Result<u64, String> {
+    pub(crate) async fn apply_read_index(self: &Arc<Self>) -> Result<u64, ReadIndexError> {
         let round = self
             .reads
             .next
@@ -58,20 +80,15 @@ impl Group {
             self.wait_until_applied(index).await?;
             Ok(index)
         };
-        match tokio::time::timeout(READ_INDEX_WAIT_MAX, wait).await {
-            Ok(result) => result,
-            Err(_) => Err(format!(
-                "timed out after {} s",
-                READ_INDEX_WAIT_MAX.as_secs()
-            )),
-        }
+        let result = tokio::time::timeout(READ_INDEX_WAIT_MAX, wait).await;
+        result.unwrap_or(Err(ReadIndexError::TimedOut))
     }
 
     /// Waits until the data in memory includes entry `index`. The caller must apply a timeout.
-    pub(super) async fn wait_until_applied(&self, index: u64) -> Result<(), String> {
+    pub(super) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadIndexError> {
         let wait = self.raft.wait(Some(READ_INDEX_WAIT_MAX));
         let applied = wait.applied_index_at_least(Some(index), "a read").await;
-        applied.map_err(|e| e.to_string())?;
+        applied.map_err(|error| ReadIndexError::NotApplied(Arc::new(error)))?;
         // Raft counts a snapshot as applied once it is on disk, before it is loaded into memory.
         if !self.is_witness() {
             self.engine.loaded().await;
@@ -79,7 +96,7 @@ impl Group {
         Ok(())
     }
 
-    async fn run_round(self: Arc<Self>) -> Result<u64, String> {
+    async fn run_round(self: Arc<Self>) -> Result<u64, ReadIndexError> {
         let _running = self.reads.running.lock().await;
         // Reads that arrive from now on must not share this request, whose answer may predate them.
         *self.reads.next.lock() = None;
@@ -97,22 +114,23 @@ impl Group {
         }
     }
 
-    async fn ask_leader(&self) -> Result<u64, String> {
+    async fn ask_leader(&self) -> Result<u64, ReadIndexError> {
         let (leader, node) = {
             let metrics = self.raft.server_metrics();
             let m = metrics.borrow_watched();
-            let leader = m.current_leader.ok_or("no primary is known")?;
+            let leader = m.current_leader.ok_or(ReadIndexError::NoPrimary)?;
             let node = m.membership_config.membership().get_node(&leader).cloned();
-            (leader, node.ok_or("the primary is not a member")?)
+            (leader, node.ok_or(ReadIndexError::PrimaryNotMember)?)
         };
 
         if leader == self.id {
-            return self.raft.read_index().await.map(|id| id.index);
+            let id = self.raft.read_index().await;
+            return id.map(|id| id.index).map_err(ReadIndexError::Unconfirmed);
         }
         self.factory
             .read_index(leader, &node, READ_INDEX_WAIT_MAX)
             .await
             .map(|id| id.index)
-            .map_err(|status| status.message().to_string())
+            .map_err(|status| ReadIndexError::Request(Arc::new(status)))
     }
 }

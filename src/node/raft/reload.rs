@@ -19,11 +19,9 @@ const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Group {
     /// Starts a reload in the background. May be called with the engine's lock held. No command
-    /// runs and no reply is sent until the data is loaded again.
-    ///
-    /// # Errors
-    /// Currently never fails. If the background reload fails, the node stops.
-    pub fn reload(self: &Arc<Self>) -> Result<(), String> {
+    /// runs and no reply is sent until the data is loaded again. If the reload fails, the node
+    /// stops.
+    pub(crate) fn start_reload(self: &Arc<Self>) {
         if self.engine.pause.begin() {
             let group = self.clone();
             self.runtime.spawn(async move {
@@ -36,7 +34,6 @@ impl Group {
                 }
             });
         }
-        Ok(())
     }
 
     async fn reload_now(&self) -> anyhow::Result<()> {

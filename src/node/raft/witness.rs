@@ -82,6 +82,23 @@ pub fn purge_upto(
         .filter(|upto| *upto > 0)
 }
 
+/// Why a data node might be unable to catch up from a witness.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WitnessGapError {
+    #[error("node {0} did not report its log position")]
+    NoReply(NodeId),
+    #[error(
+        "node {node} has stored entries up to {stored}, but the log of witness {witness} starts at \
+         entry {first}; wait for the data node to catch up"
+    )]
+    Gap {
+        node: NodeId,
+        stored: u64,
+        witness: NodeId,
+        first: u64,
+    },
+}
+
 impl Group {
     /// Whether this node is a witness.
     pub fn is_witness(&self) -> bool {
@@ -95,7 +112,11 @@ impl Group {
     /// # Errors
     /// Fails if a data node's store ends before a witness's log starts, or if one of the voters
     /// does not answer. The message names the node.
-    pub async fn covered(&self, removed: NodeId, added: NodeId) -> Result<(), String> {
+    pub(crate) async fn check_witness_gap(
+        &self,
+        removed: NodeId,
+        added: NodeId,
+    ) -> Result<(), WitnessGapError> {
         let members: Vec<_> = {
             let metrics = self.raft.metrics();
             let m = metrics.borrow_watched();
@@ -121,7 +142,7 @@ impl Group {
                 fetch_extent(&self.peers, id, &node.peer_addr).await
             };
             let Some(reply) = reply else {
-                return Err(format!("node {id} did not report its log position"));
+                return Err(WitnessGapError::NoReply(id));
             };
             if node.data {
                 durable = durable.min((reply.durable, id));
@@ -131,11 +152,12 @@ impl Group {
         }
 
         if durable.0 + 1 < first.0 {
-            Err(format!(
-                "node {} has stored entries up to {}, but the log of witness {} starts at entry \
-             {}; wait for the data node to catch up",
-                durable.1, durable.0, first.1, first.0
-            ))
+            Err(WitnessGapError::Gap {
+                node: durable.1,
+                stored: durable.0,
+                witness: first.1,
+                first: first.0,
+            })
         } else {
             Ok(())
         }
@@ -161,7 +183,7 @@ impl Group {
                 ServerState::Leader => {
                     watchdog.heard();
                     if let Some(to) = self.successor() {
-                        match self.hand_over(to, TRANSFER_TIMEOUT).await {
+                        match self.transfer_leadership(to, TRANSFER_TIMEOUT).await {
                             Ok(to) => {
                                 tracing::info!(to, "witness transferred leadership to a data node")
                             }

@@ -17,7 +17,7 @@ impl Server {
     /// Applies the allow-list and the ACL users from `rules` (the service's stored users and
     /// settings), so that both are enforced while the data is still loading.
     pub fn enforce_while_loading(&self, rules: &Rules) -> anyhow::Result<()> {
-        let allow = Allow::parse(&rules.allow_list()).unwrap_or_default();
+        let allow = rules.allow_list().parse::<Allow>().unwrap_or_default();
         self.live.allow.store(Arc::new(allow));
         let mut tables = Keyspace::new(0, Seed::default());
         rules.write(&mut tables, &mut Effects::default())?;

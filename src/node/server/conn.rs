@@ -260,11 +260,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // Use the read index only for the requests that have already arrived. A later request must
         // see writes that may commit after this index.
         let covered_len = self.input.len();
-        match staleness::ask(&self.server).await {
+        match staleness::fetch_read_index(&self.server).await {
             Ok(index) => self.read_index = (covered_len, index),
-            Err(reason) => self.refuse_next(&format!(
-                "STALE this standby cannot confirm with the primary that its data is recent enough: {reason}"
-            )),
+            Err(error) => self.refuse_next(&format!("STALE {error}")),
         }
     }
 

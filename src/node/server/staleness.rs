@@ -10,7 +10,7 @@
 //! changes of primary. The age is measured from when the read index was requested, not from when
 //! the response arrived.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
@@ -117,7 +117,7 @@ pub async fn renew(server: Weak<Server>) {
         // Retry after a failure, because a login during loading requests a read index only once, at
         // a time when there may be no primary yet.
         if renewal.is_ok() || failed {
-            failed = ask(&server).await.is_err();
+            failed = fetch_read_index(&server).await.is_err();
             // Discard the `want` calls that arrived during the request, so that they do not trigger
             // another one at once.
             freshness.renewal.notified().now_or_never();
@@ -128,13 +128,21 @@ pub async fn renew(server: Weak<Server>) {
 /// How often `renew` checks that the server still exists, and retries a failed request.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// No primary confirmed a read index. Clients see the message after the code `STALE`.
+#[derive(Debug, thiserror::Error)]
+#[error("this standby cannot confirm with the primary that its data is recent enough: {reason}")]
+pub(crate) struct Unconfirmed {
+    pub(crate) reason: String,
+}
+
 /// Requests a read index from the primary, and waits until it is applied here.
 ///
 /// # Errors
 /// Fails if no primary confirms a read index.
-pub async fn ask(server: &Arc<Server>) -> Result<u64, String> {
+pub(crate) async fn fetch_read_index(server: &Server) -> Result<u64, Unconfirmed> {
     let requested = server.freshness.now();
-    let index = server.relay.read_index().await?;
+    let index = server.relay.read_index().await;
+    let index = index.map_err(|reason| Unconfirmed { reason })?;
     server.freshness.confirm(index, requested);
     Ok(index)
 }

@@ -27,21 +27,23 @@ pub enum Versions {
     Only(ProtocolVersion),
 }
 
-impl Versions {
+/// A name in `tls-protocols` that is not a supported version.
+#[derive(Debug, thiserror::Error)]
+#[error("Unable to update TLS configuration: '{0}' is not supported; use TLSv1.2, TLSv1.3 or both")]
+pub struct UnsupportedVersion(String);
+
+impl std::str::FromStr for Versions {
+    type Err = UnsupportedVersion;
+
     /// Parses names separated by spaces, in any letter case.
-    pub fn parse(text: &str) -> Result<Versions, String> {
+    fn from_str(text: &str) -> Result<Versions, UnsupportedVersion> {
         let mut v12 = false;
         let mut v13 = false;
         for name in text.split_whitespace() {
             match name.to_ascii_lowercase().as_str() {
                 "tlsv1.2" => v12 = true,
                 "tlsv1.3" => v13 = true,
-                _ => {
-                    return Err(format!(
-                        "Unable to update TLS configuration: '{name}' is not supported; \
-                         use TLSv1.2, TLSv1.3 or both"
-                    ));
-                }
+                _ => return Err(UnsupportedVersion(name.into())),
             }
         }
 
@@ -52,7 +54,9 @@ impl Versions {
             (false, true) => Versions::Only(ProtocolVersion::TLSv1_3),
         })
     }
+}
 
+impl Versions {
     /// Returns the value as CONFIG GET shows it.
     pub fn text(self) -> &'static str {
         match self {
@@ -185,7 +189,7 @@ mod tests {
             connect(ProtocolVersion::TLSv1_2, false),
         ];
 
-        policy.set_versions(Versions::parse("tlsv1.3").unwrap());
+        policy.set_versions("tlsv1.3".parse().unwrap());
         assert_eq!(
             connected.each_ref().map(|c| c.killed()),
             [true, false, false]

@@ -12,6 +12,7 @@
 //! as bytes and must not start with a zero byte.
 
 pub mod backend;
+mod compat;
 mod current;
 mod error;
 mod heap;
@@ -45,7 +46,7 @@ pub use self::backend::Backend;
 pub use error::Error;
 pub use load::scan_range;
 pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
-pub use position::Position;
+pub use position::{DecodeError, Position};
 pub use reader::{Cursor, Reader};
 pub use reserve::Reserve;
 pub use rocks::{Rocks, RocksWithReserve};

@@ -3,6 +3,7 @@
 //! The key range is split into parts. Invariant: each row is passed to the caller's callback
 //! exactly once, and the rows of one part are passed in ascending order by a single thread.
 
+use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use pontoon_common::background::{NICENESS, lower_priority};
@@ -12,14 +13,14 @@ use super::rocks::FIRST_ROW;
 use super::{Error, Store};
 
 /// See [`Store::load`].
-pub(crate) fn load<F>(
+pub(crate) fn load<F, E: Display>(
     db: &dyn Directory,
     threads: usize,
     cuts: &[Vec<u8>],
     on_row: F,
 ) -> Result<u64, Error>
 where
-    F: Fn(usize, &[u8], &[u8]) -> Result<(), String> + Sync,
+    F: Fn(usize, &[u8], &[u8]) -> Result<(), E> + Sync,
 {
     assert!(
         cuts.windows(2).all(|pair| pair[0] < pair[1]),
@@ -78,16 +79,16 @@ pub fn scan_range(
     store.shared.db()?.scan(from, to, on_row)
 }
 
-fn load_part(
+fn load_part<E: Display>(
     db: &dyn Directory,
     from: &[u8],
     to: Option<&[u8]>,
     stop: &AtomicBool,
-    mut on_row: impl FnMut(&[u8], &[u8]) -> Result<(), String>,
+    mut on_row: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
 ) -> Result<u64, Error> {
     let mut count = 0;
     db.scan(from, to, &mut |key, value| {
-        on_row(key, value)?;
+        on_row(key, value).map_err(|error| error.to_string())?;
         count += 1;
         Ok(count % 1024 != 0 || !stop.load(Ordering::Relaxed))
     })?;

@@ -56,25 +56,36 @@ impl Position {
         }
         out
     }
+}
 
-    /// Reads what [`Position::encode`] wrote. The error says what is wrong with the bytes.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+/// Why some bytes are not an encoded [`Position`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("the position record is empty")]
+    Empty,
+    #[error("the position record has version {0}, but this binary reads version {VERSION}")]
+    Version(u8),
+    #[error("the position record is truncated at {0} bytes")]
+    Truncated(usize),
+    #[error("the position record has {0} trailing bytes")]
+    TrailingBytes(usize),
+}
+
+impl TryFrom<&[u8]> for Position {
+    type Error = DecodeError;
+
+    /// Reads what [`Position::encode`] wrote.
+    fn try_from(bytes: &[u8]) -> Result<Self, DecodeError> {
         match bytes.first() {
             Some(&VERSION) => {}
-            Some(other) => {
-                return Err(format!(
-                    "the position record has version {other}, but this binary reads version \
-                     {VERSION}"
-                ));
-            }
-            None => return Err("the position record is empty".into()),
+            Some(&other) => return Err(DecodeError::Version(other)),
+            None => return Err(DecodeError::Empty),
         }
 
         let mut rest = &bytes[1..];
-        let mut take = |count: usize| -> Result<&[u8], String> {
-            let (head, tail) = rest.split_at_checked(count).ok_or_else(|| {
-                format!("the position record is truncated at {} bytes", bytes.len())
-            })?;
+        let mut take = |count: usize| -> Result<&[u8], DecodeError> {
+            let split = rest.split_at_checked(count);
+            let (head, tail) = split.ok_or(DecodeError::Truncated(bytes.len()))?;
             rest = tail;
             Ok(head)
         };
@@ -90,10 +101,7 @@ impl Position {
             *part = Bytes::copy_from_slice(take(length)?);
         }
         if !rest.is_empty() {
-            return Err(format!(
-                "the position record has {} trailing bytes",
-                rest.len()
-            ));
+            return Err(DecodeError::TrailingBytes(rest.len()));
         }
 
         let [index, term, epoch, sequence, service_time_ms] = numbers;
@@ -134,18 +142,23 @@ mod tests {
             extra: Bytes::from_static(b"x"),
         };
         let bytes = position.encode();
-        assert_eq!(Position::decode(&bytes), Ok(position));
+        assert_eq!(Position::try_from(&bytes[..]), Ok(position));
 
         for cut in 0..bytes.len() {
-            assert!(Position::decode(&bytes[..cut]).is_err(), "cut at {cut}");
+            assert!(Position::try_from(&bytes[..cut]).is_err(), "cut at {cut}");
         }
 
         let mut long = bytes.clone();
         long.push(0);
-        assert!(Position::decode(&long).is_err());
+        assert!(Position::try_from(&long[..]).is_err());
 
         let mut newer = bytes;
         newer[0] = 2;
-        assert!(Position::decode(&newer).unwrap_err().contains("version 2"));
+        assert!(
+            Position::try_from(&newer[..])
+                .unwrap_err()
+                .to_string()
+                .contains("version 2")
+        );
     }
 }

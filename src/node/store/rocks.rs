@@ -196,7 +196,10 @@ impl Db {
 
         let position = match get(POSITION_ROW)? {
             None => None,
-            Some(bytes) => Some(Position::decode(&bytes).map_err(|what| Error::damage(dir, what))?),
+            Some(bytes) => {
+                let position = Position::try_from(&bytes[..]);
+                Some(position.map_err(|error| Error::damage(dir, error.to_string()))?)
+            }
         };
 
         let db = Self {

@@ -59,7 +59,7 @@ impl<'a> Checkpoint<'a> {
 
         let position = self.get(&POSITION_ROW)?;
         let position = position.ok_or_else(|| corrupt("the position record is missing"))?;
-        Position::decode(&position).map_err(corrupt)
+        Position::try_from(&position[..]).map_err(|error| corrupt(error.to_string()))
     }
 
     /// Returns the value of the row `key`, or `None` if there is no such row.

@@ -20,6 +20,22 @@ use super::segment::{self, FIRST_RECORD, Header};
 use super::state::State;
 use super::{Id, Segment};
 
+/// Why a record with a valid checksum does not fit the records before it.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("a segment must have exactly one state record, at its start")]
+    MisplacedState,
+    #[error("the segment's state record is invalid")]
+    InvalidState,
+    #[error("the segment starts from {found:?}, but the previous segments end with {expected:?}")]
+    StateMismatch {
+        found: Box<State>,
+        expected: Box<State>,
+    },
+    #[error("found entry {found} where entry {expected} was expected")]
+    UnexpectedEntry { found: u64, expected: u64 },
+}
+
 /// The result of recovery.
 pub(super) struct Recovered {
     pub index: LogIndex,
@@ -349,15 +365,21 @@ impl Replay {
                 record::apply_mask(body.to_mut(), head.mask);
             }
             self.apply_record(header.seq, pos, &head, &body[..head.len as usize])
-                .map_err(|what| Error::damage(path, pos, what))?;
+                .map_err(|error| Error::damage(path, pos, error.to_string()))?;
             self.batch = head.batch;
             pos = end;
         }
     }
 
-    fn apply_record(&mut self, seq: u32, pos: u32, head: &Head, body: &[u8]) -> Result<(), String> {
+    fn apply_record(
+        &mut self,
+        seq: u32,
+        pos: u32,
+        head: &Head,
+        body: &[u8],
+    ) -> Result<(), ReplayError> {
         if (head.kind == Kind::State) != (pos == FIRST_RECORD) {
-            return Err("a segment must have exactly one state record, at its start".into());
+            return Err(ReplayError::MisplacedState);
         }
 
         let id = Id {
@@ -366,7 +388,7 @@ impl Replay {
         };
         match head.kind {
             Kind::State => {
-                let state = State::decode(body).ok_or("the segment's state record is invalid")?;
+                let state = State::decode(body).ok_or(ReplayError::InvalidState)?;
                 self.apply_state(state)?;
             }
             Kind::Entry => self.apply_entry(
@@ -391,7 +413,7 @@ impl Replay {
         Ok(())
     }
 
-    fn apply_state(&mut self, state: State) -> Result<(), String> {
+    fn apply_state(&mut self, state: State) -> Result<(), ReplayError> {
         if !self.has_state {
             self.has_state = true;
             let lo = state.purged.map_or(0, |p| p.index + 1);
@@ -418,23 +440,21 @@ impl Replay {
         if replayed == state {
             Ok(())
         } else {
-            Err(format!(
-                "the segment starts from {state:?}, but the previous segments end with {replayed:?}"
-            ))
+            Err(ReplayError::StateMismatch {
+                found: Box::new(state),
+                expected: Box::new(replayed),
+            })
         }
     }
 
-    fn apply_entry(&mut self, id: Id, slot: Slot) -> Result<(), String> {
+    fn apply_entry(&mut self, id: Id, slot: Slot) -> Result<(), ReplayError> {
         let next = match (self.index.first(), self.missing) {
             (None, Some((_, hi))) => Some(hi + 1),
             _ => self.index.next(),
         };
-        if next.is_some_and(|n| n != id.index) {
-            return Err(format!(
-                "found entry {} where entry {} was expected",
-                id.index,
-                next.unwrap()
-            ));
+        if let Some(expected) = next.filter(|next| *next != id.index) {
+            let found = id.index;
+            return Err(ReplayError::UnexpectedEntry { found, expected });
         }
 
         self.index.push_stored(id, slot);

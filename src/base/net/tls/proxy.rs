@@ -107,36 +107,34 @@ impl Key {
     }
 
     /// Verifies a complete header and returns the client's address.
-    fn verify_header(&self, header: &[u8], now_ms: u64) -> Result<SocketAddr, &'static str> {
+    fn verify_header(&self, header: &[u8], now_ms: u64) -> Result<SocketAddr, HeaderError> {
         let (signed, tag) = header
             .split_at_checked(header.len() - 32)
-            .ok_or("too short")?;
+            .ok_or(HeaderError::TooShort)?;
         // Verify the HMAC before parsing anything.
-        hmac::verify(&self.0, signed, tag).map_err(|_| "invalid signature")?;
+        hmac::verify(&self.0, signed, tag).map_err(|_| HeaderError::Signature)?;
 
-        let (head, body) = signed.split_at_checked(16).ok_or("too short")?;
+        let (head, body) = signed.split_at_checked(16).ok_or(HeaderError::TooShort)?;
         let width = match head[13] {
             TCP4 => 4,
             TCP6 => 16,
-            _ => return Err("unknown address family"),
+            _ => return Err(HeaderError::AddressFamily),
         };
         if head[12] != PROXIED || body.len() != 2 * width + 4 + 3 + 8 {
-            return Err("unexpected format");
+            return Err(HeaderError::Format);
         }
 
         let ip: IpAddr = match width {
             4 => <[u8; 4]>::try_from(&body[..4]).map(IpAddr::from),
             _ => <[u8; 16]>::try_from(&body[..16]).map(IpAddr::from),
         }
-        .map_err(|_| "too short")?;
+        .map_err(|_| HeaderError::TooShort)?;
         let port = u16::from_be_bytes([body[2 * width], body[2 * width + 1]]);
 
-        let time = <[u8; 8]>::try_from(&body[body.len() - 8..]).map_err(|_| "too short")?;
+        let time =
+            <[u8; 8]>::try_from(&body[body.len() - 8..]).map_err(|_| HeaderError::TooShort)?;
         if u64::from_be_bytes(time).abs_diff(now_ms) > CLOCK_SKEW_MAX.as_millis() as u64 {
-            return Err(
-                "the timestamp is off by more than a minute; the clocks differ or the header was \
-                 replayed",
-            );
+            return Err(HeaderError::Timestamp);
         }
         Ok(SocketAddr::new(ip.to_canonical(), port))
     }
@@ -147,11 +145,6 @@ impl Key {
     /// # Errors
     /// Fails if the header is invalid or not signed with this key, or the connection closes.
     pub async fn take(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-        let rejected = |reason: &str| {
-            let text = format!("PROXY header rejected: {reason}");
-            io::Error::new(io::ErrorKind::InvalidData, text)
-        };
-
         let mut head = [0; 16];
         loop {
             let peeked = tcp.peek(&mut head).await?;
@@ -170,15 +163,39 @@ impl Key {
         tcp.read_exact(&mut head).await?;
         let len = usize::from(u16::from_be_bytes([head[14], head[15]]));
         if !(32..=LEN_MAX).contains(&len) {
-            return Err(rejected("invalid length"));
+            return Err(HeaderError::Length.into());
         }
 
         let mut header = head.to_vec();
         header.resize(16 + len, 0);
         tcp.read_exact(&mut header[16..]).await?;
-        self.verify_header(&header, now_ms())
-            .map(Some)
-            .map_err(rejected)
+        Ok(Some(self.verify_header(&header, now_ms())?))
+    }
+}
+
+/// Why a PROXY header is not trusted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum HeaderError {
+    #[error("invalid length")]
+    Length,
+    #[error("too short")]
+    TooShort,
+    #[error("invalid signature")]
+    Signature,
+    #[error("unknown address family")]
+    AddressFamily,
+    #[error("unexpected format")]
+    Format,
+    #[error(
+        "the timestamp is off by more than a minute; the clocks differ or the header was replayed"
+    )]
+    Timestamp,
+}
+
+impl From<HeaderError> for io::Error {
+    fn from(error: HeaderError) -> io::Error {
+        let text = format!("PROXY header rejected: {error}");
+        io::Error::new(io::ErrorKind::InvalidData, text)
     }
 }
 
@@ -233,6 +250,7 @@ mod tests {
         assert!(
             key.verify_header(&other, 1_000_000)
                 .unwrap_err()
+                .to_string()
                 .contains("signature")
         );
 
@@ -246,6 +264,7 @@ mod tests {
             assert!(
                 key.verify_header(&header, now)
                     .unwrap_err()
+                    .to_string()
                     .contains("clocks")
             );
         }

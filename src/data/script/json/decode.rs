@@ -7,6 +7,27 @@ use crate::error::{self, Error, Result};
 use crate::interrupt::spend;
 use crate::lua::Lua;
 
+/// A malformed token in a JSON text.
+#[derive(Clone, Copy)]
+enum BadToken {
+    Number,
+    Escape,
+    UnicodeEscape,
+    Other,
+}
+
+impl BadToken {
+    /// The token's description in a syntax error.
+    fn text(self) -> &'static str {
+        match self {
+            BadToken::Number => "invalid number",
+            BadToken::Escape => "invalid escape code",
+            BadToken::UnicodeEscape => "invalid unicode escape code",
+            BadToken::Other => "invalid token",
+        }
+    }
+}
+
 pub(super) fn decode(lua: &Lua) -> Result<()> {
     let bytes = lua.string(0)?;
     if let [0, _, ..] | [_, 0, ..] = *bytes {
@@ -113,7 +134,7 @@ impl<'a> Parser<'a> {
             Some(_) if rest.starts_with(b"null") => "T_NULL",
             Some(b'-' | b'+' | b'0'..=b'9' | b'i' | b'I' | b'n' | b'N') => match self.number() {
                 Ok(_) => "T_NUMBER",
-                Err(found) => found,
+                Err(found) => found.text(),
             },
             Some(_) => "invalid token",
         };
@@ -167,15 +188,15 @@ impl<'a> Parser<'a> {
                     self.at += length;
                     self.lua.push_number(n)
                 }
-                Err(found) => Err(self.syntax_error("value", found)),
+                Err(found) => Err(self.syntax_error("value", found.text())),
             },
             _ => Err(self.unexpected("value")),
         }
     }
 
     /// Parses the number at the current position without consuming it. Returns its value and its
-    /// length in bytes. On failure, returns a description of the token for the error message.
-    fn number(&self) -> Result<(f64, usize), &'static str> {
+    /// length in bytes.
+    fn number(&self) -> Result<(f64, usize), BadToken> {
         let rest = &self.bytes[self.at..];
         let length = number_len(rest);
         let text = std::str::from_utf8(&rest[..length]).unwrap_or("");
@@ -203,9 +224,9 @@ impl<'a> Parser<'a> {
                 && !digits.starts_with("0E");
         match (parsed, rest.first()) {
             (Some(n), _) if !invalid || self.accepts_invalid_numbers => Ok((n, length)),
-            (_, Some(b'-' | b'0'..=b'9')) => Err("invalid number"),
-            (_, Some(b'+')) if self.accepts_invalid_numbers => Err("invalid number"),
-            _ => Err("invalid token"),
+            (_, Some(b'-' | b'0'..=b'9')) => Err(BadToken::Number),
+            (_, Some(b'+')) if self.accepts_invalid_numbers => Err(BadToken::Number),
+            _ => Err(BadToken::Other),
         }
     }
 
@@ -300,7 +321,7 @@ impl<'a> Parser<'a> {
                 b'\\' => {
                     if let Err(found) = self.escape(&mut text) {
                         self.at -= 1;
-                        return Err(self.syntax_error(expected, found));
+                        return Err(self.syntax_error(expected, found.text()));
                     }
                 }
                 _ => text.push(byte),
@@ -309,7 +330,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Decodes the escape sequence after a backslash into `text`.
-    fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), &'static str> {
+    fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), BadToken> {
         let byte = self.bytes.get(self.at).copied().unwrap_or(0);
         let plain = match byte {
             b'"' | b'\\' | b'/' => byte,
@@ -331,12 +352,12 @@ impl<'a> Parser<'a> {
                 };
 
                 let code = code.and_then(char::from_u32);
-                let code = code.ok_or("invalid unicode escape code")?;
+                let code = code.ok_or(BadToken::UnicodeEscape)?;
                 text.extend_from_slice(code.encode_utf8(&mut [0; 4]).as_bytes());
                 self.at += used;
                 return Ok(());
             }
-            _ => return Err("invalid escape code"),
+            _ => return Err(BadToken::Escape),
         };
 
         text.push(plain);

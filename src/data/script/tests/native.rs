@@ -17,7 +17,7 @@ fn a_command_takes_as_many_arguments_as_in_redis() {
     let call = |n| {
         format!("local t = {{}} for i = 1, {n} do t[i] = i end return #redis.call('x', unpack(t))")
     };
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     assert_eq!(eval(&vm, &call(7999)), ":8000|");
     assert!(eval(&vm, &call(8000)).contains("too many results to unpack"));
 }
@@ -58,11 +58,11 @@ fn errors_and_yields_pass_through_native_functions() {
 
 #[test]
 fn functions_run_after_another_library_timed_out() {
-    let vm = Vm::new(Arc::default()).unwrap();
+    let vm = Vm::start(Arc::default()).unwrap();
     let code = b"redis.register_function('f', function() return type(1) end)";
-    let functions = vm.load_library(code, Duration::from_secs(10)).unwrap();
+    let functions = vm.register_library(code, Duration::from_secs(10)).unwrap();
     assert!(
-        vm.load_library(b"while true do end", Duration::ZERO)
+        vm.register_library(b"while true do end", Duration::ZERO)
             .is_err()
     );
     assert_eq!(call(&vm, &functions[0]), "$6|number|");
@@ -184,7 +184,7 @@ proptest! {
 
     #[test]
     fn replaced_functions_agree_with_unmodified_lua(calls in prop::collection::vec(calls(), 50)) {
-        let vm = Vm::new(Arc::default()).unwrap();
+        let vm = Vm::start(Arc::default()).unwrap();
         let stock = mlua::Lua::new();
         for call in calls {
             let code = format!("{SHOW} return show(pcall({call}))");

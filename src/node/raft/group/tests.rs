@@ -327,10 +327,10 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
         let last = set(&group, "k0", "last");
         let epoch = group.engine.lock().sequence.epoch;
 
-        group.reload().unwrap();
+        group.start_reload();
         assert!(group.engine.pause.active());
         // A second request joins the running reload.
-        group.reload().unwrap();
+        group.start_reload();
         wait_until("the end of the pause", || !group.engine.pause.active()).await;
 
         assert_eq!(group.engine.outcome(last.0, last.1), Outcome::Committed);
@@ -350,7 +350,7 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
             group.engine.outcome(era, batch) == Outcome::Committed
         })
         .await;
-        let index = group.read_index().await.unwrap();
+        let index = group.apply_read_index().await.unwrap();
         assert!(index >= group.engine.lock().applied.0);
         group.stop().await;
     });
@@ -424,7 +424,7 @@ fn a_node_that_was_elected_while_it_loaded_its_data_opens_an_epoch() {
         let group = start(dir.path(), "c-1").await;
         // The node is Raft's leader, but has no open epoch when the reload starts.
         group.engine.lock().end_epoch();
-        group.reload().unwrap();
+        group.start_reload();
         wait_until("an epoch", || group.engine.leading()).await;
         group.stop().await;
     });

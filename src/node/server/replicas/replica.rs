@@ -41,20 +41,27 @@ pub(super) struct Additions {
     pub released_entries: bool,
 }
 
+/// The replica cannot load any RDB format that can represent the data.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data has hash fields with expiry times, which Valkey {major} cannot load; \
+     use Valkey {VALKEY_FIELD_EXPIRY} or later"
+)]
+pub(super) struct ValkeyTooOld {
+    major: u8,
+}
+
 impl ReplicaCapabilities {
     /// Returns the oldest RDB format that can represent the data and that this client can load.
     /// Redis does not announce its version, so the Redis 8.8 format is used only for Pontoon
     /// clients.
-    pub(super) fn dialect(self, additions: Additions) -> Result<Dialect, String> {
+    pub(super) fn dialect(self, additions: Additions) -> Result<Dialect, ValkeyTooOld> {
         match self.valkey {
             _ if self.pontoon && additions.released_entries => Ok(Dialect::Redis88),
             _ if !additions.field_expiry => Ok(Dialect::Redis72),
             None => Ok(Dialect::Redis74),
             Some(VALKEY_FIELD_EXPIRY..) => Ok(Dialect::Valkey9),
-            Some(major) => Err(format!(
-                "the data has hash fields with expiry times, which Valkey {major} cannot load; \
-                 use Valkey {VALKEY_FIELD_EXPIRY} or later"
-            )),
+            Some(major) => Err(ValkeyTooOld { major }),
         }
     }
 }

@@ -16,6 +16,7 @@ use pontoon_engine::command::CommandError;
 use pontoon_keyspace::System;
 use pontoon_keyspace::system::Table;
 use pontoon_resp as resp;
+use pontoon_script::ext::VmExt;
 use pontoon_script::{
     BAD_NAME, Registered, Script, ScriptFlags, Vm, collect_garbage, compiled_bytes, is_name,
 };
@@ -98,7 +99,7 @@ impl Scripts {
 impl CachedVm {
     fn new(kill: Arc<AtomicBool>) -> Result<CachedVm, CommandError> {
         Ok(CachedVm {
-            vm: Vm::new(kill).map_err(CommandError::text)?,
+            vm: Vm::start(kill).map_err(|e| CommandError::text(e.to_string()))?,
             scripts: HashMap::new(),
             script_bytes: 0,
             lookups: 0,
@@ -125,7 +126,7 @@ impl CachedVm {
         }
 
         let (declared, code_start) = shebang(body)?;
-        let script = self.vm.compile(&body[code_start..]).map_err(|e| {
+        let script = self.vm.compile_script(&body[code_start..]).map_err(|e| {
             CommandError::text(format!("ERR Error compiling script (new function): {e}"))
         })?;
 
@@ -202,8 +203,8 @@ impl CachedVm {
         let fail = |text: &str| CommandError::text(format!("ERR {text}"));
         let functions = self
             .vm
-            .load_library(&code[code_start..], timeout)
-            .map_err(|e| fail(&e))?;
+            .register_library(&code[code_start..], timeout)
+            .map_err(|e| fail(&e.to_string()))?;
         if functions.is_empty() {
             return Err(fail("No functions registered"));
         }

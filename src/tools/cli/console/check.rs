@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use anyhow::{Context, Error, ensure};
+use anyhow::{Context, ensure};
 
 use pontoon_backup::key::MasterKey;
 use pontoon_common::{input, lock_file, preflight};
@@ -152,8 +152,8 @@ fn listeners(args: &Args) -> impl Iterator<Item = (&'static str, SocketAddr)> {
     std::iter::once(("--listen", args.listen)).chain(dns)
 }
 
-fn with_flag(flag: &'static str, result: Result<(), String>) -> anyhow::Result<()> {
-    result.map_err(Error::msg).context(flag)
+fn with_flag(flag: &'static str, result: Result<(), preflight::Error>) -> anyhow::Result<()> {
+    result.context(flag)
 }
 
 /// Fails if `dir` is a cluster directory. A console cannot share it, because both use the same file

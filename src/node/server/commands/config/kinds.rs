@@ -92,9 +92,16 @@ impl Kind {
                 .map(events_text)
                 .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
             Kind::Percentiles => parse_percentiles(&text),
-            Kind::Addresses => Ok(Allow::parse(&text)?.to_string()),
+            Kind::Addresses => Ok(text
+                .parse::<Allow>()
+                .map_err(|e| e.to_string())?
+                .to_string()),
             Kind::Commands => parse_commands(&text),
-            Kind::TlsVersions => Ok(Versions::parse(&text)?.text().into()),
+            Kind::TlsVersions => Ok(text
+                .parse::<Versions>()
+                .map_err(|e| e.to_string())?
+                .text()
+                .into()),
             Kind::Subcommands => parse_subcommands(&text),
             Kind::Version => parse_version(&text),
         }

@@ -303,7 +303,7 @@ pub(super) static ROWS: &[Row] = &[
             ctx.server
                 .live
                 .allow
-                .store(Arc::new(Allow::parse(value).unwrap_or_default()));
+                .store(Arc::new(value.parse::<Allow>().unwrap_or_default()));
             ctx.server.cut_off();
         },
     ),

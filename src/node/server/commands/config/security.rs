@@ -19,7 +19,7 @@ pub(super) static ROWS: &[Row] = &[
         // Release 0.1.0 stored this value without validating it, so fall back to the default if it
         // is invalid.
         |ctx, value| {
-            let versions = Versions::parse(value).unwrap_or_default();
+            let versions = value.parse::<Versions>().unwrap_or_default();
             ctx.server.live.tls.set_versions(versions);
         },
     ),

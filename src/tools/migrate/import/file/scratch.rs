@@ -31,6 +31,7 @@ use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
+use pontoon_script::ext::VmExt;
 use pontoon_script::{Ended, Host, Run, Script, Vm, sha1_hex};
 
 use super::aof;
@@ -224,7 +225,7 @@ impl Scratch {
 
         let vm = match &mut self.vm {
             Some(vm) => vm,
-            none => none.insert(Vm::new(Arc::default())?),
+            none => none.insert(Vm::start(Arc::default()).map_err(|e| e.to_string())?),
         };
         if !self.compiled.contains_key(sha) {
             if self.compiled.len() >= COMPILED_MAX {
@@ -232,7 +233,8 @@ impl Scratch {
                 vm.release();
             }
             let code = self.scripts.get(sha);
-            let script = vm.compile(code.ok_or("the file lacks the code of this script")?)?;
+            let code = code.ok_or("the file lacks the code of this script")?;
+            let script = vm.compile_script(code).map_err(|e| e.to_string())?;
             self.compiled.insert(sha.to_string(), script);
         }
 
