@@ -437,6 +437,25 @@ fn the_largest_entry_fits() {
 }
 
 #[test]
+fn a_first_entry_that_would_fill_the_short_first_segment_is_kept() {
+    let (dir, disk) = setup();
+    let first_len = crate::limits::LOG_FIRST_SEGMENT_LEN;
+    let options = || Options {
+        segment_len: 2 * first_len,
+        ..options(&disk)
+    };
+    // This leaves no room for the state record.
+    let len = (first_len - segment::FIRST_RECORD - record::HEAD) as usize;
+
+    let log = Log::open(dir.path(), options()).unwrap();
+    append(&log, vec![entry(1, 0, len)]);
+    drop(log);
+
+    let log = Log::open(dir.path(), options()).unwrap();
+    assert!(all(&log) == [entry(1, 0, len)]);
+}
+
+#[test]
 fn a_locked_closed_or_misconfigured_log_returns_errors() {
     let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();

@@ -210,9 +210,7 @@ impl Writer {
     /// Encodes a record and returns its offset. Switches to the next segment if the record does not
     /// fit.
     fn append_record(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> io::Result<u32> {
-        let len = record::total(body.len() as u32);
-        let at = record::place(self.pos);
-        if u64::from(at) + u64::from(len) > u64::from(self.header.len) {
+        if !self.has_room_for(body) {
             // Sync this segment before starting the next, so that only the last segment can be
             // torn.
             self.write()?;
@@ -229,6 +227,17 @@ impl Writer {
             self.write()?;
         }
         Ok(at)
+    }
+
+    /// Whether a record with this body fits in the active segment, after the state record with
+    /// which an empty segment must start.
+    fn has_room_for(&self, body: &[u8]) -> bool {
+        let mut pos = self.pos;
+        if pos == FIRST_RECORD {
+            pos += record::total(self.state.encode().len() as u32);
+        }
+        let end = u64::from(record::place(pos)) + u64::from(record::total(body.len() as u32));
+        end <= u64::from(self.header.len)
     }
 
     fn encode(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> u32 {
