@@ -220,6 +220,7 @@ impl Parser {
         // is not parsed from the start each time.
         if authenticated && self.searched == 0 {
             if let Some(consumed) = self.parse_complete_array(buffer) {
+                debug_assert!(consumed <= buffer.len(), "the whole request has arrived");
                 self.done = true;
                 return Ok(Some(Request {
                     consumed,

@@ -221,6 +221,7 @@ impl EngineState {
 
     /// Commits a batch that this leader has already executed, and releases its replies and events.
     fn commit_own_batch(&mut self, header: &Header, batch: InFlight) -> Applied {
+        debug_assert!(self.leading_role(), "only a primary has batches in flight");
         self.parts.clear();
         self.committed_digest = header.digest;
         self.committed_gen = self
@@ -252,6 +253,10 @@ impl EngineState {
         payload: &Bytes,
         mutations: &[u8],
     ) -> Result<Applied, ApplyError> {
+        debug_assert!(
+            self.in_flight.is_empty() || pontoon_common::fault_injection::any(),
+            "uncommitted batches are rolled back before another primary's batch is applied"
+        );
         let mut effects = Effects {
             // The store's rows are usually a little larger than the mutations that produce them.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),

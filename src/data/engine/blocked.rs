@@ -74,6 +74,10 @@ impl EngineState {
             return;
         };
 
+        debug_assert!(
+            self.blocking.get(waiter.client).is_none(),
+            "a client is dequeued before it is served"
+        );
         let started = Instant::now();
         let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|a| &a[..]).collect();
         let mut out = ReplyBuffer::new(waiter.proto).budgeted();

@@ -278,6 +278,10 @@ pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies
         return false;
     }
 
+    debug_assert!(
+        batch <= state.batch(),
+        "a reply depends on an executed batch"
+    );
     state.async_writes.statistics.replies += replies;
     if !state.async_writes.has_acknowledged(batch) {
         state.async_writes.era.acknowledged = batch;

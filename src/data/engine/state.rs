@@ -544,6 +544,11 @@ impl EngineState {
     /// Undoes everything executed since `savepoint`, such as a transaction that turned out to be
     /// too large.
     pub fn rollback(&mut self, savepoint: Savepoint) {
+        debug_assert!(
+            savepoint.mutations <= self.pending.mutations.len()
+                || pontoon_common::fault_injection::any(),
+            "a request is rolled back before any part of it is proposed"
+        );
         if let Some(undo) = &mut self.pending.effects.undo {
             self.ks.undo_down_to(undo, savepoint.undo);
         }
@@ -620,6 +625,9 @@ impl EngineState {
 
     /// Marks a batch as committed, and wakes the tasks that wait for it.
     pub(super) fn commit(&mut self, batch: u64, count: u64, proposed_us: u64) {
+        // Skipping a batch would acknowledge its writes although they never committed.
+        assert_eq!(batch, self.committed + 1, "batches commit in order");
+
         let now_us = self.time.boottime_us();
         let latency_us = now_us.saturating_sub(proposed_us);
         self.commits.saturating_record(latency_us.max(1));

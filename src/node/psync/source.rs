@@ -294,6 +294,10 @@ impl Source {
             return self.conn.send_bytes(b"\n");
         }
 
+        debug_assert!(
+            self.applied <= self.position.offset,
+            "only received changes are acknowledged"
+        );
         let offset = self.applied.to_string();
         let mut message = Vec::new();
         put_request(&mut message, &["REPLCONF", "ACK", &offset]);

@@ -313,6 +313,10 @@ impl StateMachine {
         let term = entry.log_id.leader_id.term;
         let mut core = self.engine.locked().await;
         let was_serving = core.serves();
+        debug_assert!(
+            core.role != Role::Loading,
+            "the data is loaded before an entry is applied"
+        );
         let applied = match &entry.payload {
             EntryPayload::Normal(Payload(payload)) => {
                 apply_payload(&mut core, index, term, payload).map_err(io::Error::other)?
@@ -406,6 +410,11 @@ impl RaftStateMachine<Config> for StateMachine {
         self.load_installed()?;
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
+            debug_assert!(
+                self.applied
+                    .is_none_or(|last| last.index < entry.log_id.index),
+                "entries are applied in order"
+            );
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 self.membership_bytes = serde_json::to_vec(&self.membership)?.into();

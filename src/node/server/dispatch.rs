@@ -137,6 +137,10 @@ pub fn run(
     let errors = out.error_count();
     let names_changed = session.names_changed;
     let mut result = check_and_execute(server, core, session, args, out);
+    debug_assert!(
+        is_accepted(&result) || out.len() == from,
+        "a request that will be retried leaves no reply"
+    );
 
     if session.names_changed != names_changed && session.last_command == "exec" {
         // Rolling back a transaction discards its events, but not its subscription changes.
@@ -168,6 +172,14 @@ pub fn run(
     result
 }
 
+/// Whether a request was answered or has blocked, and so is not retried.
+fn is_accepted(result: &DispatchResult) -> bool {
+    matches!(
+        result,
+        DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
+    )
+}
+
 /// Resets the count of the request's commands that have run, unless the request will run again.
 #[inline]
 fn update_progress(session: &mut Session, result: &DispatchResult) {
@@ -185,9 +197,7 @@ fn update_progress(session: &mut Session, result: &DispatchResult) {
 /// a whole transaction.
 #[inline]
 fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult) {
-    use DispatchResult::{Blocked, Replied};
-
-    if session.tracking.caching && matches!(result, Replied { .. } | Blocked(_)) {
+    if session.tracking.caching && is_accepted(result) {
         let spec = table::resolve(args);
         let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
         session.tracking.caching = session.multi.is_some() || is_client_command;

@@ -237,6 +237,10 @@ impl PendingReplies {
         if self.cut {
             self.drop_all();
         }
+        debug_assert!(
+            !self.spans.is_empty() || self.marked == 0,
+            "each held reply has a span"
+        );
     }
 
     /// Whether `release` is postponed until `ready` is empty. That is the case for large replies,
@@ -249,6 +253,11 @@ impl PendingReplies {
     /// the replies that are already in `ready` are sent, and the connection then closes.
     pub fn is_cut(&self) -> bool {
         self.cut
+    }
+
+    /// Whether every reply in `out` has been assigned to a batch.
+    pub(crate) fn are_all_marked(&self) -> bool {
+        self.marked == self.out.len()
     }
 
     fn drop_all(&mut self) {

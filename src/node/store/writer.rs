@@ -462,6 +462,13 @@ impl Shared {
     /// Writes `buffer` as one sorted run, and publishes `last` as the durable position. The write
     /// is not throttled if a request is waiting for it (`awaited`).
     fn write(&self, buffer: &WriteBuffer, last: Position, awaited: bool) -> Result<(), Error> {
+        debug_assert!(
+            self.durable
+                .borrow()
+                .as_ref()
+                .is_none_or(|durable| durable.index <= last.index),
+            "changes are written in submission order"
+        );
         self.db()?.health()?;
         self.resume_compactions()?;
 

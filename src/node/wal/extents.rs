@@ -45,6 +45,10 @@ impl Extents {
     /// Adds the entry `index`, stored at `slot`, to the last extent or to a new one. The entry must
     /// follow the last one added.
     pub(crate) fn push(&mut self, index: u64, slot: Slot) {
+        debug_assert!(
+            self.extents.back().is_none_or(|last| last.first < index),
+            "entries are added in order"
+        );
         let end = slot.offset + record::total(slot.len);
         match self.extents.back_mut() {
             Some(last) if last.segment == slot.segment && end - last.start <= EXTENT_LEN => {

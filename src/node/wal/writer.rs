@@ -120,6 +120,7 @@ impl Writer {
 
         let result = self.write_and_sync(&ops, pending_committed);
         if result.is_ok() {
+            self.assert_synced();
             self.publish(len);
             self.shrink_if_idle(len);
         }
@@ -269,6 +270,10 @@ impl Writer {
             return Ok(());
         }
 
+        debug_assert!(
+            self.pos <= self.header.len,
+            "records end within their segment"
+        );
         // Before it changes part of a page that is not cached, the kernel reads that page from
         // disk. The rest of the segment is zeros, so filling the last page with zeros changes
         // nothing.
@@ -329,7 +334,18 @@ impl Writer {
         Ok(())
     }
 
+    /// Stops the log if a record is not on disk. Continuing would acknowledge a write that a crash
+    /// can lose, or leave a torn write in a segment that is not the last.
+    fn assert_synced(&self) {
+        let is_synced = self.buf.is_empty() && !self.dirty;
+        assert!(
+            is_synced || fault_injection::reply_before_sync(),
+            "every record is synced"
+        );
+    }
+
     fn switch_segment(&mut self) -> io::Result<()> {
+        self.assert_synced();
         let (file, header) = self.shared.segment_manager.take(&self.shared)?;
 
         let mut inner = self.shared.inner.lock();

@@ -64,6 +64,10 @@ impl EngineState {
                 self.pending_next_gen = batch.next_gen_before;
             }
             self.ks.set_next_gen(self.pending_next_gen);
+            debug_assert!(
+                self.ks.digest() == self.committed_digest || pontoon_common::fault_injection::any(),
+                "the data equals the committed state after an epoch ends"
+            );
         }
         self.in_flight.clear();
         self.clock.stop_leading(ClockOffset::of(&self.ks));
@@ -110,6 +114,10 @@ impl EngineState {
 
     /// Starts executing commands, once the entry that opens this node's epoch has been applied.
     pub(crate) fn start_leading(&mut self, epoch: u64) {
+        debug_assert!(
+            self.sequence.epoch == epoch || pontoon_common::fault_injection::any(),
+            "a primary executes nothing before the entry that opens its epoch is applied"
+        );
         self.role = Role::Leading { epoch };
         self.next_era();
 

@@ -13,7 +13,7 @@ use pontoon_keyspace::mutation::entry::{Header, encode_batch};
 use pontoon_keyspace::undo::retained::retained_bytes;
 
 use super::{EngineState, InFlight, Proposal, Role};
-use crate::limits::DEFERRED_BYTES_MAX;
+use crate::limits::{DEFERRED_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
 use crate::pipeline::BatchSize;
 
 impl EngineState {
@@ -164,6 +164,7 @@ impl EngineState {
             proposed_us,
             started_us: self.async_writes.proposed().unwrap_or(proposed_us),
         });
+        debug_assert!(self.in_flight.len() <= IN_FLIGHT_ENTRIES_MAX);
         Some(Proposal {
             era: self.era,
             batch,

@@ -37,6 +37,7 @@ impl Group {
     /// single-node cluster. That avoids waking another thread and contending for the engine's lock,
     /// and lets requests that have already arrived join the batch.
     pub async fn propose(self: Arc<Self>, among_clients: bool) {
+        let mut last_batch = None;
         while self.is_alone() == among_clients {
             self.engine.propose.notified().await;
 
@@ -51,6 +52,10 @@ impl Group {
 
                 match self.take_batch().await {
                     (Some(proposal), _) => {
+                        let batch = Some((proposal.era, proposal.batch));
+                        debug_assert!(last_batch < batch, "batches are proposed in order");
+                        last_batch = batch;
+
                         if self.submit(proposal).await.is_none() {
                             return;
                         }

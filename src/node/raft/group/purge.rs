@@ -99,6 +99,11 @@ impl Group {
             durable: snapshot.min(bounds.durable),
             ..bounds
         });
+        // The log has the only copy of later entries on this node.
+        assert!(
+            upto <= snapshot.min(bounds.durable),
+            "only entries that are in a snapshot and in the store are purged"
+        );
         if upto > 0 {
             self.raft.trigger().purge_log(upto).await?;
         }

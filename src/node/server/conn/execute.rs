@@ -213,6 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         requests: &Prefetcher,
         turn: &mut Turn<'_>,
     ) -> ControlFlow<()> {
+        debug_assert!(self.pushing.is_empty(), "no pushed message is half written");
         let names_changed = self.session.names_changed;
         let result = {
             // Fill the vector in place, because `collect` would copy its whole inline array.
@@ -338,6 +339,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// `batch_bytes` is the size that the pending batch reached. Returns whether the turn made
     /// progress.
     fn end_turn(&mut self, turn: Turn<'_>, batch_bytes: usize, now: Instant) -> bool {
+        debug_assert!(
+            self.replies.are_all_marked() || self.blocked.is_some(),
+            "each reply has its batch"
+        );
         drop((turn.credit, turn.tally));
         pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
 

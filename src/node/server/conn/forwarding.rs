@@ -106,6 +106,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Moves the session to the primary or back to its forwarding node, as `need` requires. Returns
     /// whether this node continues to serve the session afterwards.
     pub(super) async fn reach_primary(&mut self, need: Need) -> bool {
+        debug_assert!(
+            self.replies.is_empty() && !self.early.is_exposed(),
+            "a session moves only after its replies are sent and their writes are committed"
+        );
         let primary = match need {
             Need::ForwardingNode => return self.hand_back(),
             Need::Primary => forward::primary(&self.server).await,

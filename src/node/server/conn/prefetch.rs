@@ -160,6 +160,7 @@ impl Prefetcher {
 
     /// Restarts the parser if it has parsed beyond the `done` bytes that were executed.
     pub(super) fn finish(&self, parser: &mut Parser, done: usize) {
+        debug_assert!(done <= self.end, "only parsed requests run");
         if done < self.end {
             parser.restart();
         }

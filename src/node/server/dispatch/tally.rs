@@ -28,6 +28,7 @@ pub(crate) struct Tally<'a>(&'a Server);
 
 impl Tally<'_> {
     pub(crate) fn start(server: &Server) -> Tally<'_> {
+        debug_assert!(!IS_COLLECTING.get(), "a thread has one tally at a time");
         IS_COLLECTING.set(true);
         Tally(server)
     }

@@ -144,6 +144,12 @@ impl Pipe {
             None if consumed == self.sent => self.tail = Some(BytesMut::new()),
             None => {}
         }
+        debug_assert!(
+            self.tail
+                .as_ref()
+                .is_none_or(|tail| tail.len() as u64 == self.sent - consumed),
+            "exactly the unanswered input is kept"
+        );
         Ok(())
     }
 
