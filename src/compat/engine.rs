@@ -2,14 +2,16 @@
 
 pub use pontoon_engine::{
     Applied, ApplyError, Engine, EngineState as Core, EngineState, EventSink, Guard, LatencySink,
-    Outcome, Pause, Proposal, Role, SettingsSink, UsersSink, unparks,
+    Outcome, Pause, Proposal, Role, SettingsSink, UsersSink, thread_waker as unparks,
 };
 pub mod apply {
     pub use pontoon_engine::apply::{Applied, ApplyError};
 }
 pub mod blocked {}
 pub mod clock {
-    pub use pontoon_engine::clock::{ClockAnchor, ClockAnchor as Course, ServiceClock, middle};
+    pub use pontoon_engine::clock::{
+        ClockAnchor, ClockAnchor as Course, ServiceClock, lower_median as middle,
+    };
 }
 pub mod command {
     pub use pontoon_engine::command::{
@@ -146,10 +148,11 @@ pub mod core {
 pub mod evictor {}
 pub mod limits {
     pub use pontoon_engine::limits::{
-        DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED, EVICT_PER_COMMAND_MAX,
-        EXPIRE_FIELDS_PER_LOOKUP_MAX, EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_PER_TICK_MAX,
-        EXPIRE_SLICES_PER_BATCH_MAX, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX,
-        RANDOM_REPLY_LEN_MAX, SETTLE_MAX, TRACKING_FORGET_PER_COMMAND_MAX, USER_RULES_LEN_MAX,
+        COMMIT_WAIT_MAX as SETTLE_MAX, DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED,
+        EVICT_PER_COMMAND_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX, EXPIRE_FIELDS_PER_SLICE_MAX,
+        EXPIRE_PER_TICK_MAX, EXPIRE_SLICES_PER_BATCH_MAX, IN_FLIGHT_BYTES_MAX,
+        IN_FLIGHT_ENTRIES_MAX, RANDOM_REPLY_LEN_MAX, TRACKING_FORGET_PER_COMMAND_MAX,
+        USER_RULES_LEN_MAX,
     };
 }
 pub mod pause {

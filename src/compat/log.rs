@@ -10,13 +10,14 @@ pub mod disk {
 }
 pub mod limits {
     pub use pontoon_wal::limits::{
-        LOG_CACHE_LEN, LOG_FIRST_SEGMENT_LEN, LOG_LOOK_LEN, LOG_QUEUE_LEN, LOG_VOTE_LEN,
-        LOG_WRITE_LEN,
+        LOG_CACHE_LEN, LOG_FIRST_SEGMENT_LEN, LOG_QUEUE_LEN, LOG_SPACE_CHECK_LEN as LOG_LOOK_LEN,
+        LOG_VOTE_LEN, LOG_WRITE_LEN,
     };
 }
 pub mod record {
     pub use pontoon_wal::record::{
-        ALIGN, Found, HEAD, Head, Kind, SECTOR, apply_mask, body_max, encode, head, is_torn,
-        is_whole, is_zero, place, total,
+        ALIGN, Found, HEAD, Head, Kind, SECTOR, apply_mask, body_max, decode_head as head, encode,
+        has_valid_checksum as is_whole, header_offset as place, is_torn, is_zero,
+        stored_len as total,
     };
 }

@@ -10,10 +10,10 @@ pub mod archive {
     };
 }
 pub mod background_runtime {
-    pub use pontoon_raft::background_runtime::Bulk;
+    pub use pontoon_raft::background_runtime::BackgroundRuntime as Bulk;
 }
 pub mod bulk {
-    pub use pontoon_raft::background_runtime::Bulk;
+    pub use pontoon_raft::background_runtime::BackgroundRuntime as Bulk;
 }
 pub mod force_recover {
     pub use pontoon_raft::compat::{bootstrap_single_node, bootstrap_with_rules};
@@ -32,11 +32,12 @@ pub mod lease {
 }
 pub mod limits {
     pub use pontoon_raft::limits::{
-        APPEND_INFLIGHT, APPEND_INFLIGHT_BYTES, APPEND_LEN, ARCHIVE_SILENCE_MAX, BASE_TIME,
-        CATCH_UP_LEN, CATCH_UP_RATE, COMMITS_WAITING_MAX, PARTS_IN_FLIGHT_MAX,
-        PEER_CONNECTIONS_MAX, PEER_HANDSHAKES_MAX, PEER_MESSAGE_LEN_MAX, READ_INDEX_WAIT_MAX,
-        SNAPSHOT_CHUNK_LEN, SNAPSHOT_QUEUE, SNAPSHOT_RATE_BUSY, SNAPSHOT_RATE_MAX,
-        SNAPSHOT_RATE_MIN, SNAPSHOT_SYNC_LEN,
+        APPEND_INFLIGHT, APPEND_INFLIGHT_BYTES, APPEND_LEN,
+        ARCHIVER_TIMEOUT as ARCHIVE_SILENCE_MAX, CATCH_UP_LEN, CATCH_UP_RATE, COMMITS_WAITING_MAX,
+        FULL_BACKUP_TIME as BASE_TIME, PARTS_IN_FLIGHT_MAX, PEER_CONNECTIONS_MAX,
+        PEER_HANDSHAKES_MAX, PEER_MESSAGE_LEN_MAX, READ_INDEX_WAIT_MAX, SNAPSHOT_CHUNK_LEN,
+        SNAPSHOT_QUEUE, SNAPSHOT_RATE_BUSY, SNAPSHOT_RATE_MAX, SNAPSHOT_RATE_MIN,
+        SNAPSHOT_SYNC_LEN,
     };
 }
 pub mod link {
@@ -62,7 +63,8 @@ pub mod network {
 }
 pub mod peer_service {
     pub use pontoon_raft::peer_service::{
-        PROMISE, REMEMBERED, RaftHandle, SPACE, Service, Snapshot, VoteGate,
+        DISK_SPACE_KEY as SPACE, KNOWN_MEMBER_KEY as REMEMBERED, RaftHandle, Service, Snapshot,
+        VOTE_PROMISE_KEY as PROMISE, VoteGate,
     };
 }
 pub mod peers {

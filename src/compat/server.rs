@@ -6,7 +6,10 @@ pub use pontoon_server::{
     Server, Session, Stats,
 };
 pub mod access {
-    pub use pontoon_server::authorize::{Identity, check, fail, note, note_denied};
+    pub use pontoon_server::authorize::{
+        Identity, check, denial_error as fail, log_denial as note,
+        log_denied_command as note_denied,
+    };
 }
 pub mod acks {
     pub use pontoon_server::wait::{Acks, Target, WaitTarget, WaitTarget as Wanted};
@@ -17,19 +20,26 @@ pub mod acllog {
 pub mod allow {}
 pub mod allowlist {}
 pub mod authorize {
-    pub use pontoon_server::authorize::{Identity, check, fail, note, note_denied};
+    pub use pontoon_server::authorize::{
+        Identity, check, denial_error as fail, log_denial as note,
+        log_denied_command as note_denied,
+    };
 }
 pub mod buffers {
-    pub use pontoon_server::client_eviction::{bound, watch};
+    pub use pontoon_server::client_eviction::{memory_limit as bound, watch};
 }
 pub mod caches {
-    pub use pontoon_server::invalidation::{CHANNEL, forget, forget_all};
+    pub use pontoon_server::invalidation::{
+        CHANNEL, flush_message as forget_all, key_message as forget,
+    };
 }
 pub mod client_eviction {
-    pub use pontoon_server::client_eviction::{bound, watch};
+    pub use pontoon_server::client_eviction::{memory_limit as bound, watch};
 }
 pub mod clients {
-    pub use pontoon_server::clients::{About, Bounds, Client, Clients, OUTPUT_LIMITS};
+    pub use pontoon_server::clients::{
+        Client, ClientInfo as About, Clients, OUTPUT_LIMITS, OutputLimits as Bounds,
+    };
 }
 pub mod commands {
     pub use pontoon_server::commands::{handler, is_local, is_of_handshake};
@@ -101,9 +111,10 @@ pub mod conn {
 }
 pub mod dispatch {
     pub use pontoon_server::dispatch::{
-        Blocked, CROSS_SLOT, DispatchResult, DispatchResult as Step, Exec, Handler, execute,
-        held_back, is_restricted, multi, no_replicas, no_room, refuse, restricted, run, served,
-        suppress_reply as hush, suppress_reply, wall_us,
+        Blocked, CROSS_SLOT, DispatchResult, DispatchResult as Step, Exec, Handler,
+        begin_transaction as multi, check_disk_space as no_room, check_min_replicas as no_replicas,
+        check_restricted as restricted, count_unblocked as served, execute, is_restricted,
+        paused_until as held_back, refuse, run, suppress_reply as hush, suppress_reply, wall_us,
     };
 }
 pub mod follow {
@@ -118,13 +129,14 @@ pub mod follow {
 pub mod forward {
     pub use pontoon_server::compat::carry;
     pub use pontoon_server::forward::{
-        After, Dial, Framed, Preamble, Primary, Returned, StateSender, accept, forward, operate,
-        primary, primary_now, wake_on_change,
+        Dial, ForwardOutcome as After, Framed, Preamble, Primary, ReturnedSession as Returned,
+        StateSender, accept, find_primary as primary_now, forward, serve_admin as operate,
+        wait_for_primary as primary, wake_on_change,
     };
 }
 pub mod freshness {
     pub use pontoon_server::compat::ask;
-    pub use pontoon_server::staleness::{Asked, Freshness, renew};
+    pub use pontoon_server::staleness::{Freshness, RequestTime as Asked, renew};
 }
 pub mod handed {
     pub use pontoon_server::handoff::{GatewayPermit, GatewayPermit as Place, accept};
@@ -136,27 +148,33 @@ pub mod held {
     pub use pontoon_server::pending_replies::{PendingReplies as Held, PendingReplies};
 }
 pub mod invalidation {
-    pub use pontoon_server::invalidation::{CHANNEL, forget, forget_all};
+    pub use pontoon_server::invalidation::{
+        CHANNEL, flush_message as forget_all, key_message as forget,
+    };
 }
 pub mod limits {
     pub use pontoon_server::limits::{
-        ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, CLIENT_NAME_LEN_MAX, CLIENTS_MEMORY_LEAST,
-        COMMANDS_PER_TURN_MAX, DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX, ERROR_KINDS_MAX,
-        FOLLOW_BATCH_CHANGES, FOLLOW_EXCESS_PERCENT, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX,
-        FOLLOW_PIECE_LEN, FOLLOWER_THREADS_MAX, HANDSHAKES_MAX, LATENCY_SAMPLES_MAX,
-        LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_AGAIN_MAX, LOGIN_MAX, METRICS_CONNECTIONS_MAX,
-        MIGRATIONS_MAX, MONITORS_MAX, OPERATORS_MAX, QUEUED_COMMANDS_MAX, RELAY_FRAME_LEN_MAX,
-        RELAY_NOTE_LEN_MAX, RELAY_TAIL_MAX, RELAY_TRY_MAX, RELAY_WAIT_SECONDS_MAX,
+        ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, ADMIN_SESSIONS_MAX as OPERATORS_MAX,
+        CLIENT_NAME_LEN_MAX, CLIENTS_MEMORY_MIN as CLIENTS_MEMORY_LEAST, COMMANDS_PER_TURN_MAX,
+        DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX, ERROR_KINDS_MAX, FOLLOW_BATCH_CHANGES,
+        FOLLOW_EXCESS_PERCENT, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, FOLLOW_PIECE_LEN,
+        FOLLOWER_THREADS_MAX, FORWARD_FRAME_LEN_MAX as RELAY_FRAME_LEN_MAX, HANDSHAKES_MAX,
+        LATENCY_SAMPLES_MAX, LIBRARIES_BYTES_MAX, LIBRARIES_MAX,
+        LIBRARY_RELOAD_TIMEOUT as LIBRARY_AGAIN_MAX, LOGIN_TIMEOUT as LOGIN_MAX,
+        METRICS_CONNECTIONS_MAX, MIGRATIONS_MAX, MONITORS_MAX,
+        PRIMARY_CONNECT_TIMEOUT as RELAY_TRY_MAX,
+        PRIMARY_WAIT_SECONDS_MAX as RELAY_WAIT_SECONDS_MAX, QUEUED_COMMANDS_MAX,
         REPLICA_BACKLOG_MAX, REPLICA_COPIES_MAX, REPLICA_DATA_MAX, REPLICA_HELD_MAX,
         REPLICA_SORT_MAX, REPLICA_SPILL_MAX, REPLICAS_MAX, REPLY_BACKLOG_MAX,
         SCRIPT_CALL_REPLY_MAX, SCRIPT_GAP, SCRIPT_INLINE_MAX, SCRIPT_RUN_MAX, SCRIPTS_BYTES_MAX,
-        SCRIPTS_MAX, SIZE_LOG_ENTRIES_MAX, SUBSCRIBER_BACKLOG_MAX, TRACKING_PREFIXES_LEN_MAX,
+        SCRIPTS_MAX, SESSION_STATE_LEN_MAX as RELAY_NOTE_LEN_MAX, SIZE_LOG_ENTRIES_MAX,
+        SUBSCRIBER_BACKLOG_MAX, TRACKING_PREFIXES_LEN_MAX, UNANSWERED_BYTES_MAX as RELAY_TAIL_MAX,
         UNAUTHENTICATED_BACKLOG_MAX, USER_NAME_LEN_MAX, USERS_MAX,
     };
 }
 pub mod listener {
     pub use pontoon_server::listener::{
-        ConnectionPermit, ConnectionPermit as Room, Job, Pool, TOO_MANY,
+        ConnectionPermit, ConnectionPermit as Room, Job, MAX_CLIENTS_ERROR as TOO_MANY, Pool,
     };
 }
 pub mod live {
@@ -177,8 +195,9 @@ pub mod pubsub {
 pub mod relay {
     pub use pontoon_server::compat::carry;
     pub use pontoon_server::forward::{
-        After, Dial, Framed, Preamble, Primary, Returned, StateSender, StateSender as Teller,
-        accept, forward, operate, primary, primary_now, wake_on_change,
+        Dial, ForwardOutcome as After, Framed, Preamble, Primary, ReturnedSession as Returned,
+        StateSender, StateSender as Teller, accept, find_primary as primary_now, forward,
+        serve_admin as operate, wait_for_primary as primary, wake_on_change,
     };
 }
 pub mod replicaof {
@@ -192,7 +211,7 @@ pub mod replicaof {
 }
 pub mod replicas {
     pub use pontoon_server::replicas::{
-        Checkpoint, Checkpoints, Cursor, Replicas, Shown, copy, ping,
+        Checkpoint, Checkpoints, Cursor, ReplicaSummary as Shown, Replicas, copy, ping,
     };
 }
 pub mod runtime_config {
@@ -203,24 +222,32 @@ pub mod scripts {
         CachedVm, CachedVm as Machine, Library, Running, Scripts, flags_of, shebang,
     };
     pub mod busy {
-        pub use pontoon_server::scripts::busy::{answer, since};
+        pub use pontoon_server::scripts::busy::{answer, starts_at as since};
     }
     pub mod caller {
-        pub use pontoon_server::scripts::caller::{Plan, announce, number_of_keys, run};
+        pub use pontoon_server::scripts::caller::{
+            Plan, feed_monitors as announce, number_of_keys, run,
+        };
     }
     pub mod long {
-        pub use pontoon_server::scripts::worker::{Done, Job, Reply, hand, run};
+        pub use pontoon_server::scripts::worker::{
+            Job, JobResult as Done, Reply, run, submit as hand,
+        };
     }
     pub mod worker {
-        pub use pontoon_server::scripts::worker::{Done, Job, Reply, hand, run};
+        pub use pontoon_server::scripts::worker::{
+            Job, JobResult as Done, Reply, run, submit as hand,
+        };
     }
 }
 pub mod session {
-    pub use pontoon_server::session::{Memory, Multi, Progress, ReplyMode, Session, Tracks, Watch};
+    pub use pontoon_server::session::{
+        Memory, Multi, Progress, ReplyMode, Session, TrackingFlags as Tracks, Watch,
+    };
 }
 pub mod staleness {
     pub use pontoon_server::compat::ask;
-    pub use pontoon_server::staleness::{Asked, Freshness, renew};
+    pub use pontoon_server::staleness::{Freshness, RequestTime as Asked, renew};
 }
 pub mod stats {
     pub use pontoon_server::stats::{Rates, Series, Stats};

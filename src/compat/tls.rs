@@ -12,8 +12,8 @@ pub mod client {
 }
 pub mod files {
     pub use pontoon_net::tls::files::{
-        POLL_EVERY, Pair, Reload, Stamps, certificates, ends, names, overdue, pem, renewal, roots,
-        roots_of, watch,
+        POLL_EVERY, Pair, Reload, Stamps, certificates, earliest_expiry as ends, names, overdue,
+        pem, renewal, roots, roots_of, watch,
     };
 }
 pub mod identity {

@@ -256,7 +256,7 @@ async fn renew(challenges: &Arc<Challenges>, dir: &Path, options: &Options) -> a
     };
     write("ca.pem", &ca)?;
     write("issue.json", &serde_json::to_string(&options.issuance())?)?;
-    files::ends(&file).context("cannot read the expiry time of the new certificate")
+    files::earliest_expiry(&file).context("cannot read the expiry time of the new certificate")
 }
 
 /// Returns the root CA, in PEM format, with which clients verify the certificate in `file`.

@@ -178,13 +178,13 @@ pub(crate) fn log_record(data: &[u8]) {
         return;
     };
     let salt = u64::from_le_bytes(*front.first_chunk().expect("eight of twelve"));
-    let at = record::place(u32::from(front[8]) * record::ALIGN);
+    let at = record::header_offset(u32::from(front[8]) * record::ALIGN);
 
     let mut bytes = rest.to_vec();
     bytes.resize(rest.len().max(record::HEAD as usize), 0);
     let (head, body) = bytes.split_at_mut(record::HEAD as usize);
-    if let Found::Head(head) = record::head(head, salt, at) {
-        record::is_whole(&head, body);
+    if let Found::Head(head) = record::decode_head(head, salt, at) {
+        record::has_valid_checksum(&head, body);
         record::apply_mask(body, head.mask);
     }
     record::is_torn(at, body);

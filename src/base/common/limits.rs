@@ -14,7 +14,7 @@ pub const ENTRY_LEN_MAX: usize = 8 * 1024 * 1024;
 pub const BATCH_LEN_MAX: usize = 1024 * 1024 * 1024;
 /// The maximum bytes of changes that the primary has executed but not yet proposed to Raft. Further
 /// requests wait until the batch is proposed. Plans with less than 2 GiB of memory have a lower
-/// limit; see `memory::turn_len_max`.
+/// limit; see `memory::pending_bytes_max`.
 pub const TURN_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The highest value of `databases`, in the configuration or as a setting.
 pub const DATABASES_MAX: u32 = 16384;
@@ -65,7 +65,7 @@ pub const LOG_BALLAST_LEN: u64 = 64 * 1024 * 1024;
 /// Once this many bytes of rows are buffered, the store writes them to disk as a sorted run.
 pub const STORE_WINDOW_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum bytes of rows that wait to be written to the store. Above this, the primary waits before
-/// it proposes more batches (`Store::over_limit`).
+/// it proposes more batches (`Store::is_backlog_full`).
 pub const STORE_BACKLOG_BYTES: usize = 48 * 1024 * 1024;
 /// The maximum number of large files queued for gradual deletion (`delete_scheduler`). The store
 /// also keeps up to this many files open, to delete them gradually once RocksDB unlinks them. Both

@@ -43,7 +43,7 @@ const MARGIN: usize = 32 * MIB;
 const UNRESERVED: usize = 32 * MIB;
 /// With fewer free bytes than this, [`relieve`] returns the allocator's unused pages to the system.
 const PURGE_THRESHOLD: usize = 64 * MIB;
-/// The lower bound of [`turn_len_max`] on small plans, in bytes.
+/// The lower bound of [`pending_bytes_max`] on small plans, in bytes.
 const TURN_LEN_MIN: usize = 4 * MIB;
 /// jemalloc serves allocations of this size and above from an arena of their own.
 const HUGE_ALLOCATION: usize = 8 * MIB;
@@ -137,7 +137,7 @@ pub fn share_of_plan(divisor: usize) -> Option<usize> {
 
 /// Returns the maximum bytes of changes that may be executed but not yet proposed to the log. Above
 /// it, requests wait. It is 1/32 of the plan's memory, within fixed bounds.
-pub fn turn_len_max() -> usize {
+pub fn pending_bytes_max() -> usize {
     let limit_for = |plan: &Plan| (plan.bytes / 32).clamp(TURN_LEN_MIN, TURN_LEN_MAX);
     PLAN.get().map_or(TURN_LEN_MAX, limit_for)
 }

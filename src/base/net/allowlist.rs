@@ -70,13 +70,13 @@ impl FromStr for Allow {
 
 impl Allow {
     /// Whether a client at `addr` may connect.
-    pub fn holds(&self, addr: IpAddr) -> bool {
+    pub(crate) fn allows(&self, addr: IpAddr) -> bool {
         self.0.is_empty() || self.0.iter().any(|b| b.contains(&addr.to_canonical()))
     }
 
-    /// Like [`Allow::holds`], for `address:port`. Only an empty list allows an unparsable address.
-    pub fn holds_client(&self, addr: &str) -> bool {
-        self.0.is_empty() || addr.parse().is_ok_and(|a: SocketAddr| self.holds(a.ip()))
+    /// Like [`Allow::allows`], for `address:port`. Only an empty list allows an unparsable address.
+    pub(crate) fn allows_client(&self, addr: &str) -> bool {
+        self.0.is_empty() || addr.parse().is_ok_and(|a: SocketAddr| self.allows(a.ip()))
     }
 }
 
@@ -111,7 +111,7 @@ mod tests {
             "2001:db8:ffff::1",
             "::ffff:10.1.2.3",
         ] {
-            assert!(allow.holds(ip(inside)), "{inside}");
+            assert!(allow.allows(ip(inside)), "{inside}");
         }
         for outside in [
             "10.2.0.1",
@@ -120,17 +120,17 @@ mod tests {
             "::1",
             "::ffff:10.2.0.1",
         ] {
-            assert!(!allow.holds(ip(outside)), "{outside}");
+            assert!(!allow.allows(ip(outside)), "{outside}");
         }
         assert_eq!(allow.to_string(), "10.1.0.0/16 192.168.1.7 2001:db8::/32");
 
-        assert!(Allow::default().holds(ip("8.8.8.8")));
+        assert!(Allow::default().allows(ip("8.8.8.8")));
         let all = Allow::from_str("0.0.0.0/0").unwrap();
-        assert!(all.holds(ip("8.8.8.8")) && !all.holds(ip("2001:db8::1")));
+        assert!(all.allows(ip("8.8.8.8")) && !all.allows(ip("2001:db8::1")));
 
         let mapped = Allow::from_str("::ffff:10.0.0.1").unwrap();
         assert!(
-            mapped.holds(ip("10.0.0.1")),
+            mapped.allows(ip("10.0.0.1")),
             "one address, two ways to write it"
         );
     }
@@ -138,8 +138,8 @@ mod tests {
     #[test]
     fn client_addresses_include_a_port() {
         let allow = Allow::from_str("127.0.0.1 ::1").unwrap();
-        assert!(allow.holds_client("127.0.0.1:6379") && allow.holds_client("[::1]:9"));
-        assert!(!allow.holds_client("127.0.0.2:6379") && !allow.holds_client("what"));
+        assert!(allow.allows_client("127.0.0.1:6379") && allow.allows_client("[::1]:9"));
+        assert!(!allow.allows_client("127.0.0.2:6379") && !allow.allows_client("what"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub mod allowlist;
 mod compat;
+pub mod ext;
 pub mod fd_passing;
 pub mod http;
 pub mod limits;

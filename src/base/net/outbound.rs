@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 
 use pontoon_common::input;
 
-use crate::socket::is_clouds_own;
+use crate::socket::is_metadata_address;
 pub use allow_list::{AllowList, AllowedAddress, Denial, InvalidAddress};
 
 /// The environment variable in which a process passes its allow-list to the processes it starts.
@@ -102,7 +102,7 @@ impl Policy {
             return Err(Refusal::Unresolved);
         }
 
-        found.retain(|address| !is_clouds_own(address.ip()));
+        found.retain(|address| !is_metadata_address(address.ip()));
         if found.is_empty() {
             return Err(Refusal::Metadata);
         }

@@ -108,7 +108,7 @@ pub fn complete(
 pub fn expires_within(file: &Path, time: Duration) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let then = now.unwrap_or_default() + time;
-    files::ends(file).is_some_and(|end| end < then.as_secs() as i64)
+    files::earliest_expiry(file).is_some_and(|end| end < then.as_secs() as i64)
 }
 
 /// The name of the password file.

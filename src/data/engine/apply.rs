@@ -27,7 +27,7 @@ use super::state::{EngineState, InFlight, Role};
 /// a standby spends applying mutations.
 const PREFETCH_LEN: usize = GROUP_LEN;
 
-/// The cost that [`EngineState::is_much`] assumes for removing one key or element, in bytes.
+/// The cost that [`EngineState::is_expensive`] assumes for removing one key or element, in bytes.
 const REMOVAL_COST_BYTES: u64 = 256;
 /// Indexing a byte takes about as long as applying this many.
 const INDEXING_COST_FACTOR: u64 = 16;
@@ -103,7 +103,7 @@ impl EngineState {
     }
 
     /// Advances the applied position past a Raft-internal entry (blank or membership).
-    pub fn apply_other(&mut self, index: u64, term: u64) -> Applied {
+    pub(crate) fn apply_internal(&mut self, index: u64, term: u64) -> Applied {
         self.applied = (index, term);
         self.remember_digest();
         self.unchanged()
@@ -112,7 +112,7 @@ impl EngineState {
     /// Postpones expiry times after a restore. A leader first ends its epoch, because its
     /// uncommitted batches were computed from the old times.
     fn apply_shift(&mut self, by_ms: u64, slice: u64, of: u64) -> Result<Applied, ApplyError> {
-        if self.leading_role() {
+        if self.is_primary() {
             self.end_epoch();
         }
         self.parts.clear();
@@ -148,7 +148,7 @@ impl EngineState {
         let is_own = self.role == Role::Opening { epoch };
         // A newly elected leader (`Role::Opening`) has executed no commands yet, so another epoch's
         // `Entry::Open` does not affect it. Only a node that is executing commands must roll back.
-        if !is_own && self.leading_role() {
+        if !is_own && self.is_primary() {
             self.end_epoch();
         }
 
@@ -213,7 +213,7 @@ impl EngineState {
             return Ok(self.commit_own_batch(header, batch));
         }
 
-        if self.leading_role() && !early {
+        if self.is_primary() && !early {
             self.end_epoch();
         }
         self.replay_batch(header, payload, mutations)
@@ -221,7 +221,7 @@ impl EngineState {
 
     /// Commits a batch that this leader has already executed, and releases its replies and events.
     fn commit_own_batch(&mut self, header: &Header, batch: InFlight) -> Applied {
-        debug_assert!(self.leading_role(), "only a primary has batches in flight");
+        debug_assert!(self.is_primary(), "only a primary has batches in flight");
         self.parts.clear();
         self.committed_digest = header.digest;
         self.committed_gen = self
@@ -344,14 +344,14 @@ impl EngineState {
 
     /// Whether some, but not all, log entries of a multi-part batch have been applied. The batch
     /// takes effect only with its last entry.
-    pub fn within_batch(&self) -> bool {
+    pub(crate) fn has_partial_batch(&self) -> bool {
         !self.parts.is_empty()
     }
 
     /// Whether an entry is expensive to apply even if it is short. That is the case if it is not a
     /// batch, forces a rollback, or touches more than `bytes` of data, as COPY or a SETRANGE at a
     /// large offset can.
-    pub fn is_much(&self, bytes: u64, payload: &[u8]) -> bool {
+    pub(crate) fn is_expensive(&self, bytes: u64, payload: &[u8]) -> bool {
         let Ok(Entry::Batch(header, mutations)) = decode(payload) else {
             return true;
         };
@@ -395,8 +395,8 @@ impl EngineState {
     }
 
     /// Whether this node is the leader and has applied the entry that opens its epoch.
-    pub fn serves(&self) -> bool {
-        self.leading_role() && !self.runs_early()
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_primary() && !self.runs_early()
     }
 
     /// Injected bug for tests: whether this node is executing commands although the log entry that

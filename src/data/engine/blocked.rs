@@ -47,7 +47,7 @@ impl EngineState {
 
     /// Serves the blocked XREADGROUP CLAIM requests for which an entry has become idle long enough.
     pub fn serve_claims(&mut self) {
-        if self.blocking.is_empty() || !self.leading_role() || self.is_turn_full() {
+        if self.blocking.is_empty() || !self.is_primary() || self.is_batch_full() {
             return;
         }
         let now = self.tick();
@@ -96,7 +96,7 @@ impl EngineState {
             .cloned();
         let acl_batch = self.gate.system();
 
-        let savepoint = self.mark();
+        let savepoint = self.savepoint();
         let record_start = self.begin_record();
         let (mut result, wait, block) = self.within_budget(|state| {
             let _exempt = budget::exempt(spec);
@@ -122,7 +122,7 @@ impl EngineState {
 
         if let Some(record_start) = &record_start {
             self.record_done(record_start, spec, &args, waiter.db, out.as_slice());
-            self.end_unit(true);
+            self.propagate_recorded(true);
         }
         self.tracking
             .read(waiter.client, waiter.caching, spec, &args);

@@ -27,7 +27,7 @@ use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::mutation::{Mutation, version};
 
 pub use self::anchor::{ClockAnchor, Sample, estimate_ms};
-pub use self::wall_clocks::{SKEW_MAX_MS, WallClocks, WallReading, middle};
+pub use self::wall_clocks::{SKEW_MAX_MS, WallClocks, WallReading, lower_median};
 use crate::command::CommandError;
 pub use crate::compat::ServiceClock;
 use crate::{Engine, EngineState, Role};
@@ -219,7 +219,7 @@ pub fn current_us(state: &EngineState) -> u64 {
 /// Fails if this node is not the primary, a member's release cannot apply a correction, or no
 /// majority of the clocks agrees.
 pub fn correct(state: &mut EngineState) -> Result<i64, CommandError> {
-    if !state.leading_role() {
+    if !state.is_primary() {
         return Err(CommandError::new("TRYAGAIN this node is not the primary"));
     }
     state

@@ -229,7 +229,7 @@ pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
 /// once that batch has committed, so has every acknowledged write. Returns `None` if this node is
 /// not the primary or the row does not exist.
 pub fn close_window(state: &mut EngineState) -> Option<u64> {
-    if !state.leading_role() || !is_window_open(state) {
+    if !state.is_primary() || !is_window_open(state) {
         return None;
     }
 
@@ -241,7 +241,7 @@ pub fn close_window(state: &mut EngineState) -> Option<u64> {
     // The deletion fails only if the batch is full. The row then stays, so the next primary warns
     // of lost writes even if none were lost.
     let _ = state.ctx(0).apply(delete);
-    Some(state.want_mark())
+    Some(state.force_proposal())
 }
 
 /// Returns the last batch of the current epoch for which a reply was sent before its commit.
@@ -257,7 +257,7 @@ pub fn stop_early_replies(engine: &Engine) {
 /// Whether this node is the primary, holds a valid lease, is not paused for a switchover or a data
 /// reload, and is not shutting down.
 fn is_steady(engine: &Engine, state: &EngineState) -> bool {
-    state.leading_role()
+    state.is_primary()
         && !engine.pause.active()
         && !engine.stopping.load(Ordering::SeqCst)
         && engine.lease_valid()
@@ -344,7 +344,7 @@ pub fn take_invalidations(
 pub async fn committed(engine: &Engine, era: u64, batch: u64) -> bool {
     poll_fn(|cx| {
         let Some(mut state) = engine.try_lock() else {
-            if !engine.long.holds(cx.waker()) {
+            if !engine.is_locked_by_script(cx.waker()) {
                 cx.waker().wake_by_ref();
             }
             return Poll::Pending;
@@ -352,7 +352,7 @@ pub async fn committed(engine: &Engine, era: u64, batch: u64) -> bool {
 
         match state.outcome(era, batch) {
             Outcome::Pending => {
-                state.wait(batch, cx.waker());
+                state.wake_on_commit(batch, cx.waker());
                 Poll::Pending
             }
             outcome => Poll::Ready(outcome == Outcome::Committed),

@@ -14,7 +14,7 @@ const CATCH_UP_MAX: u64 = 2 << 20;
 /// Updates the eviction state, including the hit-ratio estimator, to match the current settings and
 /// whether this node is the primary.
 pub fn maintain(state: &mut EngineState) {
-    let primary = state.leading_role();
+    let primary = state.is_primary();
     let now_ms = state.now_ms();
     let settings = &state.settings;
 
@@ -56,14 +56,14 @@ impl EngineState {
 
     /// Makes [`Self::evict_more`] check the limit, after memory has grown without a command.
     pub(crate) fn schedule_eviction(&mut self) {
-        if self.leading_role() && self.evicted_to == 0 {
+        if self.is_primary() && self.evicted_to == 0 {
             self.evicted_to = self.memory();
         }
     }
 
     /// Continues an eviction that a command left unfinished. Returns whether to call again.
     pub fn evict_more(&mut self) -> bool {
-        if self.evicted_to == 0 || self.is_turn_full() {
+        if self.evicted_to == 0 || self.is_batch_full() {
             return false;
         }
 
@@ -87,10 +87,10 @@ impl EngineState {
         let before = self.memory();
         let target = max - (bytes as u64).min(max / 2);
         self.tick();
-        if !self.leading_role() || !self.may_evict() || before <= target {
+        if !self.is_primary() || !self.may_evict() || before <= target {
             return false;
         }
-        if self.is_turn_full() {
+        if self.is_batch_full() {
             return true;
         }
 
@@ -125,7 +125,7 @@ impl EngineState {
                 let unlink = ctx.settings.is_on("lazyfree-lazy-eviction");
                 ctx.record.deleted(db, &key, unlink, false);
             }
-            self.end_unit(false);
+            self.propagate_recorded(false);
             self.update_indexes();
 
             self.stats.evicted += 1;
@@ -171,7 +171,7 @@ impl EngineState {
             return false;
         };
         // Millions of keys may expire at once, so expiry obeys the same backpressure as clients.
-        if self.is_turn_full() {
+        if self.is_batch_full() {
             return false;
         }
 
@@ -179,7 +179,7 @@ impl EngineState {
         let due = self.ks.due(now, EXPIRE_PER_TICK_MAX);
         for (db, key) in &due {
             self.ctx(*db).expire_now(*db, key);
-            self.end_unit(false);
+            self.propagate_recorded(false);
         }
 
         self.serve_blocked();

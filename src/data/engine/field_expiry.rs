@@ -59,7 +59,7 @@ impl Engine {
             if state.outcome(era, batch) != Outcome::Pending {
                 return;
             }
-            state.wait(batch, &waker);
+            state.wake_on_commit(batch, &waker);
         }
 
         // No lock is needed to poll: `Guard` updates the atomic `era` and `committed` before it
@@ -93,7 +93,7 @@ impl EngineState {
         for (db, key) in &due {
             let left = EXPIRE_FIELDS_PER_SLICE_MAX - deleted;
             deleted += self.ctx(*db).expire_due_fields(*db, key, left);
-            self.end_unit(false);
+            self.propagate_recorded(false);
             if deleted >= EXPIRE_FIELDS_PER_SLICE_MAX {
                 break;
             }

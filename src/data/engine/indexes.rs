@@ -55,8 +55,8 @@ pub(crate) struct Indexes {
 #[derive(Default)]
 struct DatabaseIndexes {
     catalog: Catalog,
-    /// The newest batch that may have changed an indexed key. A search waits for its commit, because
-    /// a key that it does not return affects the answer too.
+    /// The newest batch that may have changed an indexed key. A search waits for its commit,
+    /// because a key that it does not return affects the answer too.
     last_batch: u64,
 }
 
@@ -88,8 +88,8 @@ pub fn status(state: &EngineState) -> Status {
     status
 }
 
-/// Indexes the keys that a command has changed. If that exhausts the node's memory budget, it fails,
-/// and the caller must roll the command back.
+/// Indexes the keys that a command has changed. If that exhausts the node's memory budget, it
+/// fails, and the caller must roll the command back.
 #[inline]
 pub fn update_within_budget(state: &mut EngineState) -> Result<(), CommandError> {
     if !indexing::has_changes(&state.ks) {
@@ -119,7 +119,7 @@ impl EngineState {
     pub(crate) fn update_indexes(&mut self) {
         self.indexes.updates += 1;
         if indexing::has_changes(&self.ks) {
-            if fault_injection::is("stale-standby-index") && !self.leading_role() {
+            if fault_injection::is("stale-standby-index") && !self.is_primary() {
                 indexing::take_changes(&mut self.ks);
             }
             self.indexes

@@ -28,6 +28,7 @@ mod data_limit;
 pub mod defrag;
 pub mod durability;
 pub mod evictor;
+pub mod ext;
 mod field_expiry;
 mod group_commit;
 pub mod indexes;
@@ -59,12 +60,12 @@ use pontoon_keyspace::Keyspace;
 use self::clock::{ClockAnchor, ClusterClock};
 use crate::command::acl::Users;
 use crate::command::batch::Event;
-use crate::limits::SETTLE_MAX;
+use crate::limits::COMMIT_WAIT_MAX;
 
 /// How often a thread that waits for the lock checks whether a slow script has taken it.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How long [`Engine::locked_soon`] waits for the lock.
+/// How long [`Engine::lock_with_timeout`] waits for the lock.
 const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Receives committed events, in order, for delivery to subscribers.
@@ -137,7 +138,7 @@ impl Wake for Unpark {
 
 /// Returns a waker that unparks the calling thread, so that it can wait for the same events as a
 /// task.
-pub fn unparks() -> Waker {
+pub fn thread_waker() -> Waker {
     Waker::from(Arc::new(Unpark(std::thread::current())))
 }
 
@@ -223,7 +224,7 @@ impl Engine {
     pub async fn locked(&self) -> Guard<'_> {
         loop {
             if self.long.active() {
-                self.long.over().await;
+                self.long.wait_for_end().await;
             } else if let Some(state) = self.state.try_lock_for(LOCK_POLL_INTERVAL) {
                 return Guard::new(self, state);
             } else {
@@ -234,7 +235,7 @@ impl Engine {
     }
 
     /// Like [`Engine::locked`], but returns `None` after a short timeout.
-    pub async fn locked_soon(&self) -> Option<Guard<'_>> {
+    pub(crate) async fn lock_with_timeout(&self) -> Option<Guard<'_>> {
         tokio::time::timeout(SHORT_LOCK_TIMEOUT, self.locked())
             .await
             .ok()
@@ -258,21 +259,32 @@ impl Engine {
 
     /// Whether sessions are paused for a switchover, a data reload or the start of a slow script.
     /// If so, `waker` is woken when the pause ends.
-    pub fn holds_up(&self, waker: &Waker) -> bool {
-        self.pause.holds(waker) || self.settling.holds(waker)
+    pub(crate) fn is_paused(&self, waker: &Waker) -> bool {
+        self.pause.register_if_active(waker) || self.settling.register_if_active(waker)
     }
 
-    /// Blocks until all executed commands have committed, for at most `SETTLE_MAX`. Sessions must
-    /// be paused.
-    pub fn settle(&self) {
-        let waker = unparks();
-        let deadline = Instant::now() + SETTLE_MAX;
+    /// Whether a slow script holds the lock. If so, `waker` is woken when the script ends.
+    pub(crate) fn is_locked_by_script(&self, waker: &Waker) -> bool {
+        self.long.register_if_active(waker)
+    }
+
+    /// Whether the pending batch is full because the log cannot keep up with writes. If so, `waker`
+    /// is woken when requests may run again.
+    pub(crate) fn is_log_behind(&self, waker: &Waker) -> bool {
+        self.crowded.register_if_active(waker)
+    }
+
+    /// Blocks until all executed commands have committed, for at most `COMMIT_WAIT_MAX`. Sessions
+    /// must be paused.
+    pub(crate) fn wait_for_commits(&self) {
+        let waker = thread_waker();
+        let deadline = Instant::now() + COMMIT_WAIT_MAX;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             let mut state = self.lock();
-            let Some(last) = state.unsettled() else {
+            let Some(last) = state.last_uncommitted_batch() else {
                 return;
             };
-            state.wait(last, &waker);
+            state.wake_on_commit(last, &waker);
             drop(state);
             std::thread::park_timeout(left);
         }
@@ -280,7 +292,7 @@ impl Engine {
 
     /// Aborts a slow script that is running or about to start, because this node has lost
     /// leadership and the script's writes will be rolled back.
-    pub fn end_script(&self) {
+    pub(crate) fn abort_script(&self) {
         let era = self.era();
         if self.leading() {
             self.ended_era.store(era, Ordering::SeqCst);
@@ -296,14 +308,14 @@ impl Engine {
     /// already lost, sets the flag instead.
     pub fn begin_script(&self, long: bool) {
         self.kill.store(false, Ordering::SeqCst);
-        if long && self.scripts_ended() {
+        if long && self.scripts_aborted() {
             self.kill.store(true, Ordering::SeqCst);
         }
     }
 
-    /// Whether [`Engine::end_script`] was called in the current epoch, so that scripts must abort
+    /// Whether [`Engine::abort_script`] was called in the current epoch, so that scripts must abort
     /// and roll back.
-    pub fn scripts_ended(&self) -> bool {
+    pub(crate) fn scripts_aborted(&self) -> bool {
         self.ended_era.load(Ordering::SeqCst) == self.era()
     }
 
@@ -325,7 +337,7 @@ impl Engine {
 
     /// Waits until the node's data is loaded.
     pub async fn loaded(&self) {
-        self.loading.over().await;
+        self.loading.wait_for_end().await;
     }
 
     /// Whether a batch is ready to propose or is being delayed for more writes. This reads an
@@ -336,7 +348,7 @@ impl Engine {
     }
 
     /// Subscribes to changes of [`Engine::leading`].
-    pub fn follow_role(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_role(&self) -> watch::Receiver<bool> {
         self.leading_sender.subscribe()
     }
 
@@ -435,7 +447,7 @@ impl Engine {
             self.loading.end();
         }
 
-        let is_leading = state.leading_role();
+        let is_leading = state.is_primary();
         if self.leading.load(Ordering::Relaxed) != is_leading {
             self.leading.store(is_leading, Ordering::Release);
             self.leading_sender.send_replace(is_leading);
@@ -449,7 +461,7 @@ impl Engine {
         let wakes_proposer = state.take_needs_hold_timer() || state.wants_proposal();
         store_if_changed(&self.proposable, wakes_proposer || state.is_held_back());
 
-        if state.is_turn_full() {
+        if state.is_batch_full() {
             self.crowded.begin();
         } else if self.crowded.active() {
             // This must happen under the lock, or it could end a pause that another thread began.
@@ -470,7 +482,7 @@ impl Drop for Guard<'_> {
         state.update_indexes();
         state.ks.drop_unpacked();
         state.report_user_changes();
-        state.take_settings();
+        state.refresh_settings();
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 

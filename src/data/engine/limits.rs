@@ -43,7 +43,7 @@ pub const USER_RULES_LEN_MAX: usize = 1024 * 1024;
 pub const TRACKING_FORGET_PER_COMMAND_MAX: usize = 1000;
 /// Maximum time for which a slow script waits for earlier commands to commit. The script then
 /// starts anyway, and the replies to those commands wait until it has finished.
-pub const SETTLE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+pub const COMMIT_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Maximum total bytes of uncommitted batches, including their store rows and undo records, at
 /// which asynchronous connections still get their replies before the commit. Above it, they wait.

@@ -38,7 +38,7 @@ impl Pause {
     }
 
     /// Whether the pause is active. If so, `waker` is woken when it ends.
-    pub fn holds(&self, waker: &Waker) -> bool {
+    pub(crate) fn register_if_active(&self, waker: &Waker) -> bool {
         if !self.active() {
             return false;
         }
@@ -54,9 +54,9 @@ impl Pause {
     }
 
     /// Waits until the pause has ended.
-    pub async fn over(&self) {
+    pub(crate) async fn wait_for_end(&self) {
         poll_fn(|cx| {
-            if self.holds(cx.waker()) {
+            if self.register_if_active(cx.waker()) {
                 Poll::Pending
             } else {
                 Poll::Ready(())

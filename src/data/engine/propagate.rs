@@ -15,12 +15,12 @@ impl EngineState {
     /// [`Self::record_done`]. Returns `None` if no replica needs the stream or this node is not the
     /// primary.
     pub fn begin_record(&mut self) -> Option<Savepoint> {
-        if !self.record.on || !self.leading_role() {
+        if !self.record.on || !self.is_primary() {
             return None;
         }
         self.pending.mutations.restart();
         self.record.begin();
-        Some(self.mark())
+        Some(self.savepoint())
     }
 
     /// Records a finished command and the mutations that it made since `mark`.
@@ -58,7 +58,7 @@ impl EngineState {
 
     /// Queues the commands recorded since the last call, to be sent to Redis replicas after the
     /// commit. If `atomic` is set, several commands are wrapped in MULTI and EXEC.
-    pub fn end_unit(&mut self, atomic: bool) {
+    pub(crate) fn propagate_recorded(&mut self, atomic: bool) {
         if let Some(unit) = self.record.end(atomic) {
             self.pending.events.push(Event::Propagate(unit));
         }

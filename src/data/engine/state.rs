@@ -280,7 +280,7 @@ impl EngineState {
     }
 
     /// Records a SAVE or BGSAVE.
-    pub fn saved(&mut self) {
+    pub(crate) fn record_save(&mut self) {
         self.saved = self.executed();
     }
 
@@ -358,12 +358,12 @@ impl EngineState {
     }
 
     /// Sets the callback that receives committed events.
-    pub fn set_sink(&mut self, sink: EventSink) {
+    pub(crate) fn set_event_sink(&mut self, sink: EventSink) {
         self.sink = Some(sink);
     }
 
     /// Sets the password of the `default` user from this node's configuration.
-    pub fn set_operator(&mut self, password: &[u8]) {
+    pub(crate) fn set_default_password(&mut self, password: &[u8]) {
         self.users = Users::new(Operator::new(password));
         self.reported_users = self.users.clone();
     }
@@ -407,7 +407,7 @@ impl EngineState {
     /// Calls the `on_settings` callback if the replicated settings have changed. The old settings
     /// remain in effect while data is loading.
     #[inline]
-    pub fn take_settings(&mut self) {
+    pub(crate) fn refresh_settings(&mut self) {
         let version = self.ks.system.version(Table::Settings);
         if version == self.reported_settings_version
             || self.role == Role::Loading
@@ -479,7 +479,7 @@ impl EngineState {
 
     /// Returns the number of the latest batch that is executed but not yet committed, if there is
     /// one.
-    pub fn unsettled(&self) -> Option<u64> {
+    pub(crate) fn last_uncommitted_batch(&self) -> Option<u64> {
         if self.pending.is_empty() && !self.force_proposal {
             self.in_flight.back().map(|b| b.batch)
         } else {
@@ -521,7 +521,7 @@ impl EngineState {
     }
 
     /// Returns a savepoint in the pending batch, for [`EngineState::rollback`].
-    pub fn mark(&self) -> Savepoint {
+    pub(crate) fn savepoint(&self) -> Savepoint {
         self.pending.mark(self.ks.next_gen(), self.record.len())
     }
 
@@ -569,7 +569,7 @@ impl EngineState {
         // `gate` still lists the rolled-back keys as changed by this batch, so replies that read
         // them will wait for its commit. The batch must therefore be proposed even if it is now
         // empty.
-        self.force_proposal |= self.leading_role();
+        self.force_proposal |= self.is_primary();
         // The discarded events may have included invalidations, so invalidate all client caches.
         self.tracking.touch_all();
     }
@@ -593,13 +593,13 @@ impl EngineState {
 
     /// Forces a proposal of the pending batch, even if it is empty, and returns its number. Without
     /// a lease, a read waits for that commit to confirm leadership.
-    pub fn want_mark(&mut self) -> u64 {
+    pub(crate) fn force_proposal(&mut self) -> u64 {
         self.force_proposal = true;
         self.pending.batch
     }
 
     /// Registers `waker` to be woken when `batch` commits or this node stops leading.
-    pub fn wait(&mut self, batch: u64, waker: &Waker) {
+    pub(crate) fn wake_on_commit(&mut self, batch: u64, waker: &Waker) {
         let wakers = self.waiters.entry(batch).or_default();
         // Checking every waker would be quadratic, and a duplicate wakeup is harmless.
         let mut last = wakers.iter().rev().take(WAKERS_COMPARED);
@@ -653,7 +653,7 @@ impl EngineState {
     }
 
     /// Whether this node executes commands as the primary.
-    pub fn leading_role(&self) -> bool {
+    pub(crate) fn is_primary(&self) -> bool {
         matches!(self.role, Role::Leading { .. })
     }
 }

@@ -175,7 +175,7 @@ fn commits_during_an_opening_do_not_reset_time_to_the_wall_clock() {
     // This node's wall clock is an hour ahead. The time that it got from its peers is slightly
     // behind the log's.
     let engine = at(50_000, 4_600_000);
-    *engine.course.lock() = ClockAnchor::told(980_000, 50_000_000);
+    *engine.course.lock() = ClockAnchor::trusted(980_000, 50_000_000);
     let own = engine.lock().open_epoch(2);
     apply(&engine, 1, &before);
     apply(&engine, 2, &own);
@@ -183,7 +183,7 @@ fn commits_during_an_opening_do_not_reset_time_to_the_wall_clock() {
     assert!(engine.leading());
     assert_eq!(engine.lock().tick(), 1_000_000);
     assert!(
-        engine.course.lock().known(50_000_000),
+        engine.course.lock().is_recent(50_000_000),
         "a leader knows the cluster time"
     );
 }
@@ -341,17 +341,17 @@ fn slow_cycles_are_reported_to_the_latency_monitor() {
 #[test]
 fn a_batch_emptied_by_rollback_is_still_proposed() {
     let (engine, _) = leader(1);
-    let mark = engine.lock().mark();
+    let mark = engine.lock().savepoint();
     let batch = set(&engine, b"k", b"v");
     engine.lock().rollback(mark);
     assert_eq!(
-        engine.lock().unsettled(),
+        engine.lock().last_uncommitted_batch(),
         Some(batch),
         "replies wait for it"
     );
     let proposal = engine.lock().take_proposal().expect("it is proposed");
     apply(&engine, 2, &proposal.payloads[0]);
-    assert_eq!(engine.lock().unsettled(), None);
+    assert_eq!(engine.lock().last_uncommitted_batch(), None);
 }
 
 /// Writes the cluster version to the system table.
@@ -367,7 +367,7 @@ fn set_cluster_version(engine: &Engine, entry: &[u8]) {
 fn small_but_expensive_entries_are_detected() {
     let (engine, open) = leader(1);
     let follower = self::engine();
-    assert!(follower.lock().is_much(1000, &open));
+    assert!(follower.lock().is_expensive(1000, &open));
     apply(&follower, 1, &open);
 
     let mut index = 1;
@@ -375,9 +375,9 @@ fn small_but_expensive_entries_are_detected() {
         engine.lock().ctx(0).apply(m).expect("the engine leads");
         let proposal = propose(&engine);
         let payload = &proposal.payloads[0];
-        let is_much = follower.lock().is_much(1000, payload);
+        let is_much = follower.lock().is_expensive(1000, payload);
         assert!(
-            !engine.lock().is_much(0, payload),
+            !engine.lock().is_expensive(0, payload),
             "the leader has already executed it"
         );
         index += 1;
@@ -430,7 +430,7 @@ fn small_but_expensive_entries_are_detected() {
     let (other, _) = leader(2);
     set(&other, b"k", b"v");
     let foreign = propose(&other);
-    assert!(engine.lock().is_much(1000, &foreign.payloads[0]));
+    assert!(engine.lock().is_expensive(1000, &foreign.payloads[0]));
 }
 
 #[test]
@@ -441,7 +441,7 @@ fn a_mutation_newer_than_the_cluster_version_is_refused() {
     let mut state = engine.lock();
     state.settings.known = vec![(1, 1), (2, 0), (3, 1)];
 
-    let mark = state.mark();
+    let mark = state.savepoint();
     let key = &b"k"[..];
     let value = &b"v"[..];
     let set = Mutation::StrSet {
@@ -583,7 +583,7 @@ async fn other_tasks_run_during_a_rollback() {
     let (ran, other) = std::sync::mpsc::channel();
     let other = Mutex::new(other);
     // This callback runs inside `end_epoch`, and blocks the rollback until the other task has run.
-    engine.lock().set_sink(Box::new(move |_| {
+    engine.lock().set_event_sink(Box::new(move |_| {
         let ran = other.lock().recv_timeout(Duration::from_secs(10));
         ran.expect("another task runs meanwhile");
     }));
@@ -628,7 +628,7 @@ fn overlapping_batches_commit_in_order_and_the_rest_is_undone() {
 fn messages_keep_their_order_across_overlapping_batches_without_a_lease() {
     let engine = distant_leader();
     let (send, delivered) = std::sync::mpsc::channel();
-    engine.lock().set_sink(Box::new(move |events| {
+    engine.lock().set_event_sink(Box::new(move |events| {
         for event in events {
             if let Event::Publish { payload, .. } = event {
                 send.send(payload).unwrap();
@@ -643,7 +643,7 @@ fn messages_keep_their_order_across_overlapping_batches_without_a_lease() {
             payload: text.into(),
             sharded: false,
         });
-        state.settle_events();
+        state.schedule_events();
     };
 
     set(&engine, b"k", b"1");

@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 
 use pontoon_common::limits::HANDSHAKE_SECONDS_MAX;
 use pontoon_net::allowlist::Allow;
+use pontoon_net::ext::AllowExt;
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::Pair;
 use pontoon_resp::Parser;
@@ -77,7 +78,7 @@ impl LoadingResponder {
                 tokio::select! {
                     Some(_) = clients.join_next(), if !clients.is_empty() => {}
                     accepted = listener.accept(), if has_room => match accepted {
-                        Ok((_, from)) if !allow.holds(from.ip()) => {}
+                        Ok((_, from)) if !allow.allows(from.ip()) => {}
                         Ok((tcp, _)) => {
                             clients.spawn(serve_client(tcp, tls.clone(), progress.clone()));
                         }

@@ -94,13 +94,15 @@ pub(crate) async fn save_periodically(engine: Weak<Engine>, dir: PathBuf, boot: 
 
 #[cfg(test)]
 mod tests {
+    use pontoon_engine::ext::ClockAnchorExt;
+
     use super::*;
 
     #[test]
     fn only_this_boot_counts() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(dir.path(), "b").is_none());
-        let anchor = ClockAnchor::told(7_000, 9);
+        let anchor = ClockAnchor::trusted(7_000, 9);
         write(dir.path(), "b".into(), anchor).unwrap();
         assert_eq!(read(dir.path(), "b"), Some(anchor));
         assert!(read(dir.path(), "c").is_none());
@@ -117,7 +119,7 @@ mod tests {
             std::fs::write(dir.path().join(FILE), text).unwrap();
             read(dir.path(), "b")
         };
-        assert_eq!(read_with(0), Some(ClockAnchor::told(7_000, 9_000_000)));
+        assert_eq!(read_with(0), Some(ClockAnchor::trusted(7_000, 9_000_000)));
         assert_eq!(read_with(8_000_000), None);
     }
 }

@@ -12,12 +12,14 @@ use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_net::transport::{Listen, Relayed};
 use pontoon_raft::access_hints::HintService;
+use pontoon_raft::ext::{GroupExt, ServiceExt};
 use pontoon_raft::group::{Group, Options};
 use pontoon_raft::peers::Peers;
 use pontoon_raft::standby_progress::ProgressService;
 use pontoon_raft::types::Member;
 use pontoon_raft::{admin, follower_delay, listener, peer_service};
 use pontoon_server::Server;
+use pontoon_server::ext::PoolExt;
 use pontoon_server::listener::{Job, Pool};
 
 use crate::disk_limits;
@@ -65,7 +67,7 @@ fn group_options(config: &config::Node, clock: Clock) -> Options {
 /// Joins or bootstraps the cluster. Returns only if that fails.
 pub(crate) async fn join(config: &config::Node, group: &Group, is_new: bool) -> anyhow::Error {
     let members = admin::members(config.members.iter().map(member_of));
-    match group.enter(members, config.bootstrap, is_new).await {
+    match group.join(members, config.bootstrap, is_new).await {
         Ok(()) => std::future::pending().await,
         Err(error) => error,
     }
@@ -102,11 +104,11 @@ impl PeerPort {
             group.gate.clone(),
             group.incoming.clone(),
         )?
-        .refusing_entries_on_a_full(server.disk.clone())
-        .watched_by(group.watchdog.clone())
-        .keeping_for(group.archive.clone())
-        .checking_with((!group.is_witness()).then(|| group.store.base()))
-        .telling({
+        .with_disk_space(server.disk.clone())
+        .with_watchdog(group.watchdog.clone())
+        .with_archive(group.archive.clone())
+        .with_snapshot_verifier((!group.is_witness()).then(|| group.store.base()))
+        .with_extent_handler({
             let group = group.clone();
             move |caller, request| {
                 if request.admits {
@@ -151,7 +153,7 @@ impl PeerPort {
 async fn dispatch_sessions(mut sessions: mpsc::Receiver<Relayed>, pool: Option<Pool>) {
     while let Some(session) = sessions.recv().await {
         if let Some(pool) = &pool {
-            pool.hand(Job::Relayed(Box::new(session)));
+            pool.assign(Job::Relayed(Box::new(session)));
         }
     }
 }

@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 
 use pontoon_common::data_dir;
 use pontoon_config as config;
+use pontoon_raft::ext::GroupExt;
 use pontoon_raft::peers::Peers;
 
 use self::bridge::GroupSlot;
@@ -118,7 +119,7 @@ async fn serve(
         error = storage_errors.recv() => {
             Err(error.unwrap_or_else(|| anyhow!("the log and the store are closed")))
         }
-        reason = group.ended() => Err(anyhow!("Raft stopped: {reason}")),
+        reason = group.wait_for_stop() => Err(anyhow!("Raft stopped: {reason}")),
     };
 
     peer_port.begin_shutdown();

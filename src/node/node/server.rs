@@ -14,6 +14,7 @@ use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_net::tls::proxy::Key;
 use pontoon_raft::ext::GroupExt;
+use pontoon_server::ext::FreshnessExt;
 use pontoon_server::{
     Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,
     metrics, replicaof, replicas, staleness, wait,
@@ -39,7 +40,7 @@ pub(crate) fn create(
     let dialer = Arc::new(GroupDialer(group.clone()));
 
     let server = Arc::new(Server {
-        freshness: Arc::new(staleness::Freshness::by(env.clock())),
+        freshness: Arc::new(staleness::Freshness::with_clock(env.clock())),
         facts: {
             let group = group.clone();
             Arc::new(move || match group.get() {

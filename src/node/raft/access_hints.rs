@@ -12,6 +12,7 @@ use std::time::Duration;
 use openraft::rt::WatchReceiver as _;
 use tonic::{Request, Response, Status};
 
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{Engine, EngineState, Role, evictor};
 use pontoon_keyspace::evict::hints::{self, Batch, Cursor, Hint, Tuning};
 use pontoon_proto::access_hints_client::AccessHintsClient;
@@ -43,7 +44,7 @@ impl AccessHints for HintService {
     async fn fetch(&self, request: Request<HintCursor>) -> Result<Response<HintBatch>, Status> {
         let request = request.into_inner();
         let mut state = self.0.locked().await;
-        if !state.serves() || !uses_hints(&state) {
+        if !state.is_serving() || !uses_hints(&state) {
             return Err(Status::unavailable(
                 "this node is not a primary that evicts by use",
             ));

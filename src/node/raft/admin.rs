@@ -199,7 +199,7 @@ impl Service {
             if let Ok(response) = tokio::time::timeout(MAJORITY_CHECK_INTERVAL, &mut change).await {
                 return Ok(response);
             }
-            if !self.0.lease.is_own() && self.0.lacks_quorum() {
+            if !self.0.lease.is_sole_voter() && self.0.lacks_quorum() {
                 return Err(Status::deadline_exceeded(
                     "the primary cannot reach a majority of the nodes; the change may still take \
                      effect when they are back, so check the cluster status then",

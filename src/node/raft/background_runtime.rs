@@ -14,20 +14,20 @@ use pontoon_common::background;
 const READERS_MAX: usize = 4;
 
 /// The runtime for bulk transfers. Dropping it cancels its tasks.
-pub struct Bulk {
+pub struct BackgroundRuntime {
     /// `None` in the simulation, which runs everything on the caller's runtime.
     runtime: Option<Runtime>,
     handle: Handle,
 }
 
-impl Bulk {
+impl BackgroundRuntime {
     /// Starts the runtime.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
-    pub fn start() -> io::Result<Bulk> {
+    pub fn start() -> io::Result<BackgroundRuntime> {
         if background::one_thread() {
-            return Ok(Bulk {
+            return Ok(BackgroundRuntime {
                 runtime: None,
                 handle: Handle::current(),
             });
@@ -40,7 +40,7 @@ impl Bulk {
             .on_thread_start(|| background::lower_priority(background::NICENESS))
             .enable_all()
             .build()?;
-        Ok(Bulk {
+        Ok(BackgroundRuntime {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
         })
@@ -52,7 +52,7 @@ impl Bulk {
     }
 }
 
-impl Drop for Bulk {
+impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
         // This usually runs inside a task, which must not block on the shutdown.
         if let Some(runtime) = self.runtime.take() {

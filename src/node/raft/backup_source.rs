@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use pontoon_common::background;
+use pontoon_engine::ext::EngineExt;
 use pontoon_proto::{BaseHeader, LogEntries, LogEntry, SnapshotChunk};
 use pontoon_wal::Entry;
 
@@ -74,7 +75,7 @@ pub(crate) async fn stream_checkpoint(
         .await
         .map_err(|e| Status::internal(e.to_string()))?
         .map_err(failed)?;
-    group.archive.keep_behind(position.index);
+    group.archive.retain_after(position.index);
 
     let header = BaseHeader {
         cluster_id: group.cluster_id.clone(),
@@ -121,7 +122,7 @@ pub(crate) async fn stream_entries(
     };
     // Also read the engine's applied index. The engine replies to clients before Raft's metrics
     // advance, and long before if the store's backlog is full.
-    let state = group.engine.locked_soon().await;
+    let state = group.engine.lock_with_timeout().await;
     let applied = state.map_or(0, |core| core.applied.0).max(applied);
 
     let log = group.log.clone();

@@ -19,6 +19,7 @@ use openraft::rt::WatchReceiver as _;
 use tokio::sync::OwnedMutexGuard;
 
 use pontoon_engine::EngineState;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_proto::ExtentReply;
@@ -90,7 +91,7 @@ impl Group {
     pub(super) async fn maintain_cluster_version(self: Arc<Self>) {
         let mut interval = tokio::time::interval(PURGE_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut role = self.engine.follow_role();
+        let mut role = self.engine.watch_role();
 
         loop {
             tokio::select! {
@@ -113,7 +114,7 @@ impl Group {
         let mut core = self.engine.locked().await;
         // Discard the poll if this node's epoch ended meanwhile: another leader may have added a
         // member.
-        if self.engine.era() != era || !core.serves() {
+        if self.engine.era() != era || !core.is_serving() {
             return;
         }
 

@@ -1,25 +1,37 @@
 //! Items that are kept only for compatibility with the public Rust API of an earlier release.
 //! Pontoon itself does not call them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
+use pontoon_common::clock::Clock;
+use pontoon_common::disk_space::DiskSpace;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_net::transport::{Listen, Relayed};
 use pontoon_proto::admin_server::Admin;
 use pontoon_proto::peer_server::Peer;
-use pontoon_store::Store;
+use pontoon_proto::snapshot_chunk::Part;
+use pontoon_proto::{ArchivedTo, ExtentReply, ExtentRequest};
+use pontoon_store::{Backend, Store};
 use pontoon_wal as wal;
 
 use crate::force_recover::{ACCEPT_ANY, bootstrap_checked};
 use crate::group::Group;
+use crate::lease::Lease;
 use crate::listener::serve_with_hints;
+use crate::log_retention::Archive;
+use crate::network::Factory;
+use crate::peer_service::VoteGate;
+use crate::peer_service::{RaftHandle, Service};
+use crate::snapshot_stream::{Error, Progress, Receiver};
 use crate::state_machine::{Extra, load_data};
 use crate::types::{Member, NodeId};
+use crate::witness::Watchdog;
 
 /// Like [`bootstrap_with_rules`], but keeps the backup's users and settings.
 pub fn bootstrap_single_node(
@@ -95,6 +107,23 @@ pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Group {
+    pub async fn ended(&self) -> String {
+        self.wait_for_stop().await
+    }
+
+    pub async fn enter(
+        &self,
+        members: BTreeMap<NodeId, Member>,
+        bootstraps: bool,
+        is_new: bool,
+    ) -> anyhow::Result<()> {
+        self.join(members, bootstraps, is_new).await
+    }
+
+    pub fn leads(&self) -> bool {
+        self.is_leader()
+    }
+
     pub async fn covered(&self, removed: NodeId, added: NodeId) -> Result<(), String> {
         let checked = self.check_witness_gap(removed, added).await;
         checked.map_err(|error| error.to_string())
@@ -117,5 +146,120 @@ impl Group {
     pub fn reload(self: &Arc<Self>) -> Result<(), String> {
         self.start_reload();
         Ok(())
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Archive {
+    pub fn keep_behind(&self, end: u64) {
+        self.retain_after(end)
+    }
+
+    pub fn lacks(&self, complete: Option<u64>, purged: u64) -> bool {
+        self.is_behind(complete, purged)
+    }
+
+    pub async fn note(&self, to: ArchivedTo) {
+        self.record(to).await
+    }
+
+    pub fn upto(&self, purged: u64) -> u64 {
+        self.purge_limit(purged)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Factory {
+    pub fn takes_snapshot(&self, node: NodeId) -> bool {
+        self.is_receiving_snapshot(node)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Lease {
+    pub fn is_own(&self) -> bool {
+        self.is_sole_voter()
+    }
+
+    pub fn late(&self) -> bool {
+        self.awaits_renewal()
+    }
+
+    pub fn stamp(&self) -> u64 {
+        self.send_time()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Progress {
+    pub fn is_taken(&self) -> bool {
+        self.has_started()
+    }
+
+    pub fn take(&self) {
+        self.mark_started()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Receiver {
+    pub fn take(&mut self, part: Part) -> Result<(), Error> {
+        self.receive(part)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl<R: RaftHandle> Service<R> {
+    pub fn checking_with(self, backend: Option<Arc<dyn Backend>>) -> Self {
+        self.with_snapshot_verifier(backend)
+    }
+
+    pub fn keeping_for(self, archive: Arc<Archive>) -> Self {
+        self.with_archive(archive)
+    }
+
+    pub fn refusing_entries_on_a_full(self, disk: Arc<DiskSpace>) -> Self {
+        self.with_disk_space(disk)
+    }
+
+    pub fn telling(
+        self,
+        extent: impl Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync + 'static,
+    ) -> Self {
+        self.with_extent_handler(extent)
+    }
+
+    pub fn watched_by(self, watchdog: Option<Arc<Watchdog>>) -> Self {
+        self.with_watchdog(watchdog)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl VoteGate {
+    pub fn is_shut(&self) -> bool {
+        self.awaits_admission()
+    }
+
+    pub fn open_now(&self) {
+        self.admit()
+    }
+
+    pub fn shut(clock: Clock) -> Self {
+        Self::unadmitted(clock)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Watchdog {
+    pub fn heard(&self) {
+        self.reset()
     }
 }

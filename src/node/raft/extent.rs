@@ -66,7 +66,7 @@ impl Group {
             witness: self.is_witness(),
             voter: m.membership_config.voter_ids().any(|id| id == caller),
             blank: self.is_blank(),
-            admitted: !self.gate.is_shut(),
+            admitted: !self.gate.awaits_admission(),
             service_ms,
             wall_ms: wall_us / 1000,
             vocabulary: version::known(),

@@ -21,9 +21,11 @@ use tokio::sync::{Notify, watch};
 use pontoon_common::clock::Clock;
 use pontoon_common::disk_space::Space;
 use pontoon_common::{background, memory};
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{Engine, Role};
 use pontoon_store::Store;
 use pontoon_wal::Log;
+use pontoon_wal::ext::LogExt;
 
 use super::cluster_version::{VersionPoll, can_raise_version};
 use super::follower_delay;
@@ -195,7 +197,7 @@ impl Group {
 
         // A large batch is split into several log entries, each of which is copied for the log and
         // for every follower. A node with little memory therefore uses small entries.
-        let piece_len = (log.entry_len() / 2).min(memory::turn_len_max() / 4);
+        let piece_len = (log.entry_len() / 2).min(memory::pending_bytes_max() / 4);
         engine.lock().set_piece_len(piece_len);
 
         let restarted = log.vote().is_some();
@@ -217,7 +219,7 @@ impl Group {
             .await?;
 
         let gate = if empty {
-            VoteGate::shut(clock.clone())
+            VoteGate::unadmitted(clock.clone())
         } else if restarted && !alone {
             // A restarted node must wait before voting even if its log lists no voters: it may have
             // granted a lease by answering a heartbeat before any entry arrived.
@@ -293,7 +295,7 @@ impl Group {
         if self.raft.is_initialized().await? {
             return Ok(());
         }
-        self.gate.open_now();
+        self.gate.admit();
         self.raft.initialize(members).await?;
         Ok(())
     }
@@ -391,7 +393,7 @@ impl Group {
                     };
 
                     let alone = membership.voter_ids().nth(1).is_none();
-                    core.gather(!alone);
+                    core.set_group_commit(!alone);
                     let needs_epoch = match core.role {
                         Role::Leading { .. } | Role::Opening { .. } => opened_term != term,
                         Role::Standby if opened_term == term && !alone && self.lacks_quorum() => {
@@ -445,7 +447,7 @@ impl Group {
                 }
             } else {
                 self.lease.revoke();
-                self.engine.end_script();
+                self.engine.abort_script();
                 self.engine.end_epoch().await;
             }
 
@@ -494,7 +496,7 @@ impl Group {
 
     /// Closes the current epoch. If this node is still the leader, it then opens a new one.
     pub(super) async fn end_epoch(&self) {
-        self.engine.end_script();
+        self.engine.abort_script();
         self.engine.end_epoch().await;
         self.reopen.notify_one();
     }
@@ -503,7 +505,7 @@ impl Group {
     pub(super) fn roles(&self) -> RoleWatch {
         RoleWatch {
             raft: self.raft.server_metrics(),
-            engine: self.engine.follow_role(),
+            engine: self.engine.watch_role(),
         }
     }
 
@@ -528,7 +530,7 @@ impl Group {
 
         loop {
             interval.tick().await;
-            self.log.note_others_space(self.space_of_majority());
+            self.log.set_follower_space(self.space_of_majority());
             let last = self.log.last().map_or(0, |id| id.index);
             self.peers.load().note_log(last);
             self.review_follower_delay();
@@ -561,7 +563,7 @@ impl Group {
                 .boottime_ms()
                 .saturating_sub(self.last_proposal_ms.load(Ordering::Relaxed));
             if idle >= TIME_HEARTBEAT_INTERVAL.as_millis() as u64 {
-                self.engine.locked().await.want_mark();
+                self.engine.locked().await.force_proposal();
             }
         }
     }
@@ -588,7 +590,7 @@ impl Group {
     }
 
     /// Waits until Raft has stopped, and returns the reason.
-    pub async fn ended(&self) -> String {
+    pub(crate) async fn wait_for_stop(&self) -> String {
         // This channel closes when Raft's task exits. Unlike the full metrics, it rarely changes.
         let mut server_metrics = self.raft.server_metrics();
         while server_metrics.changed().await.is_ok() {}
@@ -637,7 +639,7 @@ impl Group {
 
     /// Whether a member is answering or is receiving a snapshot, and so will need the log.
     pub(super) fn is_present_member(&self, member: NodeId) -> bool {
-        self.answered_recently(member) || self.factory.takes_snapshot(member)
+        self.answered_recently(member) || self.factory.is_receiving_snapshot(member)
     }
 
     /// Whether a member is this node or has recently answered this leader.
@@ -647,7 +649,7 @@ impl Group {
 
     /// Stops Raft, and closes the log and the store. All committed entries stay durable.
     pub async fn stop(&self) {
-        self.engine.end_script();
+        self.engine.abort_script();
         self.engine.locked().await.end_epoch();
         let _ = self.raft.shutdown().await;
         self.log.close();

@@ -78,7 +78,7 @@ impl Group {
     /// # Errors
     /// Returns [`LogLost`] if the log is empty although the node has been a member: its disk was
     /// lost, and its id must not be reused. Also fails if the log cannot be written.
-    pub async fn enter(
+    pub(crate) async fn join(
         &self,
         members: BTreeMap<NodeId, Member>,
         bootstraps: bool,
@@ -90,7 +90,7 @@ impl Group {
         let mut logged_silent = None;
         let mut failed_rounds = 0;
 
-        while self.gate.is_shut() {
+        while self.gate.awaits_admission() {
             let requests = others
                 .iter()
                 .map(|(id, addr)| request_extent(&self.peers, *id, addr, admits));
@@ -173,7 +173,7 @@ impl Group {
     async fn admit(&self) -> anyhow::Result<()> {
         let mut storage = LogStorage::new(self.log.clone());
         storage.save_vote(&Vote::new(0, self.id)).await?;
-        self.gate.open_now();
+        self.gate.admit();
         tracing::info!("admitted as a new node");
         Ok(())
     }

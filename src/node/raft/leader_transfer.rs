@@ -14,11 +14,12 @@ use tokio::time::Instant;
 
 use pontoon_common::fault_injection;
 use pontoon_engine::durability;
+use pontoon_engine::ext::EngineExt;
 use pontoon_proto::ExtentRequest;
 
 use super::group::Group;
 use super::peers::Lane;
-use super::reload::SETTLE_TIMEOUT;
+use super::reload::COMMIT_TIMEOUT;
 use super::types::{Config, NodeId};
 
 /// How long the successor may take to catch up. After that, this node stays the leader.
@@ -61,7 +62,7 @@ impl Drop for PauseGuard<'_> {
 impl Group {
     /// Whether Raft considers this node the leader. The engine may not be serving as the primary
     /// yet.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.server_metrics().borrow_watched().current_leader == Some(self.id)
     }
 
@@ -104,7 +105,7 @@ impl Group {
         if fault_injection::is("lossy-switchover") {
             self.engine.end_epoch().await;
         }
-        if !self.settle().await {
+        if !self.wait_for_commits().await {
             return Err(if self.engine.long.active() {
                 TransferError::ScriptRunning
             } else {
@@ -169,7 +170,7 @@ impl Group {
         durability::stop_early_replies(&self.engine);
         let _ = tokio::time::timeout(LINGER_MAX, self.linger()).await;
 
-        if self.leads()
+        if self.is_leader()
             && let Some(to) = self.successor()
         {
             tokio::select! {
@@ -184,7 +185,7 @@ impl Group {
             }
         }
 
-        if tokio::time::timeout(SETTLE_TIMEOUT, self.commit_acknowledged()).await != Ok(true) {
+        if tokio::time::timeout(COMMIT_TIMEOUT, self.commit_acknowledged()).await != Ok(true) {
             tracing::warn!(
                 "cannot commit before shutdown; the last asynchronous writes may be lost"
             );
@@ -218,7 +219,7 @@ impl Group {
     /// On a standby, waits while the primary may have acknowledged writes that are not committed
     /// yet. If the whole service is stopping, the primary needs this standby to commit them.
     async fn linger(&self) {
-        while !self.leads() && durability::is_window_open(&*self.engine.locked().await) {
+        while !self.is_leader() && durability::is_window_open(&*self.engine.locked().await) {
             tokio::time::sleep(LINGER_POLL_INTERVAL).await;
         }
     }
@@ -229,7 +230,7 @@ impl Group {
         if !self.engine.leading() {
             return true;
         }
-        self.engine.end_script();
+        self.engine.abort_script();
 
         let last = {
             let mut core = self.engine.locked().await;

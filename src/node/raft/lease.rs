@@ -170,7 +170,7 @@ impl Lease {
 
     /// Returns the send time to record for an outgoing message. If the message is acknowledged, the
     /// lease is counted from this time.
-    pub fn stamp(&self) -> u64 {
+    pub(crate) fn send_time(&self) -> u64 {
         self.clock.boottime_ms()
     }
 
@@ -234,7 +234,7 @@ impl Lease {
 
     /// Whether the lease is invalid only because the followers' replies are late. Unlike a revoked
     /// or suspended lease, it is renewed when they arrive.
-    pub fn late(&self) -> bool {
+    pub(crate) fn awaits_renewal(&self) -> bool {
         // This runs before every batch, and takes no lock while the lease is valid.
         !self.valid() && {
             let state = self.state.lock();
@@ -244,7 +244,7 @@ impl Lease {
 
     /// Whether this node holds the lease as the only voter, so that the lease needs no
     /// acknowledgements and never expires.
-    pub fn is_own(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.expires_at_ms.load(Ordering::Acquire) == u64::MAX
     }
 
@@ -358,9 +358,12 @@ mod tests {
         let (clock, lease) = lease();
         assert_eq!(lease.length_ms(), 270);
         lease.begin(2, &members(1, &[&[1, 2, 3, 4, 5]]));
-        assert!(!lease.valid() && lease.late(), "nobody has answered");
+        assert!(
+            !lease.valid() && lease.awaits_renewal(),
+            "nobody has answered"
+        );
 
-        let sent = lease.stamp();
+        let sent = lease.send_time();
         clock.advance(100);
         lease.acknowledged(2, 2, sent, PROMISE);
         assert!(!lease.valid(), "two of five");
@@ -382,30 +385,30 @@ mod tests {
     fn no_more_is_claimed_than_the_voter_with_the_shortest_timeout_promises() {
         let (clock, lease) = lease();
         lease.begin(2, &members(1, &[&[1, 2, 3]]));
-        lease.acknowledged(9, 2, lease.stamp(), 10);
-        lease.acknowledged(2, 2, lease.stamp(), 100);
+        lease.acknowledged(9, 2, lease.send_time(), 10);
+        lease.acknowledged(2, 2, lease.send_time(), 100);
         assert_eq!(lease.remaining_ms(), 90, "and node 9 does not vote");
         clock.advance(90);
         assert!(!lease.valid(), "it may elect another soon");
 
-        lease.acknowledged(3, 2, lease.stamp(), PROMISE);
+        lease.acknowledged(3, 2, lease.send_time(), PROMISE);
         assert_eq!(lease.remaining_ms(), 90, "the shortest promise counts");
-        lease.acknowledged(2, 2, lease.stamp(), PROMISE);
+        lease.acknowledged(2, 2, lease.send_time(), PROMISE);
         assert_eq!(lease.remaining_ms(), 270);
 
         clock.advance(1);
-        lease.acknowledged(2, 2, lease.stamp(), u64::MAX);
+        lease.acknowledged(2, 2, lease.send_time(), u64::MAX);
         assert_eq!(lease.remaining_ms(), 270, "an older build sends no promise");
     }
 
     #[test]
     fn answers_of_another_term_do_not_count() {
         let (_clock, lease) = lease();
-        lease.acknowledged(2, 1, lease.stamp(), PROMISE);
+        lease.acknowledged(2, 1, lease.send_time(), PROMISE);
         lease.begin(2, &members(1, &[&[1, 2, 3]]));
         assert!(!lease.valid());
         // A reply may arrive before `Lease::begin` has been called for its term.
-        lease.acknowledged(2, 3, lease.stamp(), PROMISE);
+        lease.acknowledged(2, 3, lease.send_time(), PROMISE);
         assert!(!lease.valid());
         lease.begin(3, &members(1, &[&[1, 2, 3]]));
         assert!(lease.valid());
@@ -416,16 +419,16 @@ mod tests {
         let (_clock, lease) = lease();
         let group = members(1, &[&[1, 2, 3]]);
         lease.begin(2, &group);
-        lease.acknowledged(2, 2, lease.stamp(), PROMISE);
+        lease.acknowledged(2, 2, lease.send_time(), PROMISE);
         assert!(lease.valid());
 
         lease.revoke();
-        lease.acknowledged(3, 2, lease.stamp(), PROMISE);
+        lease.acknowledged(3, 2, lease.send_time(), PROMISE);
         lease.begin(2, &group);
         assert!(!lease.valid());
 
         lease.begin(4, &group);
-        lease.acknowledged(2, 4, lease.stamp(), PROMISE);
+        lease.acknowledged(2, 4, lease.send_time(), PROMISE);
         assert!(lease.valid());
 
         lease.observe_term(4);
@@ -470,12 +473,12 @@ mod tests {
             !lease.valid(),
             "a joint configuration needs a quorum of each part"
         );
-        lease.acknowledged(3, 2, lease.stamp(), PROMISE);
+        lease.acknowledged(3, 2, lease.send_time(), PROMISE);
         assert!(lease.valid());
 
         lease.note_membership(2, id(8), &membership(&[&[2, 3]]));
         assert!(!lease.valid(), "not a voter any more: needs both others");
-        lease.acknowledged(2, 2, lease.stamp(), PROMISE);
+        lease.acknowledged(2, 2, lease.send_time(), PROMISE);
         assert!(lease.valid());
 
         // `Lease::begin` may be called with an older membership than the one that was already sent

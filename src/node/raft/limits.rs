@@ -11,7 +11,7 @@ pub const PARTS_IN_FLIGHT_MAX: usize = 2;
 pub const READ_INDEX_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 /// How long a node retains its log for an archiver that has stopped reporting: an hour more than a
 /// daily schedule. After that the log is purged as if there were no archive.
-pub const ARCHIVE_SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(25 * 3600);
+pub const ARCHIVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(25 * 3600);
 /// The maximum bytes of entries in one replication message. A larger entry is sent on its own.
 pub const APPEND_LEN: usize = 1024 * 1024;
 /// The maximum number of concurrent TLS handshakes on the peer port. Further connections wait in
@@ -40,7 +40,7 @@ pub const SNAPSHOT_RATE_MIN: f64 = 8.0 * 1024.0 * 1024.0;
 /// The target for the maximum duration of a full backup. A backup that would take longer at
 /// `SNAPSHOT_RATE_MIN` is sent faster, because log archiving runs every five minutes and waits for
 /// the backup.
-pub const BASE_TIME: std::time::Duration = std::time::Duration::from_secs(240);
+pub const FULL_BACKUP_TIME: std::time::Duration = std::time::Duration::from_secs(240);
 /// The initial rate at which the log is sent to a follower that is far behind, in bytes per second.
 /// The limit applies only while clients write and the follower's lag keeps shrinking.
 pub const CATCH_UP_RATE: f64 = 12.0 * 1024.0 * 1024.0;

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use openraft::RaftMetrics;
 
 use pontoon_common::disk_space::Space;
+use pontoon_engine::ext::EngineExt;
 
 use super::group::Group;
 use super::types::{Config, NodeId};
@@ -111,7 +112,7 @@ impl Group {
     /// Estimates the cost of sending a snapshot, in bytes: the size of the files to transfer plus
     /// the size of the data to load from them.
     pub(super) async fn snapshot_cost(&self) -> u64 {
-        if let Some(core) = self.engine.locked_soon().await {
+        if let Some(core) = self.engine.lock_with_timeout().await {
             self.last_status.lock().bytes = core.ks.bytes();
         }
         self.store.disk_bytes() + self.last_status.lock().bytes

@@ -23,7 +23,7 @@ use pontoon_proto::ArchivedTo;
 use super::extent::EXTENT_TIMEOUT;
 use super::group::Group;
 use super::peers::Lane;
-use crate::limits::ARCHIVE_SILENCE_MAX;
+use crate::limits::ARCHIVER_TIMEOUT;
 
 /// Tracks how far the log has been archived, as reported by the archiver. If several archivers
 /// report, the latest report wins.
@@ -124,12 +124,12 @@ impl Archive {
 
     /// Retains the entries after a full backup that ends at index `end`, until the archiver next
     /// reports. Otherwise they could be purged while a large backup uploads, leaving a gap.
-    pub fn keep_behind(&self, end: u64) {
+    pub(crate) fn retain_after(&self, end: u64) {
         *self.pending_backup.lock() = Some((end, self.clock.wall_ms()));
     }
 
     /// Records and saves a new archived position.
-    pub async fn note(&self, to: ArchivedTo) {
+    pub(crate) async fn record(&self, to: ArchivedTo) {
         let at_ms = self.clock.wall_ms();
         *self.reported.lock() = (to, at_ms);
         *self.pending_backup.lock() = None;
@@ -146,11 +146,11 @@ impl Archive {
 
     /// The last index that the archive allows to be purged, given that the log is already purged up
     /// to `purged`. Returns `u64::MAX` if nothing is retained for an archive.
-    pub fn upto(&self, purged: u64) -> u64 {
+    pub(crate) fn purge_limit(&self, purged: u64) -> u64 {
         let (to, at_ms) = *self.reported.lock();
         let now_ms = self.clock.wall_ms();
         let age_ms = |at_ms| u128::from(now_ms.saturating_sub(at_ms));
-        let is_recent = |at_ms| age_ms(at_ms) < ARCHIVE_SILENCE_MAX.as_millis();
+        let is_recent = |at_ms| age_ms(at_ms) < ARCHIVER_TIMEOUT.as_millis();
 
         let ends = [to.log, to.newest];
         // Archiving can resume after the last archived entry or after the newest full backup. If
@@ -173,8 +173,8 @@ impl Archive {
     /// Whether entries are retained for an archive that does not yet hold all of the log's
     /// completed segments. `complete` is the last index in those segments, and `purged` the last
     /// purged index.
-    pub fn lacks(&self, complete: Option<u64>, purged: u64) -> bool {
-        complete.is_some_and(|end| end > self.upto(purged))
+    pub(crate) fn is_behind(&self, complete: Option<u64>, purged: u64) -> bool {
+        complete.is_some_and(|end| end > self.purge_limit(purged))
     }
 
     /// The last index that may be purged. Logs an error if a member or the archive loses entries.
@@ -210,7 +210,7 @@ impl Group {
     /// Records the archived position on all data nodes, because the archiver may read from any of
     /// them.
     pub(super) async fn archived(&self, to: ArchivedTo) {
-        self.archive.note(to).await;
+        self.archive.record(to).await;
         let others: Vec<_> = {
             let metrics = self.raft.metrics();
             let m = metrics.borrow_watched();
@@ -368,18 +368,22 @@ mod tests {
         let time = Manual::new(1_000, 1_700_000_000_000);
         let open = || Archive::open(dir.path().join("archived"), Clock::new(time.clone()));
         let archive = open();
-        assert_eq!(archive.upto(0), u64::MAX, "no archiver has reported");
-        assert!(!archive.lacks(Some(301), 0), "there is no archive");
+        assert_eq!(archive.purge_limit(0), u64::MAX, "no archiver has reported");
+        assert!(!archive.is_behind(Some(301), 0), "there is no archive");
 
         let log = 300;
         let newest = 500;
-        archive.note(ArchivedTo { log, newest }).await;
+        archive.record(ArchivedTo { log, newest }).await;
         for archive in [archive, open()] {
-            assert_eq!(archive.upto(300), 300);
-            assert!(archive.lacks(Some(301), 300) && !archive.lacks(Some(300), 300));
-            assert!(!archive.lacks(None, 300), "no segment is complete");
-            assert_eq!(archive.upto(301), 500, "continues after the full backup");
-            assert_eq!(archive.upto(501), u64::MAX, "the log has a gap");
+            assert_eq!(archive.purge_limit(300), 300);
+            assert!(archive.is_behind(Some(301), 300) && !archive.is_behind(Some(300), 300));
+            assert!(!archive.is_behind(None, 300), "no segment is complete");
+            assert_eq!(
+                archive.purge_limit(301),
+                500,
+                "continues after the full backup"
+            );
+            assert_eq!(archive.purge_limit(501), u64::MAX, "the log has a gap");
         }
 
         let archive = open();
@@ -390,11 +394,11 @@ mod tests {
         };
         assert_eq!(archive.purge_upto(&full), 900);
         assert!(archive.is_due(), "a new full backup is needed");
-        archive.note(ArchivedTo { log, newest: 901 }).await;
+        archive.record(ArchivedTo { log, newest: 901 }).await;
         assert!(!archive.is_due());
 
-        time.advance(u64::try_from(ARCHIVE_SILENCE_MAX.as_millis()).unwrap());
-        assert_eq!(archive.upto(300), u64::MAX);
+        time.advance(u64::try_from(ARCHIVER_TIMEOUT.as_millis()).unwrap());
+        assert_eq!(archive.purge_limit(300), u64::MAX);
     }
 
     #[tokio::test]
@@ -402,20 +406,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let time = Manual::new(1_000, 1_700_000_000_000);
         let archive = Archive::open(dir.path().join("archived"), Clock::new(time.clone()));
-        archive.keep_behind(400);
-        assert_eq!(archive.upto(10), 400, "the first full backup");
+        archive.retain_after(400);
+        assert_eq!(archive.purge_limit(10), 400, "the first full backup");
 
         let log = 300;
         let newest = 300;
-        archive.note(ArchivedTo { log, newest }).await;
-        archive.keep_behind(400);
-        assert_eq!(archive.upto(300), 300, "the archived log is older");
-        assert_eq!(archive.upto(301), 400, "the archive fell behind");
-        archive.note(ArchivedTo { log, newest: 400 }).await;
-        assert_eq!(archive.upto(401), u64::MAX);
+        archive.record(ArchivedTo { log, newest }).await;
+        archive.retain_after(400);
+        assert_eq!(archive.purge_limit(300), 300, "the archived log is older");
+        assert_eq!(archive.purge_limit(301), 400, "the archive fell behind");
+        archive.record(ArchivedTo { log, newest: 400 }).await;
+        assert_eq!(archive.purge_limit(401), u64::MAX);
 
-        archive.keep_behind(500);
-        time.advance(u64::try_from(ARCHIVE_SILENCE_MAX.as_millis()).unwrap());
-        assert_eq!(archive.upto(401), u64::MAX, "the backup was abandoned");
+        archive.retain_after(500);
+        time.advance(u64::try_from(ARCHIVER_TIMEOUT.as_millis()).unwrap());
+        assert_eq!(
+            archive.purge_limit(401),
+            u64::MAX,
+            "the backup was abandoned"
+        );
     }
 }

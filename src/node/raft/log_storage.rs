@@ -13,6 +13,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use pontoon_common::background;
+use pontoon_wal::ext::LogExt;
 use pontoon_wal::{self as wal, Log};
 
 use super::codec;
@@ -217,7 +218,7 @@ impl RaftLogStorage<Config> for LogStorage {
     {
         let entries = entries.into_iter();
         let entries = entries.map(|e| codec::log_entry(&e)).collect();
-        self.log.room().await;
+        self.log.wait_for_room().await;
         Ok(self
             .log
             .append(entries, Box::new(|result| callback.io_completed(result)))?)

@@ -36,7 +36,7 @@ use self::append_stream::{ReplyReader, Session, request_frames};
 use super::event_log::EventLog;
 use super::follower_delay::FollowerDelay;
 use super::lease::Lease;
-use super::peer_service::{PROMISE, REMEMBERED, SPACE};
+use super::peer_service::{DISK_SPACE_KEY, KNOWN_MEMBER_KEY, VOTE_PROMISE_KEY};
 use super::peers::{Lane, Peers};
 use super::round_trips::RoundTrips;
 use super::snapshot_stream::{self, Progress, SnapshotDir};
@@ -131,9 +131,9 @@ impl Factory {
     }
 
     /// Whether a node is receiving a snapshot. It answers no other request while it installs one.
-    pub fn takes_snapshot(&self, node: NodeId) -> bool {
+    pub(crate) fn is_receiving_snapshot(&self, node: NodeId) -> bool {
         let snapshots = self.0.snapshots.lock();
-        snapshots.get(&node).is_some_and(|sent| sent.is_taken())
+        snapshots.get(&node).is_some_and(|sent| sent.has_started())
     }
 
     /// Asks the leader for a read index. A read on this node is linearizable once that index is
@@ -248,14 +248,16 @@ impl RaftNetworkV2<Config> for Client {
         let timeout = option.soft_ttl();
         self.shared.note_memberships(&rpc);
         let term = rpc.vote.leader_id.term;
-        let sent = self.shared.lease.stamp();
+        let sent = self.shared.lease.send_time();
         let mut request = Request::new(Frame {
             body: wire::encode_append(&rpc),
         });
         // Tell the receiver if it is a voter or is known to have entries (a heartbeat's
         // `prev_log_id`). If its log is empty, it then knows that it has lost its disk.
         if rpc.prev_log_id.is_some() || self.shared.lease.has_voter(self.target) {
-            request.metadata_mut().insert(REMEMBERED, 1_u64.into());
+            request
+                .metadata_mut()
+                .insert(KNOWN_MEMBER_KEY, 1_u64.into());
         }
 
         let started = Instant::now();
@@ -266,7 +268,10 @@ impl RaftNetworkV2<Config> for Client {
                 .round_trips
                 .record(self.target, started.elapsed());
             promise_ms = self.shared.promise_of(self.target, reply.metadata());
-            let reported = reply.metadata().get(SPACE).and_then(|v| v.to_str().ok());
+            let reported = reply
+                .metadata()
+                .get(DISK_SPACE_KEY)
+                .and_then(|v| v.to_str().ok());
             let space = reported.and_then(|v| v.parse::<u8>().ok()).unwrap_or(0);
             self.shared.spaces.lock().insert(self.target, space.into());
         }
@@ -413,8 +418,8 @@ impl RaftNetworkV2<Config> for Client {
                 .spawn(snapshot_stream::send(open_sender, make_throttle, out));
         // Mark the transfer as started when gRPC takes the first chunk, which happens only once a
         // connection exists.
-        let parts =
-            tokio_stream::wrappers::ReceiverStream::new(parts).inspect(move |_| taken.take());
+        let parts = tokio_stream::wrappers::ReceiverStream::new(parts)
+            .inspect(move |_| taken.mark_started());
 
         // A transfer has no time limit. HTTP/2 pings detect a dead connection.
         let reply = tokio::select! {
@@ -484,7 +489,7 @@ impl Shared {
     /// and warns if it differs from this node's. Older builds send none. They are assumed to use
     /// the same timeouts, and get `u64::MAX`.
     fn promise_of(&self, follower: NodeId, metadata: &MetadataMap) -> u64 {
-        let reported = metadata.get(PROMISE).and_then(|v| v.to_str().ok());
+        let reported = metadata.get(VOTE_PROMISE_KEY).and_then(|v| v.to_str().ok());
         let Some(theirs_ms) = reported.and_then(|v| v.parse::<u64>().ok()) else {
             return u64::MAX;
         };

@@ -50,13 +50,13 @@ pub use self::vote_gate::VoteGate;
 
 /// The gRPC metadata key under which a heartbeat reply reports the [`Space`] of the follower's
 /// disk, as a number.
-pub const SPACE: &str = "pontoon-space";
+pub const DISK_SPACE_KEY: &str = "pontoon-space";
 /// The gRPC metadata key under which an append reply reports for how many milliseconds the follower
 /// will not vote for another leader.
-pub const PROMISE: &str = "pontoon-promise";
+pub const VOTE_PROMISE_KEY: &str = "pontoon-promise";
 /// A gRPC metadata key that a heartbeat carries if its receiver is a voter or has acknowledged
 /// entries. A receiver with an empty log then knows that it has lost its log.
-pub const REMEMBERED: &str = "pontoon-remembered";
+pub const KNOWN_MEMBER_KEY: &str = "pontoon-remembered";
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 /// Raft's snapshot type.
@@ -227,20 +227,20 @@ impl<R: RaftHandle> Service<R> {
 
     /// Refuses entries while `disk` is full, because a failed append would stop the node.
     /// Heartbeats are still accepted, so the node starts no election.
-    pub fn refusing_entries_on_a_full(mut self, disk: Arc<DiskSpace>) -> Self {
+    pub(crate) fn with_disk_space(mut self, disk: Arc<DiskSpace>) -> Self {
         self.disk = disk;
         self
     }
 
     /// Makes the service reset `watchdog`, a witness's election timer, whenever a leader makes
     /// contact or this node grants a vote.
-    pub fn watched_by(mut self, watchdog: Option<Arc<Watchdog>>) -> Self {
+    pub(crate) fn with_watchdog(mut self, watchdog: Option<Arc<Watchdog>>) -> Self {
         self.watchdog = watchdog;
         self
     }
 
     /// Sets the handler for `Extent` requests, which ask for this node's log position.
-    pub fn telling(
+    pub(crate) fn with_extent_handler(
         mut self,
         extent: impl Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync + 'static,
     ) -> Self {
@@ -250,14 +250,14 @@ impl<R: RaftHandle> Service<R> {
 
     /// Makes the service record in `archive` how far the log has been archived, when another node
     /// forwards the archiver's report.
-    pub fn keeping_for(mut self, archive: Arc<Archive>) -> Self {
+    pub(crate) fn with_archive(mut self, archive: Arc<Archive>) -> Self {
         self.archive = Some(archive);
         self
     }
 
     /// Verifies each snapshot with `backend` before it is passed to Raft, which answers no request
     /// during an installation.
-    pub fn checking_with(mut self, backend: Option<Arc<dyn Backend>>) -> Self {
+    pub(crate) fn with_snapshot_verifier(mut self, backend: Option<Arc<dyn Backend>>) -> Self {
         self.backend = backend;
         self
     }
@@ -377,7 +377,7 @@ impl<R: RaftHandle> Peer for Service<R> {
                     return;
                 };
                 match response {
-                    Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => watchdog.heard(),
+                    Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => watchdog.reset(),
                     Ok(Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
                 }
             })
@@ -393,13 +393,15 @@ impl<R: RaftHandle> Peer for Service<R> {
         let responses: Self::AppendStream = Box::pin(responses.chain(end));
         let mut responses = Response::new(responses);
         let promise = self.lease.promise_ms();
-        responses.metadata_mut().insert(PROMISE, promise.into());
+        responses
+            .metadata_mut()
+            .insert(VOTE_PROMISE_KEY, promise.into());
         Ok(responses)
     }
 
     async fn append_once(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let sender = sender(&request)?;
-        if request.metadata().contains_key(REMEMBERED) {
+        if request.metadata().contains_key(KNOWN_MEMBER_KEY) {
             self.gate.note_remembered_by(sender);
         }
         self.gate.check_admitted()?;
@@ -413,16 +415,18 @@ impl<R: RaftHandle> Peer for Service<R> {
         if let Some(watchdog) = &self.watchdog
             && !matches!(response, AppendEntriesResponse::HigherVote(_))
         {
-            watchdog.heard();
+            watchdog.reset();
         }
 
         let mut response = Response::new(Frame {
             body: wire::encode_append_reply(&response),
         });
         let space = self.disk.get() as u64;
-        response.metadata_mut().insert(SPACE, space.into());
+        response.metadata_mut().insert(DISK_SPACE_KEY, space.into());
         let promise = self.lease.promise_ms();
-        response.metadata_mut().insert(PROMISE, promise.into());
+        response
+            .metadata_mut()
+            .insert(VOTE_PROMISE_KEY, promise.into());
         Ok(response)
     }
 
@@ -452,7 +456,7 @@ impl<R: RaftHandle> Peer for Service<R> {
                 }),
             ) = (&watchdog, &response)
             {
-                watchdog.heard();
+                watchdog.reset();
             }
             response
         });
@@ -552,7 +556,7 @@ impl<R: RaftHandle> Peer for Service<R> {
     async fn archived(&self, request: Request<ArchivedTo>) -> Result<Response<Noted>, Status> {
         sender(&request)?;
         if let Some(archive) = self.archive.clone() {
-            archive.note(request.into_inner()).await;
+            archive.record(request.into_inner()).await;
         }
         Ok(Response::new(Noted {}))
     }
@@ -613,7 +617,7 @@ async fn receive(
             .ok_or_else(|| Status::invalid_argument("empty snapshot chunk"))?;
         let take = background::blocking(move || {
             let mut receiver = written?;
-            receiver.take(part).map(|()| receiver)
+            receiver.receive(part).map(|()| receiver)
         });
         written = take.await.map_err(join_error)?;
     }

@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use pontoon_net::transport::{Dial, Protocol, Stream};
 use pontoon_proto::peer_client::PeerClient;
 
-use super::background_runtime::Bulk;
+use super::background_runtime::BackgroundRuntime;
 use super::listener::{CONNECTION_WINDOW, HTTP2_FRAME, STREAM_WINDOW};
 use super::throttle::Load;
 use super::types::NodeId;
@@ -39,7 +39,7 @@ pub enum Lane {
 pub struct Peers {
     dial: Arc<dyn Dial>,
     channels: Mutex<HashMap<(NodeId, Lane), (String, Channel)>>,
-    bulk: Bulk,
+    bulk: BackgroundRuntime,
     load: Arc<Load>,
 }
 
@@ -52,7 +52,7 @@ impl Peers {
         Ok(Arc::new(Self {
             dial,
             channels: Mutex::default(),
-            bulk: Bulk::start()?,
+            bulk: BackgroundRuntime::start()?,
             load: Arc::default(),
         }))
     }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_engine::durability;
+use pontoon_engine::ext::EngineStateExt;
 
 use super::group::Group;
 
 /// How long executed writes may take to commit before their outcome is reported as unknown.
-pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum time that client sessions stay paused after a reload while the leader opens a new
 /// epoch.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,18 +38,18 @@ impl Group {
     }
 
     async fn reload_now(&self) -> anyhow::Result<()> {
-        self.settle().await;
+        self.wait_for_commits().await;
         let log = self.log.clone();
         self.raft
             .with_state_machine(|sm| Box::pin(async move { sm.reload(&log).await }))
             .await??;
 
         // A leader opens no epoch while it has no data, so it must open one now.
-        if self.leads() {
+        if self.is_leader() {
             self.reopen.notify_one();
             let mut roles = self.roles();
             let serves = async {
-                while !self.engine.leading() && self.leads() {
+                while !self.engine.leading() && self.is_leader() {
                     roles.changed(REOPEN_TIMEOUT).await;
                 }
             };
@@ -57,15 +58,15 @@ impl Group {
         Ok(())
     }
 
-    /// Waits up to [`SETTLE_TIMEOUT`] for all executed writes to commit, and returns whether they
+    /// Waits up to [`COMMIT_TIMEOUT`] for all executed writes to commit, and returns whether they
     /// did. Client sessions must be paused.
-    pub(super) async fn settle(&self) -> bool {
+    pub(super) async fn wait_for_commits(&self) -> bool {
         let settled = async {
             loop {
                 let last = {
                     let mut core = self.engine.locked().await;
                     durability::close_window(&mut core);
-                    let batch = core.unsettled().filter(|_| core.leading_role());
+                    let batch = core.last_uncommitted_batch().filter(|_| core.is_primary());
                     batch.map(|batch| (core.era(), batch))
                 };
 
@@ -77,6 +78,6 @@ impl Group {
                 }
             }
         };
-        tokio::time::timeout(SETTLE_TIMEOUT, settled).await == Ok(true)
+        tokio::time::timeout(COMMIT_TIMEOUT, settled).await == Ok(true)
     }
 }

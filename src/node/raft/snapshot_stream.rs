@@ -204,12 +204,12 @@ impl Progress {
     }
 
     /// Records that the receiver is connected and has started to read the snapshot.
-    pub fn take(&self) {
+    pub(crate) fn mark_started(&self) {
         self.taken.store(true, Ordering::Relaxed);
     }
 
     /// Whether the receiver has connected and started to read the snapshot.
-    pub fn is_taken(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         self.taken.load(Ordering::Relaxed)
     }
 }
@@ -426,7 +426,7 @@ impl Receiver {
 
     /// Handles the next message of the snapshot stream. The caller must have consumed the stream's
     /// header. Blocks on the disk.
-    pub fn take(&mut self, part: Part) -> Result<(), Error> {
+    pub(crate) fn receive(&mut self, part: Part) -> Result<(), Error> {
         if self.ended {
             return Err(Error::Order("a chunk after the end"));
         }
@@ -599,7 +599,7 @@ mod tests {
     fn receive(parts: &[Part], into: &Path) -> Result<SnapshotDir, Error> {
         let mut receiver = Receiver::create(into.to_owned(), Arc::default())?;
         for part in &parts[1..] {
-            receiver.take(part.clone())?;
+            receiver.receive(part.clone())?;
         }
         receiver.finish()
     }
@@ -721,7 +721,7 @@ mod tests {
                 length: u64::MAX,
             };
             assert!(
-                matches!(receiver.take(Part::File(start)), Err(Error::Name(_))),
+                matches!(receiver.receive(Part::File(start)), Err(Error::Name(_))),
                 "{name:?}"
             );
         }

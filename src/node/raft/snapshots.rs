@@ -16,6 +16,7 @@ use openraft::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
 use pontoon_common::{background, delete_scheduler};
+use pontoon_store::ext::StoreExt;
 use pontoon_store::{Error, Position, Store};
 
 use super::snapshot_stream::SnapshotDir;
@@ -268,7 +269,7 @@ impl Builder {
                 // Keep the new snapshot and the rebuild marker. A sender that has just found its
                 // snapshot corrupt may have created the marker again.
                 _ if path == dir || path.ends_with(REBUILD_MARKER) => {}
-                Some(readers) if !store.is_crowded() => readers.is_superseded = true,
+                Some(readers) if !store.is_disk_nearly_full() => readers.is_superseded = true,
                 _ => match delete_scheduler::remove_dir_all(&path) {
                     // A sender that found the snapshot corrupt may have deleted it already.
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),

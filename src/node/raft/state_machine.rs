@@ -16,6 +16,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{ApplyError, Engine, EngineState, Role};
 use pontoon_keyspace::Layout;
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
@@ -24,6 +25,7 @@ use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
+use pontoon_store::ext::StoreExt;
 use pontoon_store::{Position, Store};
 use pontoon_wal::Log;
 
@@ -286,7 +288,7 @@ impl StateMachine {
                                 "the store is missing an applied batch"
                             );
                         }
-                        _ => drop(core.apply_other(e.id.index, e.id.term)),
+                        _ => drop(core.apply_internal(e.id.index, e.id.term)),
                     }
                 }
             }
@@ -302,7 +304,8 @@ impl StateMachine {
     /// Applies a committed entry in memory, which releases the replies that wait for it, and queues
     /// its rows for the store.
     async fn apply_to_data(&mut self, entry: &Entry) -> io::Result<()> {
-        if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().serves() {
+        if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().is_serving()
+        {
             tokio::time::sleep(std::time::Duration::from_millis(3)).await;
         }
         if let EntryPayload::Normal(Payload(payload)) = &entry.payload {
@@ -312,7 +315,7 @@ impl StateMachine {
         let index = entry.log_id.index;
         let term = entry.log_id.leader_id.term;
         let mut core = self.engine.locked().await;
-        let was_serving = core.serves();
+        let was_serving = core.is_serving();
         debug_assert!(
             core.role != Role::Loading,
             "the data is loaded before an entry is applied"
@@ -321,7 +324,7 @@ impl StateMachine {
             EntryPayload::Normal(Payload(payload)) => {
                 apply_payload(&mut core, index, term, payload).map_err(io::Error::other)?
             }
-            _ => core.apply_other(index, term),
+            _ => core.apply_internal(index, term),
         };
 
         let free_now = applied.rows.is_empty()
@@ -331,7 +334,7 @@ impl StateMachine {
             let position = self.position(&core, index, term, applied.digest);
             self.store.submit(applied.rows, position);
         }
-        if !was_serving && core.serves() {
+        if !was_serving && core.is_serving() {
             // Raise the cluster version before releasing the lock, so that the change precedes
             // every client's command.
             super::cluster_version::raise(&mut core);
@@ -383,8 +386,8 @@ fn apply_payload(
     payload: &Bytes,
 ) -> Result<pontoon_engine::Applied, ApplyError> {
     let is_slow = payload.len() > LARGE_ENTRY_LEN
-        || core.within_batch()
-        || core.is_much(LARGE_ENTRY_LEN as u64, payload);
+        || core.has_partial_batch()
+        || core.is_expensive(LARGE_ENTRY_LEN as u64, payload);
     let mut apply = || core.apply(index, term, payload);
     if is_slow {
         background::in_place(apply)
@@ -430,8 +433,8 @@ impl RaftStateMachine<Config> for StateMachine {
                 responder.send(Applied);
             }
 
-            if !self.witness && self.store.over_limit() {
-                self.store.room().await;
+            if !self.witness && self.store.is_backlog_full() {
+                self.store.wait_for_room().await;
             }
         }
         Ok(())

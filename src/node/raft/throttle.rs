@@ -65,7 +65,7 @@ struct LoadStats {
 
 impl Load {
     /// Records that a follower replied at `now` to entries that were sent at `sent`.
-    pub fn note_answer(&self, sent: Instant, now: Instant) {
+    pub fn record_reply(&self, sent: Instant, now: Instant) {
         let took = now.duration_since(sent).as_secs_f64();
         let mut stats = self.0.lock();
         if stats.last_reply_at.replace(now).is_none() {
@@ -127,7 +127,7 @@ impl Throttle {
     /// Creates the rate limiter for a full backup of `bytes` bytes. A backup is not urgent, because
     /// only the next archiving of the log waits for it.
     pub fn for_full_backup(load: Arc<Load>, bytes: u64) -> Throttle {
-        let in_time = bytes as f64 / limits::BASE_TIME.as_secs_f64();
+        let in_time = bytes as f64 / limits::FULL_BACKUP_TIME.as_secs_f64();
         Throttle::new(load, in_time.max(limits::SNAPSHOT_RATE_MIN), false)
     }
 
@@ -253,7 +253,7 @@ mod tests {
         let mut now = start;
         for _ in 0..mib * 4 {
             for _ in 0..entries {
-                load.note_answer(now, now + MS * ms);
+                load.record_reply(now, now + MS * ms);
             }
             let last = load.0.lock().last_index;
             load.note_log(last + entries);
@@ -266,7 +266,7 @@ mod tests {
     fn busy_load() -> Arc<Load> {
         let load = Arc::new(Load::default());
         let now = Instant::now();
-        load.note_answer(now, now + 2 * MS);
+        load.record_reply(now, now + 2 * MS);
         load.note_log(100);
         load
     }

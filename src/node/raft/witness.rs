@@ -49,7 +49,7 @@ impl Watchdog {
     }
 
     /// Resets the timer. Call it after accepting an append or heartbeat, or after granting a vote.
-    pub fn heard(&self) {
+    pub(crate) fn reset(&self) {
         self.last_contact_ms
             .store(self.clock.boottime_ms(), Ordering::Relaxed);
     }
@@ -181,7 +181,7 @@ impl Group {
 
             match state {
                 ServerState::Leader => {
-                    watchdog.heard();
+                    watchdog.reset();
                     if let Some(to) = self.successor() {
                         match self.transfer_leadership(to, TRANSFER_TIMEOUT).await {
                             Ok(to) => {
@@ -303,19 +303,19 @@ mod tests {
     fn a_witness_campaigns_only_when_admitted_and_after_the_timeout() {
         let time = Manual::new(1_000, 0);
         let clock = Clock::new(time.clone());
-        let gate = VoteGate::shut(clock.clone());
+        let gate = VoteGate::unadmitted(clock.clone());
         let watchdog = Watchdog::new(clock, Duration::from_millis(1200), gate.clone());
         time.advance(5000);
         assert!(!watchdog.expired(), "it was not admitted");
 
-        gate.open_now();
-        watchdog.heard();
+        gate.admit();
+        watchdog.reset();
         time.advance(1199);
         assert!(!watchdog.expired(), "one millisecond early");
         time.advance(1);
         assert!(watchdog.expired());
 
-        watchdog.heard();
+        watchdog.reset();
         assert!(!watchdog.expired(), "contact resets the timer");
         time.advance(1200);
         assert!(watchdog.expired());

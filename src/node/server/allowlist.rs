@@ -10,6 +10,7 @@ use pontoon_keyspace::rules::Rules;
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_net::allowlist::Allow;
+use pontoon_net::ext::AllowExt;
 
 use super::Server;
 
@@ -26,15 +27,15 @@ impl Server {
     }
 
     /// Whether the allow-list permits connections from `addr`.
-    pub fn lets_in(&self, addr: IpAddr) -> bool {
-        self.live.allow.load().holds(addr)
+    pub(crate) fn allows_address(&self, addr: IpAddr) -> bool {
+        self.live.allow.load().allows(addr)
     }
 
     /// Disconnects the clients that the allow-list no longer permits, including forwarded ones.
-    pub fn cut_off(&self) {
+    pub(crate) fn disconnect_disallowed(&self) {
         let allow = self.live.allow.load();
         for client in self.clients.list() {
-            if !client.operator && !allow.holds_client(&client.addr) {
+            if !client.operator && !allow.allows_client(&client.addr) {
                 client.kill();
             }
         }

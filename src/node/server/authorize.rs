@@ -99,11 +99,11 @@ impl Session {
     /// Authenticates the session as `user`.
     pub fn log_in(&mut self, user: &Bytes) {
         self.authenticated = true;
-        self.speak_for(user.clone());
+        self.set_user(user.clone());
     }
 
     /// Sets the session's user without changing whether it is authenticated.
-    pub fn speak_for(&mut self, user: Bytes) {
+    pub(crate) fn set_user(&mut self, user: Bytes) {
         self.client.about.lock().user = user.clone();
         self.identity = Identity::of(user);
     }
@@ -132,7 +132,7 @@ pub fn check(
     if !session.in_exec {
         session.last_command = spec.full_name;
     }
-    note_denied(server, core, session, spec, args, denied);
+    log_denied_command(server, core, session, spec, args, denied);
 
     // Close the session if its user was deleted. Usually the deletion has closed it already.
     if core.users.get(session.identity.user()).is_none() {
@@ -142,7 +142,7 @@ pub fn check(
 }
 
 /// Counts a denied command and records it in ACL LOG.
-pub fn note_denied(
+pub fn log_denied_command(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -156,12 +156,12 @@ pub fn note_denied(
         Why::Channel => (Reason::Channel, args[denied.at]),
     };
     let user = session.identity.user().clone();
-    note(server, core, session, reason, object, user);
+    log_denial(server, core, session, reason, object, user);
 }
 
 /// Counts a denial and records it in ACL LOG. Does nothing if the denial was already recorded
 /// before a slow script or transaction restarted on the worker thread.
-pub fn note(
+pub fn log_denial(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -169,7 +169,7 @@ pub fn note(
     object: &[u8],
     user: Bytes,
 ) {
-    if !session.counts() {
+    if !session.should_count() {
         return;
     }
 
@@ -183,7 +183,7 @@ pub fn note(
     counter.fetch_add(1, Relaxed);
 
     let in_transaction = session.multi.is_some() || session.in_exec;
-    session.show();
+    session.publish_info();
     let now = wall_us() / 1000;
     let max = core.settings.shown.get("acllog-max-len");
     server.acl_log.lock().add(
@@ -207,7 +207,7 @@ pub fn note(
 }
 
 /// Returns the error reply to a refused request.
-pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
+pub fn denial_error(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
     CommandError::text(format!(
         "NOPERM {}",
         denied.message(session.identity.user(), spec)
@@ -217,10 +217,10 @@ pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
 impl Server {
     /// Records whether a client was authenticated by the node's configuration alone, before the
     /// service's users were loaded.
-    pub fn note_early(&self, client: &Client, early: bool) {
+    pub(crate) fn set_early_login(&self, client: &Client, early: bool) {
         client.about.lock().early = early.then(Instant::now);
         if early {
-            self.freshness.want();
+            self.freshness.request_renewal();
         }
     }
 
@@ -256,13 +256,13 @@ impl Server {
             for client in self.clients.list() {
                 let early = client.about.lock().early;
                 if early.is_some_and(|at| !self.freshness.covers(at)) {
-                    self.clients.end(&client);
+                    self.clients.disconnect(&client);
                 }
             }
         }
 
         if !restricted.is_empty() {
-            self.hub.each(|kind, name, client| {
+            self.hub.for_each_subscription(|kind, name, client| {
                 let about = client.about.lock();
                 let user = Some(&about.user).filter(|u| restricted.contains(u) && !about.relayed);
                 let allowed = user
@@ -270,7 +270,7 @@ impl Server {
                     .is_none_or(|user| user.allows_channel(name, kind == Kind::Pattern));
                 drop(about);
                 if !allowed {
-                    self.clients.end(client);
+                    self.clients.disconnect(client);
                 }
             });
         }
@@ -285,7 +285,7 @@ impl Server {
             let stays = about.closing || about.relayed || !matches(&about.user);
             drop(about);
             if !stays && spared != Some(client.id) {
-                self.clients.end(&client);
+                self.clients.disconnect(&client);
             }
         }
     }

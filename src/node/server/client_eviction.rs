@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use pontoon_common::memory;
 use pontoon_engine::command::Settings;
+use pontoon_engine::ext::EngineExt;
 
 use super::Server;
 use super::clients::{Client, Clients};
-use crate::limits::CLIENTS_MEMORY_LEAST;
+use crate::limits::CLIENTS_MEMORY_MIN;
 
 /// How often clients are checked, without and with `maxmemory-clients`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,11 +35,11 @@ pub async fn watch(server: Weak<Server>) {
             return;
         };
 
-        server.clients.end_late();
+        server.clients.disconnect_slow_readers();
 
         // While a script holds the engine lock, keep the previous limit.
-        if let Some(core) = server.engine.locked_soon().await {
-            limit = bound(&core.settings);
+        if let Some(core) = server.engine.lock_with_timeout().await {
+            limit = memory_limit(&core.settings);
         }
         let evicted = limit.map_or(0, |limit| evict(&server.clients, limit));
         server.counters.evicted.fetch_add(evicted, Relaxed);
@@ -47,14 +48,14 @@ pub async fn watch(server: Weak<Server>) {
 
 /// Returns the value of `maxmemory-clients` in bytes. Returns `None` if it is unset, or is a
 /// percentage of an unlimited maxmemory.
-pub fn bound(settings: &Settings) -> Option<usize> {
+pub fn memory_limit(settings: &Settings) -> Option<usize> {
     let text = settings.shown.get("maxmemory-clients")?;
     let bytes = match text.strip_suffix('%') {
         Some(percent) => settings.maxmemory.saturating_mul(percent.parse().ok()?) / 100,
         None => text.parse().ok()?,
     };
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-    (bytes > 0).then_some(bytes.max(CLIENTS_MEMORY_LEAST))
+    (bytes > 0).then_some(bytes.max(CLIENTS_MEMORY_MIN))
 }
 
 /// Returns the total memory in bytes of the clients that count toward `maxmemory-clients`, and the
@@ -122,10 +123,10 @@ mod tests {
             settings
                 .shown
                 .insert("maxmemory-clients".into(), text.into());
-            bound(&settings)
+            memory_limit(&settings)
         };
 
-        assert_eq!(bound(&Settings::default()), None);
+        assert_eq!(memory_limit(&Settings::default()), None);
         assert_eq!(
             [
                 limit_for("0", 1 << 30),
@@ -136,7 +137,7 @@ mod tests {
         );
         assert_eq!(limit_for("1048576", 0), Some(MIB));
         assert_eq!(limit_for("25%", 8 << 20), Some(2 * MIB));
-        assert_eq!(limit_for("1", 0), Some(CLIENTS_MEMORY_LEAST));
+        assert_eq!(limit_for("1", 0), Some(CLIENTS_MEMORY_MIN));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use pontoon_common::memory::pressure;
 use self::footprint::{Footprint, MESSAGE_OVERHEAD};
 use self::names::Names;
 use crate::durability::ClientDurability;
-use crate::limits::{DISCONNECTS_MAX, OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
+use crate::limits::{ADMIN_SESSIONS_MAX, DISCONNECTS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
 /// The shared part of a connection: its CLIENT LIST fields and its inbox of pushed messages.
 pub struct Client {
@@ -34,12 +34,12 @@ pub struct Client {
     pub since: Instant,
     /// The RESP version: 2 or 3.
     pub proto: AtomicU8,
-    pub about: Mutex<About>,
+    pub about: Mutex<ClientInfo>,
     inbox: Mutex<Inbox>,
     /// Set when the client is killed. The flag is shared with the engine, which must not serve the
     /// blocked request of a killed client.
     pub(super) killed: Arc<AtomicBool>,
-    bounds: Arc<Bounds>,
+    bounds: Arc<OutputLimits>,
     /// Accounts for the memory of the client's subscriptions and watched keys.
     pub(crate) names: Arc<Names>,
     pub(crate) footprint: Footprint,
@@ -61,7 +61,7 @@ pub const OUTPUT_LIMITS: &str =
     "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
 
 /// The limits on a subscriber's unread messages: the class pubsub of client-output-buffer-limit.
-pub struct Bounds {
+pub struct OutputLimits {
     /// The hard limit in bytes. A client whose unread messages exceed it is disconnected at once.
     hard: AtomicUsize,
     /// The soft limit in bytes. A client whose unread messages exceed it for `seconds` is
@@ -70,9 +70,9 @@ pub struct Bounds {
     seconds: AtomicU64,
 }
 
-impl Default for Bounds {
+impl Default for OutputLimits {
     fn default() -> Self {
-        let bounds = Bounds {
+        let bounds = OutputLimits {
             hard: AtomicUsize::new(SUBSCRIBER_BACKLOG_MAX),
             soft: AtomicUsize::new(0),
             seconds: AtomicU64::new(0),
@@ -82,7 +82,7 @@ impl Default for Bounds {
     }
 }
 
-impl Bounds {
+impl OutputLimits {
     /// Applies a value of client-output-buffer-limit, in the format that CONFIG GET shows.
     pub fn set(&self, text: &str) {
         let words: Vec<&str> = text.split_whitespace().collect();
@@ -107,7 +107,7 @@ impl Bounds {
 
 /// The mutable details of a client, for CLIENT LIST and INFO.
 #[derive(Debug, Clone, Default)]
-pub struct About {
+pub struct ClientInfo {
     pub name: String,
     pub lib_name: String,
     pub lib_ver: String,
@@ -157,7 +157,7 @@ pub struct About {
     pub redirect_broken: bool,
 }
 
-impl About {
+impl ClientInfo {
     /// Returns the total number of channel, pattern and shard channel subscriptions.
     pub fn all_subscriptions(&self) -> usize {
         self.subscriptions + self.patterns + self.shard_subscriptions
@@ -239,7 +239,7 @@ impl Client {
 
     /// Registers `waker` to be woken when the client is killed or a message arrives. Unlike
     /// [`Client::receive`], this leaves the messages in the inbox.
-    pub fn wake_at_end(&self, waker: &Waker) {
+    pub(crate) fn wake_on_kill(&self, waker: &Waker) {
         self.register_waker(&mut self.inbox.lock(), waker);
     }
 
@@ -316,7 +316,7 @@ pub struct Clients {
     /// The bytes that all clients' subscriptions and watched keys take.
     names: Arc<AtomicUsize>,
     /// The output buffer limits, which all clients share.
-    pub bounds: Arc<Bounds>,
+    pub bounds: Arc<OutputLimits>,
     /// Limits the requests to other nodes to disconnect a client that are in progress.
     pub(crate) disconnects: Semaphore,
 }
@@ -352,10 +352,10 @@ impl Clients {
     }
 
     /// Registers an admin session, which does not count toward maxclients. Returns `None` if there
-    /// are `OPERATORS_MAX` admin sessions already.
-    pub fn add_operator(&self, addr: String) -> Option<Arc<Client>> {
+    /// are `ADMIN_SESSIONS_MAX` admin sessions already.
+    pub(crate) fn add_admin(&self, addr: String) -> Option<Arc<Client>> {
         let operators = self.all.lock().values().filter(|c| c.operator).count();
-        if operators >= OPERATORS_MAX {
+        if operators >= ADMIN_SESSIONS_MAX {
             return None;
         }
         let id = self.allocate_id();
@@ -376,7 +376,7 @@ impl Clients {
 
     /// Admits a client with the id that another node gave it. Returns `None` if that id is in use
     /// or there are `max` clients already.
-    pub fn add_as(
+    pub(crate) fn add_with_id(
         &self,
         id: u64,
         addr: String,
@@ -411,12 +411,12 @@ impl Clients {
             fd,
             since: Instant::now(),
             proto: AtomicU8::new(2),
-            about: Mutex::new(About {
+            about: Mutex::new(ClientInfo {
                 user: Bytes::from_static(b"default"),
                 last_command: "NULL",
                 multi: -1,
                 redirect: -1,
-                ..About::default()
+                ..ClientInfo::default()
             }),
             inbox: Mutex::default(),
             killed: Arc::default(),
@@ -441,7 +441,7 @@ impl Clients {
 
     /// Disconnects the clients whose unread messages have exceeded the soft output buffer limit for
     /// too long. This catches clients that get no further message, which would trigger the check.
-    pub fn end_late(&self) {
+    pub(crate) fn disconnect_slow_readers(&self) {
         let all = self.all.lock();
         let overdue: Vec<_> = all.values().filter(|c| c.is_overdue()).cloned().collect();
         drop(all);
@@ -449,12 +449,12 @@ impl Clients {
     }
 
     /// Disconnects a client. It leaves CLIENT LIST at once, and its task exits later.
-    pub fn end(&self, client: &Client) {
+    pub(crate) fn disconnect(&self, client: &Client) {
         client.kill();
         self.remove(client.id);
     }
 
-    /// Like [`Clients::end`], for a client that holds too much memory.
+    /// Like [`Clients::disconnect`], for a client that holds too much memory.
     pub(crate) fn evict(&self, client: &Client) {
         client.evict();
         self.remove(client.id);
@@ -495,7 +495,7 @@ mod tests {
         let add = |clients: &Clients| clients.add("a".into(), "b".into(), -1, 10).unwrap().id;
         let first = (2 << 40) | 1;
         clients
-            .add_as(first, "a".into(), "b".into(), -1, 10)
+            .add_with_id(first, "a".into(), "b".into(), -1, 10)
             .unwrap();
         assert_eq!(add(&clients), first + 1);
         assert_eq!(add(&clients), first + 2);
@@ -507,7 +507,7 @@ mod tests {
         let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
         client.kill();
         let started = Instant::now();
-        assert!(client.receive(&pontoon_engine::unparks()).is_none());
+        assert!(client.receive(&pontoon_engine::thread_waker()).is_none());
         std::thread::park_timeout(std::time::Duration::from_secs(10));
         assert!(started.elapsed().as_secs() < 10);
     }

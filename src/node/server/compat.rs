@@ -1,18 +1,40 @@
 //! Items that exist only because a past release exported them. Product code must not use them.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
+use std::task::Waker;
+use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use pontoon_common::clock::Clock;
+use pontoon_engine::command::CommandError;
+use pontoon_engine::command::batch::Event;
+use pontoon_engine::command::propagate::Unit;
 use pontoon_engine::command::table::CommandId;
+use pontoon_keyspace::System;
 use pontoon_net::transport::Stream;
+use pontoon_resp::Proto;
 
-use crate::clients::Client;
-use crate::forward::{After, Preamble, forward};
+use crate::clients::{Client, Clients};
+use crate::forward::StateSender;
+use crate::forward::{ForwardOutcome, Preamble, forward};
+use crate::listener::{ConnectionPermit, Job, Pool};
+use crate::monitor::Monitors;
+use crate::pending_replies::PendingReplies;
+use crate::pubsub::{Kind, PubSub};
+use crate::replicas::Replicas;
+use crate::runtime_config::RuntimeConfig;
+use crate::scripts::CachedVm;
+use crate::scripts::Scripts;
+use crate::session::{Progress, Session};
+use crate::staleness::Freshness;
 use crate::tls_policy::{UnsupportedVersion, Versions};
-use crate::{Server, Stats, staleness};
+use crate::wait::Acks;
+use crate::{Counters, Server, Stats, staleness};
 
 /// Like [`forward`], but returns only the state of the session.
 pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
@@ -21,7 +43,7 @@ pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
     node: u64,
     stream: Stream,
     session: (Preamble, BytesMut),
-) -> After {
+) -> ForwardOutcome {
     forward(server, client, node, stream, session).await.0
 }
 
@@ -55,5 +77,287 @@ impl Versions {
     pub fn parse(text: &str) -> Result<Versions, String> {
         text.parse()
             .map_err(|error: UnsupportedVersion| error.to_string())
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Acks {
+    pub async fn somebody(&self) {
+        self.wait_for_clients().await
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl CachedVm {
+    pub fn forget_scripts(&mut self) {
+        self.clear_scripts()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Client {
+    pub fn wake_at_end(&self, waker: &Waker) {
+        self.wake_on_kill(waker)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Clients {
+    pub fn add_as(
+        &self,
+        id: u64,
+        addr: String,
+        laddr: String,
+        fd: i32,
+        max: usize,
+    ) -> Option<Arc<Client>> {
+        self.add_with_id(id, addr, laddr, fd, max)
+    }
+
+    pub fn add_operator(&self, addr: String) -> Option<Arc<Client>> {
+        self.add_admin(addr)
+    }
+
+    pub fn end(&self, client: &Client) {
+        self.disconnect(client)
+    }
+
+    pub fn end_late(&self) {
+        self.disconnect_slow_readers()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Counters {
+    pub fn rated(&self) -> [u64; 3] {
+        self.throughput_totals()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Freshness {
+    pub fn by(clock: Clock) -> Freshness {
+        Self::with_clock(clock)
+    }
+
+    pub fn want(&self) {
+        self.request_renewal()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Monitors {
+    pub fn end(&self) {
+        self.disconnect_all()
+    }
+
+    pub fn tell(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
+        self.broadcast(at_us, db, addr, args)
+    }
+
+    pub fn watched(&self) -> bool {
+        self.is_active()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl PendingReplies {
+    pub fn begin_run(&mut self) -> usize {
+        self.begin_turn()
+    }
+
+    pub fn hold_back(&mut self, from: usize, era: u64, batch: u64) {
+        self.hold_until(from, era, batch)
+    }
+
+    pub fn is_cut(&self) -> bool {
+        self.has_unknown_outcome()
+    }
+
+    pub fn room(&mut self) -> usize {
+        self.retained_capacity()
+    }
+
+    pub fn sent(&mut self) {
+        self.recycle_buffer()
+    }
+
+    pub fn unproven(&self, from: usize, batch: u64) -> bool {
+        self.can_leave_before(from, batch)
+    }
+
+    pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
+        self.awaited_batches(era)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Pool {
+    pub fn hand(&self, job: Job) {
+        self.assign(job)
+    }
+
+    pub fn room(&self) -> Option<ConnectionPermit> {
+        self.reserve_connection()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Progress {
+    pub fn again(&mut self) {
+        self.restart()
+    }
+
+    pub fn step(&mut self) {
+        self.count_command()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl PubSub {
+    pub fn each(&self, visit: impl FnMut(Kind, &[u8], &Client)) {
+        self.for_each_subscription(visit)
+    }
+
+    pub fn release(&self, event: Event) {
+        self.deliver_event(event)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Replicas {
+    pub fn release(&self, unit: &Unit) {
+        self.propagate(unit)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl RuntimeConfig {
+    pub fn asleep(&self) -> Option<Instant> {
+        self.sleep_deadline()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Scripts {
+    pub fn forget_machine(&self) {
+        self.drop_vm()
+    }
+
+    pub fn machine<R>(
+        &self,
+        kill: &Arc<AtomicBool>,
+        system: &System,
+        f: impl FnOnce(&mut CachedVm) -> R,
+    ) -> Result<R, CommandError> {
+        self.with_vm(kill, system, f)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Server {
+    pub fn cut_off(&self) {
+        self.disconnect_disallowed()
+    }
+
+    pub fn lets_in(&self, addr: IpAddr) -> bool {
+        self.allows_address(addr)
+    }
+
+    pub fn note_early(&self, client: &Client, early: bool) {
+        self.set_early_login(client, early)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Session {
+    pub async fn become_that_of(&mut self, server: &Server, preamble: Preamble) {
+        self.restore(server, preamble).await
+    }
+
+    pub fn counts(&self) -> bool {
+        self.should_count()
+    }
+
+    pub fn leave_unless_welcome(&self, server: &Server) {
+        self.disconnect_if_revoked(server)
+    }
+
+    pub fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
+        self.subscriptions_mut(kind)
+    }
+
+    pub fn show(&self) {
+        self.publish_info()
+    }
+
+    pub fn show_at(&self, now: Instant) {
+        self.publish_info_at(now)
+    }
+
+    pub fn speak_for(&mut self, user: Bytes) {
+        self.set_user(user)
+    }
+
+    pub fn stays(&self) -> bool {
+        self.is_pinned()
+    }
+
+    pub fn tied(&self) -> bool {
+        self.needs_primary()
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl StateSender {
+    pub fn back(&self, blocked_request: &[u8]) {
+        self.hand_back(blocked_request)
+    }
+
+    pub fn bye(&self) {
+        self.end_session()
+    }
+
+    pub fn tell(
+        &mut self,
+        (consumed, blocked): (u64, bool),
+        session: &Session,
+        proto: Proto,
+        force: bool,
+    ) -> bool {
+        self.report((consumed, blocked), session, proto, force)
+    }
+}
+
+#[doc(hidden)]
+#[cfg_attr(clippy, deprecated)]
+impl Stats {
+    pub fn error(&self, text: &[u8]) {
+        self.count_error(text)
+    }
+
+    pub fn event(&self, name: &'static str, ms: u64, now_s: u64) {
+        self.record_event(name, ms, now_s)
+    }
+
+    pub fn forget_events(&self, name: Option<&[u8]>) -> usize {
+        self.reset_events(name)
     }
 }

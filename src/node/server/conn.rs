@@ -27,6 +27,7 @@ use tokio::sync::oneshot;
 
 use pontoon_engine::command::blocking::{BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
+use pontoon_engine::ext::EngineExt;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
@@ -94,7 +95,7 @@ pub struct Conn<S> {
     requeued: Option<RequeuedRequest>,
     /// Set while the worker thread for slow scripts runs a request of this client: the receiver for
     /// its result, and the request's length in `input`. The worker owns the session meanwhile.
-    worker_job: Option<(oneshot::Receiver<worker::Done>, usize)>,
+    worker_job: Option<(oneshot::Receiver<worker::JobResult>, usize)>,
     /// Set if `sync_with_engine` could not get the engine lock and must be called again.
     needs_engine_sync: bool,
     /// Blocked commands that have their reply, but are not in the statistics yet.
@@ -161,7 +162,7 @@ impl BlockedRequest {
 /// the script ends.
 fn lock_or_retry<'a>(server: &'a Server, cx: &Context<'_>) -> Option<pontoon_engine::Guard<'a>> {
     let core = server.engine.try_lock();
-    if core.is_none() && !server.engine.long.holds(cx.waker()) {
+    if core.is_none() && !server.engine.is_locked_by_script(cx.waker()) {
         cx.waker().wake_by_ref();
     }
     core
@@ -481,12 +482,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.server.counters.writes.fetch_add(1, Relaxed);
                     self.replies.ready.advance(n);
                     if self.replies.ready.is_empty() {
-                        self.replies.sent();
+                        self.replies.recycle_buffer();
                         // Update the output buffer size that client eviction sees. Otherwise the
                         // client could be evicted for a large reply that it has already read.
                         if self.session.memory.output > READ_LEN {
                             self.session.memory.output = self.replies.len();
-                            self.session.show();
+                            self.session.publish_info();
                         }
                     }
 
@@ -572,8 +573,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         match self.session.reply {
-            // Copy an error reply instead of moving it, because `dispatch::served` reads it later
-            // for the error statistics.
+            // Copy an error reply instead of moving it, because `dispatch::count_unblocked` reads
+            // it later for the error statistics.
             ReplyMode::On if delivery.reply.starts_with(b"-") => {
                 self.replies.out.raw(&delivery.reply)
             }
@@ -606,7 +607,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
 
         for (command, delivery) in std::mem::take(&mut self.uncounted) {
-            dispatch::served(&self.server, &core, &self.session, command, &delivery);
+            dispatch::count_unblocked(&self.server, &core, &self.session, command, &delivery);
         }
         self.early.release(
             &self.server,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-pub use execute::{execute, served, wall_us};
+pub use execute::{count_unblocked, execute, wall_us};
 pub(crate) use tally::Tally;
 
 use pontoon_common::disk_space::Space;
@@ -28,6 +28,7 @@ use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Role, durability};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::slot;
@@ -161,7 +162,7 @@ pub fn run(
         if !evicted_keys.is_empty() {
             prepend_invalidations(out, from, &evicted_keys);
             // An eviction must not be revealed before it is committed.
-            *wait = (*wait).max(core.unsettled().unwrap_or(0));
+            *wait = (*wait).max(core.last_uncommitted_batch().unwrap_or(0));
         }
     } else if !evicted_keys.is_empty() {
         core.publish(Event::Invalidate(Invalidation {
@@ -185,7 +186,7 @@ fn is_accepted(result: &DispatchResult) -> bool {
 fn update_progress(session: &mut Session, result: &DispatchResult) {
     match result {
         DispatchResult::Long => {
-            session.progress.again();
+            session.progress.restart();
             session.errors_counted = 0;
         }
         DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
@@ -239,7 +240,7 @@ fn prepend_invalidations(out: &mut ReplyBuffer, from: usize, keys: &[Bytes]) {
     let reply = out.as_slice()[from..].to_vec();
     out.truncate(from);
     for key in keys {
-        out.raw(&invalidation::forget(key));
+        out.raw(&invalidation::key_message(key));
     }
     out.raw(&reply);
 }
@@ -282,12 +283,12 @@ pub fn refuse(
         let reason = error.as_str();
         let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
         let text = format!("EXECABORT Transaction discarded because of: {reason}");
-        server.stats.error(text.as_bytes());
+        server.stats.count_error(text.as_bytes());
         out.error(&text);
         return REPLIED;
     }
 
-    server.stats.error(error.as_str().as_bytes());
+    server.stats.count_error(error.as_str().as_bytes());
     if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
@@ -391,7 +392,7 @@ impl Request<'_> {
 
         // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
         // rules.
-        let is_primary = self.core.leading_role();
+        let is_primary = self.core.is_primary();
         if is_primary {
             self.check_acl()?;
         }
@@ -404,13 +405,13 @@ impl Request<'_> {
 
         let flags = effective_flags(self.server, self.core, self.session, self.spec, self.args);
         let queues = self.session.multi.is_some() && !controls_transaction(self.spec);
-        postpone_until(self.server.live.asleep())?;
+        postpone_until(self.server.live.sleep_deadline())?;
         self.check_memory(flags, queues)?;
         self.check_writable(flags)?;
         self.check_subscriber()?;
         self.check_stream_client(flags)?;
         // This check is last, so that a rejected command does not wait for the pause to end.
-        postpone_until(held_back(self.core, flags))?;
+        postpone_until(paused_until(self.core, flags))?;
 
         if queues {
             return Ok(Action::Queue(flags));
@@ -438,14 +439,14 @@ impl Request<'_> {
             return Err(NOT_IN_MULTI.into());
         }
 
-        let error = restricted(self.server, self.core, self.session, self.spec, self.args);
+        let error = check_restricted(self.server, self.core, self.session, self.spec, self.args);
         refuse_with(error)
     }
 
     #[inline]
     fn check_acl(&mut self) -> Result<(), Stop> {
         authorize::check(self.server, self.core, self.session, self.spec, self.args)
-            .map_err(|denied| authorize::fail(denied, self.session, self.spec).into())
+            .map_err(|denied| authorize::denial_error(denied, self.session, self.spec).into())
     }
 
     #[inline]
@@ -470,7 +471,7 @@ impl Request<'_> {
     fn check_memory(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
         // Queuing a command takes memory too.
         let grows = queues && !budget::frees_memory(self.spec) || flags.intersects(Flags::DENYOOM);
-        let is_primary = self.core.leading_role();
+        let is_primary = self.core.is_primary();
         let mut fits = !is_primary || self.core.make_room();
         if is_primary && fits && pressure::is_exhausted() {
             if grows && pressure::may_recover() {
@@ -492,8 +493,8 @@ impl Request<'_> {
     /// Refuses what a full disk, min-replicas-to-write or REPLICAOF does not allow.
     #[inline]
     fn check_writable(&self, flags: Flags) -> Result<(), Stop> {
-        refuse_with(no_room(self.server.disk.for_commands(), flags))?;
-        refuse_with(no_replicas(self.server, self.core, flags))?;
+        refuse_with(check_disk_space(self.server.disk.for_commands(), flags))?;
+        refuse_with(check_min_replicas(self.server, self.core, flags))?;
 
         let missing_flags = match &self.session.multi {
             Some(multi) if self.spec.full_name == "exec" => multi.lacks,
@@ -556,7 +557,11 @@ fn controls_transaction(spec: &Spec) -> bool {
 
 /// Returns the error for a write while fewer standbys are reachable than min-replicas-to-write
 /// requires.
-pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<CommandError> {
+pub fn check_min_replicas(
+    server: &Server,
+    core: &EngineState,
+    flags: Flags,
+) -> Option<CommandError> {
     let required = core.settings.replicas_wanted();
     let applies = required > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
     let too_few = applies && server.followers_reachable() < required;
@@ -564,7 +569,7 @@ pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<
 }
 
 /// Returns the error for a command that cannot run for lack of disk space.
-pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
+pub fn check_disk_space(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
         Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
             "MISCONF the disk is nearly full; commands that add data are refused: delete keys to free space",
@@ -575,7 +580,7 @@ pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
 }
 
 /// Returns the end of the current CLIENT PAUSE, if the pause applies to a command with these flags.
-pub fn held_back(core: &EngineState, flags: Flags) -> Option<Instant> {
+pub fn paused_until(core: &EngineState, flags: Flags) -> Option<Instant> {
     let remaining_ms = core.settings.paused_until.saturating_sub(core.now_ms());
     if remaining_ms == 0 {
         return None;
@@ -675,7 +680,7 @@ fn queue(
 
 /// Returns a NOPERM error, and records it in ACL LOG, if the configuration denies the command to
 /// all users. Admin sessions are exempt.
-pub fn restricted(
+pub fn check_restricted(
     server: &Server,
     core: &EngineState,
     session: &mut Session,
@@ -686,8 +691,8 @@ pub fn restricted(
         return None;
     }
     session.last_command = spec.full_name;
-    authorize::note_denied(server, core, session, spec, args, Denied::COMMAND);
-    Some(authorize::fail(Denied::COMMAND, session, spec))
+    authorize::log_denied_command(server, core, session, spec, args, Denied::COMMAND);
+    Some(authorize::denial_error(Denied::COMMAND, session, spec))
 }
 
 /// Whether the configuration denies a command to all users. Redirect mode always allows COMMAND and
@@ -755,7 +760,7 @@ fn refuse_unknown(
     }
 
     let text = unknown.message(args);
-    server.stats.error(&text);
+    server.stats.count_error(&text);
     if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
@@ -764,6 +769,6 @@ fn refuse_unknown(
 }
 
 /// Begins a transaction.
-pub fn multi(session: &mut Session) {
+pub fn begin_transaction(session: &mut Session) {
     session.multi = Some(Multi::default());
 }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::acl::{User, durability_of};
 use pontoon_engine::durability::{self, Durability};
+use pontoon_engine::ext::EngineStateExt;
 
 use crate::clients::Client;
 use crate::{Server, Session};
@@ -111,7 +112,7 @@ pub async fn close_unused_window(server: Weak<Server>) {
 /// between two calls.
 pub(crate) fn review_window(server: &Server, core: &mut EngineState, replies_before: u64) -> u64 {
     let status = durability::status(core);
-    let is_unused = core.leading_role()
+    let is_unused = core.is_primary()
         && durability::is_window_open(core)
         && status.mode == Durability::Sync
         && status.replies == replies_before

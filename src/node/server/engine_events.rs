@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use pontoon_common::background;
 use pontoon_engine::command::acl::Users;
 use pontoon_engine::command::batch::Event;
+use pontoon_engine::ext::EngineStateExt;
 
 use crate::dispatch::wall_us;
 use crate::{Server, commands};
@@ -22,11 +23,11 @@ impl Server {
     pub fn listen_to_engine(self: &Arc<Self>) {
         let server: Weak<Server> = Arc::downgrade(self);
         let mut core = self.engine.lock();
-        core.set_operator(&self.options.password);
+        core.set_default_password(&self.options.password);
         self.users.store(Arc::new(core.users.clone()));
 
         let weak_server = server.clone();
-        core.set_sink(Box::new(move |events| {
+        core.set_event_sink(Box::new(move |events| {
             if let Some(server) = weak_server.upgrade() {
                 server.deliver_events(events);
             }
@@ -35,7 +36,7 @@ impl Server {
         let weak_server = server.clone();
         core.set_latency_sink(Box::new(move |event, ms| {
             if let Some(server) = weak_server.upgrade() {
-                server.stats.event(event, ms, wall_us() / 1_000_000);
+                server.stats.record_event(event, ms, wall_us() / 1_000_000);
             }
         }));
 
@@ -75,13 +76,13 @@ impl Server {
     fn deliver_event(&self, event: Event) {
         match event {
             Event::Invalidate(invalidation) => self.invalidate(&invalidation),
-            Event::Propagate(unit) => self.replicas.release(&unit),
+            Event::Propagate(unit) => self.replicas.propagate(&unit),
             Event::StreamEnds => {
                 self.replicas.end();
-                self.monitors.end();
-                self.hub.release(event);
+                self.monitors.disconnect_all();
+                self.hub.deliver_event(event);
             }
-            event => self.hub.release(event),
+            event => self.hub.deliver_event(event),
         }
     }
 }

@@ -25,6 +25,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use pontoon_engine::command::tracking::Options;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_net::ext::AllowExt;
 use pontoon_net::transport::Stream;
 use pontoon_resp::Proto;
 
@@ -34,10 +36,10 @@ use super::pubsub::Kind;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, invalidation};
 use crate::durability::Choice;
-use crate::limits::{RELAY_TRY_MAX, RELAY_WAIT_SECONDS_MAX};
+use crate::limits::{PRIMARY_CONNECT_TIMEOUT, PRIMARY_WAIT_SECONDS_MAX};
 
 pub use frames::{Framed, StateSender};
-pub use proxy::{After, Returned, forward};
+pub use proxy::{ForwardOutcome, ReturnedSession, forward};
 
 pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};
 pub(crate) use retry::starts_with_blocking;
@@ -63,8 +65,8 @@ pub enum Primary {
     None,
 }
 
-/// Finds the primary, waiting up to `RELAY_WAIT_SECONDS_MAX` for an election.
-pub async fn primary(server: &Server) -> Primary {
+/// Finds the primary, waiting up to `PRIMARY_WAIT_SECONDS_MAX` for an election.
+pub async fn wait_for_primary(server: &Server) -> Primary {
     let search = async {
         let mut view = server.view.clone();
         let own_id = view.borrow().node_id;
@@ -87,7 +89,7 @@ pub async fn primary(server: &Server) -> Primary {
         }
     };
 
-    tokio::time::timeout(Duration::from_secs(RELAY_WAIT_SECONDS_MAX), search)
+    tokio::time::timeout(Duration::from_secs(PRIMARY_WAIT_SECONDS_MAX), search)
         .await
         .unwrap_or(Primary::None)
 }
@@ -108,7 +110,7 @@ async fn dial_primary(server: &Server, id: u64) -> Option<Stream> {
 }
 
 /// Finds the primary without waiting for an election.
-pub async fn primary_now(server: &Server) -> Primary {
+pub async fn find_primary(server: &Server) -> Primary {
     if server.engine.leading() {
         return Primary::Here;
     }
@@ -116,7 +118,7 @@ pub async fn primary_now(server: &Server) -> Primary {
     let Some(id) = leader.filter(|&id| id != server.view.borrow().node_id) else {
         return Primary::None;
     };
-    match tokio::time::timeout(RELAY_TRY_MAX, server.relay.dial(id)).await {
+    match tokio::time::timeout(PRIMARY_CONNECT_TIMEOUT, server.relay.dial(id)).await {
         Ok(Ok(stream)) => Primary::At(id, stream),
         _ => Primary::None,
     }
@@ -125,7 +127,7 @@ pub async fn primary_now(server: &Server) -> Primary {
 /// Wakes all connections whenever this node becomes or stops being the primary, so that subscribers
 /// are forwarded to the new primary.
 pub async fn wake_on_change(server: Weak<Server>) {
-    let Some(mut role) = server.upgrade().map(|s| s.engine.follow_role()) else {
+    let Some(mut role) = server.upgrade().map(|s| s.engine.watch_role()) else {
         return;
     };
     while role.changed().await.is_ok() {
@@ -340,8 +342,8 @@ async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
 
 /// Serves an admin session, which is authenticated by certificate. It runs as the user `default`
 /// and may use restricted commands.
-pub async fn operate(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
-    let Some(client) = server.clients.add_operator(addr.to_string()) else {
+pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
+    let Some(client) = server.clients.add_admin(addr.to_string()) else {
         return tracing::warn!(%addr, "admin connection refused: too many admin connections");
     };
     client.about.lock().name = "operator".into();
@@ -354,7 +356,7 @@ pub async fn operate(server: Arc<Server>, stream: Stream, addr: std::net::Socket
 /// Serves a session that another node forwards to this one.
 pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let read = tokio::time::timeout(
-        Duration::from_secs(RELAY_WAIT_SECONDS_MAX),
+        Duration::from_secs(PRIMARY_WAIT_SECONDS_MAX),
         read_preamble(&server, &mut stream),
     )
     .await;
@@ -371,15 +373,15 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let clients = &server.clients;
     // A restarted node reuses ids, so this one may still belong to a dead session. The client then
     // gets a new id.
-    let with_same_id = clients.add_as(preamble.id, addr.clone(), laddr.clone(), -1, max);
+    let with_same_id = clients.add_with_id(preamble.id, addr.clone(), laddr.clone(), -1, max);
     let Some(client) = with_same_id.or_else(|| clients.add(addr, laddr, -1, max)) else {
         server.counters.rejected.fetch_add(1, Relaxed);
-        return refuse(stream, preamble.framed, super::listener::TOO_MANY).await;
+        return refuse(stream, preamble.framed, super::listener::MAX_CLIENTS_ERROR).await;
     };
 
     // Check the allow-list again, because the forwarding node's copy may be out of date. Do so
     // after registering the client, so that a concurrent change of the list cannot miss it.
-    if !server.live.allow.load().holds_client(&client.addr) {
+    if !server.live.allow.load().allows_client(&client.addr) {
         clients.remove(client.id);
         tracing::debug!(
             addr = client.addr,
@@ -392,7 +394,7 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let mut session = Session::new(client);
     let framed = preamble.framed;
     let takes_back = preamble.takes_back;
-    session.become_that_of(&server, preamble).await;
+    session.restore(&server, preamble).await;
     if framed {
         Conn::<Framed>::relayed(stream, server, session, takes_back)
             .run()
@@ -404,7 +406,7 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
 
 impl Session {
     /// Restores the session from the state that another node sent.
-    pub async fn become_that_of(&mut self, server: &Server, preamble: Preamble) {
+    pub(crate) async fn restore(&mut self, server: &Server, preamble: Preamble) {
         let proto = if preamble.resp3 { 3 } else { 2 };
         self.client.proto.store(proto, Relaxed);
         {
@@ -416,7 +418,7 @@ impl Session {
         }
 
         self.authenticated = preamble.authenticated;
-        self.speak_for(preamble.user.into());
+        self.set_user(preamble.user.into());
         self.db = preamble.db;
         self.readonly = preamble.readonly;
         self.no_touch = preamble.no_touch;
@@ -452,13 +454,13 @@ impl Session {
             } else {
                 Proto::Resp2
             };
-            self.client.send(invalidation::forget_all(proto));
+            self.client.send(invalidation::flush_message(proto));
         }
 
         // Publish the state now, because CLIENT LIST and invalidations need it before the first
         // request.
-        self.show();
-        self.leave_unless_welcome(server);
+        self.publish_info();
+        self.disconnect_if_revoked(server);
     }
 
     /// Restores the subscriptions of a session that has moved here. If they exceed this node's
@@ -474,11 +476,11 @@ impl Session {
         }
 
         let change = server.hub.begin_change(core);
-        core.settle_events();
+        core.schedule_events();
         for (kind, names) in KINDS.into_iter().zip(names) {
             for name in names {
                 server.hub.start(kind, &name, &self.client, change);
-                self.names(kind).insert(account.charge(&name));
+                self.subscriptions_mut(kind).insert(account.charge(&name));
             }
         }
     }
@@ -486,7 +488,7 @@ impl Session {
     /// Disconnects the client if, while the session had no primary, its ACL user was deleted or
     /// lost access to a subscribed channel. Only the primary checks, because a standby's users may
     /// be out of date.
-    pub fn leave_unless_welcome(&self, server: &Server) {
+    pub(crate) fn disconnect_if_revoked(&self, server: &Server) {
         if self.operator || !server.engine.leading() {
             return;
         }

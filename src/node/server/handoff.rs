@@ -57,13 +57,15 @@ async fn serve_gateway(mut gateway: UnixStream, pool: Pool) {
                 };
 
                 let gateway_permit = GatewayPermit { number, closed: closed.clone() };
-                let Some(permit) = pool.room() else {
+                let Some(permit) = pool.reserve_connection() else {
                     tracing::warn!("open file limit for clients reached; closed a new connection");
                     continue;
                 };
 
                 match to_tcp_stream(socket) {
-                    Ok((tcp, addr)) => pool.hand(Job::Client(tcp, addr, (permit, Some(gateway_permit)))),
+                    Ok((tcp, addr)) => {
+                        pool.assign(Job::Client(tcp, addr, (permit, Some(gateway_permit))));
+                    }
                     Err(e) => tracing::debug!(error = %e, "client closed during socket handoff"),
                 }
             }

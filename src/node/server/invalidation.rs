@@ -12,7 +12,7 @@ use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::clients::Client;
 use super::clients::footprint::indexed_bytes;
-use super::session::Tracks;
+use super::session::TrackingFlags;
 use super::{Server, Session};
 
 /// The channel on which RESP2 clients receive invalidations.
@@ -60,12 +60,12 @@ fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
 }
 
 /// Returns the RESP3 message that invalidates one key.
-pub fn forget(key: &Bytes) -> Bytes {
+pub fn key_message(key: &Bytes) -> Bytes {
     encode(Proto::Resp3, Some(std::slice::from_ref(key)))
 }
 
 /// Returns the message that invalidates all keys.
-pub fn forget_all(proto: Proto) -> Bytes {
+pub fn flush_message(proto: Proto) -> Bytes {
     encode(proto, None)
 }
 
@@ -125,7 +125,7 @@ impl Session {
         about.redirect_broken = false;
         drop(about);
 
-        self.tracking = Tracks {
+        self.tracking = TrackingFlags {
             on: options.is_some(),
             redirects: options.as_ref().is_some_and(|o| o.redirect != 0),
             caching: options.is_some() && self.tracking.caching,

@@ -24,6 +24,7 @@ pub mod conn;
 pub mod dispatch;
 pub mod durability;
 mod engine_events;
+pub mod ext;
 pub mod forward;
 pub mod handoff;
 pub mod invalidation;
@@ -298,7 +299,7 @@ impl CommandCounters {
 
 impl Counters {
     /// Returns the counters from which rates are computed: commands, bytes in and bytes out.
-    pub fn rated(&self) -> [u64; 3] {
+    pub(crate) fn throughput_totals(&self) -> [u64; 3] {
         [&self.commands, &self.bytes_in, &self.bytes_out].map(|n| n.load(Relaxed))
     }
 

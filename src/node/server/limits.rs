@@ -8,7 +8,7 @@ use pontoon_common::memory::share_of_plan;
 pub const SUBSCRIBER_BACKLOG_MAX: usize = 1024 * 1024 * 1024;
 /// The lowest effective `maxmemory-clients` in bytes, as in Redis, so that an administrator who
 /// mistyped it can still connect and correct it.
-pub const CLIENTS_MEMORY_LEAST: usize = 128 * 1024;
+pub const CLIENTS_MEMORY_MIN: usize = 128 * 1024;
 /// Number of unsent reply bytes at which a connection stops running requests. Its input is still
 /// read, up to the size limit of one request, because many drivers send a whole pipeline before
 /// they read.
@@ -23,26 +23,26 @@ pub const QUEUED_COMMANDS_MAX: usize = 1024 * 1024;
 pub const HANDSHAKES_MAX: usize = 1024;
 /// How long a client may stay unauthenticated if a password is required. It is then disconnected,
 /// so that it no longer counts toward maxclients.
-pub const LOGIN_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+pub const LOGIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// Maximum number of connections to a node's metrics endpoint. Further connections wait in the
 /// listen backlog.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
 /// Maximum seconds that a standby waits to find a primary to which it can forward a command. The
 /// command then fails with CLUSTERDOWN or, if the session has lost an earlier primary, the
 /// connection is closed.
-pub const RELAY_WAIT_SECONDS_MAX: u64 = 5;
+pub const PRIMARY_WAIT_SECONDS_MAX: u64 = 5;
 /// How long a standby tries to reach the primary for a command that it can also run itself. After
 /// that time, the standby runs the command.
-pub const RELAY_TRY_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+pub const PRIMARY_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 /// Maximum bytes of a forwarded client's unanswered requests that a standby keeps in order to
 /// resend them. A connection that exceeds this does not survive a failover until all its requests
 /// are answered.
-pub const RELAY_TAIL_MAX: usize = 1024 * 1024;
+pub const UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum bytes of reply data in one frame from the primary to a forwarding node.
-pub const RELAY_FRAME_LEN_MAX: usize = 64 * 1024;
+pub const FORWARD_FRAME_LEN_MAX: usize = 64 * 1024;
 /// Maximum bytes of state that the primary sends for a forwarded session. A session with more,
 /// which takes thousands of subscriptions, does not survive a failover.
-pub const RELAY_NOTE_LEN_MAX: usize = 256 * 1024;
+pub const SESSION_STATE_LEN_MAX: usize = 256 * 1024;
 /// Maximum number of connections that a primary opens at a time to have forwarded clients
 /// disconnected. Further requests wait, because thousands of TLS handshakes would time out.
 pub(crate) const DISCONNECTS_MAX: usize = 32;
@@ -142,9 +142,9 @@ pub const LIBRARIES_MAX: usize = 1000;
 pub const LIBRARIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum time for loading a stored library into a Lua VM again, possibly on a slower node. If the
 /// load takes longer, the library's functions are unavailable.
-pub const LIBRARY_AGAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+pub const LIBRARY_RELOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Maximum number of admin sessions per node, in addition to maxclients. Further ones are closed.
-pub const OPERATORS_MAX: usize = 32;
+pub const ADMIN_SESSIONS_MAX: usize = 32;
 
 /// Returns the maximum size in bytes of the slow log, of each command log and of ACL LOG: 1/64 of
 /// the plan's memory, clamped to between 4 and 256 MiB. A larger log drops its oldest entries.

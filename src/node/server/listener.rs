@@ -17,6 +17,7 @@ use pontoon_common::limits::{
 };
 use pontoon_common::memory::pressure;
 use pontoon_common::rlimit::open_files_limit;
+use pontoon_net::ext::KeyExt;
 use pontoon_net::socket::{Metered, Registration, tune};
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::Relayed;
@@ -31,7 +32,7 @@ use crate::limits::HANDSHAKES_MAX;
 use crate::memory_guard;
 
 /// The reply to a client that exceeds maxclients.
-pub const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// Counts an open client socket toward the open file limit until it is dropped.
 pub type ConnectionPermit = OwnedSemaphorePermit;
@@ -113,13 +114,13 @@ impl Pool {
     }
 
     /// Returns a permit for one more client socket, or `None` at the limit.
-    pub fn room(&self) -> Option<ConnectionPermit> {
+    pub(crate) fn reserve_connection(&self) -> Option<ConnectionPermit> {
         self.sockets.clone().try_acquire_owned().ok()
     }
 
-    /// Like [`Pool::room`], but waits until a permit is free.
+    /// Like [`Pool::reserve_connection`], but waits until a permit is free.
     async fn acquire_permit(&self) -> Option<ConnectionPermit> {
-        let free = self.room();
+        let free = self.reserve_connection();
         if free.is_some() {
             return free;
         }
@@ -128,7 +129,7 @@ impl Pool {
     }
 
     /// Assigns a connection to the next thread, round-robin.
-    pub fn hand(&self, job: Job) {
+    pub(crate) fn assign(&self, job: Job) {
         let i = self.next.fetch_add(1, Relaxed) % self.threads.len();
         let _ = self.threads[i].send(job);
     }
@@ -142,7 +143,7 @@ impl Pool {
     pub async fn accept(self, listener: TcpListener, plain: bool) {
         while let Some(permit) = self.acquire_permit().await {
             match listener.accept().await {
-                Ok((tcp, addr)) => self.hand(if plain {
+                Ok((tcp, addr)) => self.assign(if plain {
                     Job::Plain(tcp, addr, permit)
                 } else {
                     Job::Client(tcp, addr, (permit, None))
@@ -235,7 +236,7 @@ async fn serve_peer(mut stream: Stream, from: Identity, addr: SocketAddr, server
 
     match from {
         Identity::Node(_) => forward::accept(server, stream).await,
-        Identity::Admin => forward::operate(server, stream, addr).await,
+        Identity::Admin => forward::serve_admin(server, stream, addr).await,
         // The peer port does not accept sessions from gateways.
         Identity::Gateway => {}
     }
@@ -245,7 +246,7 @@ async fn serve_plain(mut tcp: TcpStream, addr: SocketAddr, server: Arc<Server>) 
     if !is_moved(rehome(&mut tcp)) {
         return;
     }
-    if !server.lets_in(addr.ip()) {
+    if !server.allows_address(addr.ip()) {
         return tracing::debug!(%addr, "connection refused: not on the allow-list");
     }
 
@@ -269,7 +270,7 @@ async fn serve_tls(
 
     // A gateway first sends the client's address, which the allow-list check needs.
     if let Some(key) = &server.options.proxy_key {
-        match tokio::time::timeout(timeout, key.take(&mut tcp)).await {
+        match tokio::time::timeout(timeout, key.read_header(&mut tcp)).await {
             Ok(Ok(Some(client))) => addr = client,
             Ok(Ok(None)) => {}
             Ok(Err(e)) => {
@@ -278,7 +279,7 @@ async fn serve_tls(
             Err(_) => return,
         }
     }
-    if !server.lets_in(addr.ip()) {
+    if !server.allows_address(addr.ip()) {
         return tracing::debug!(%addr, "connection refused: not on the allow-list");
     }
 
@@ -335,14 +336,14 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     let max = memory_guard::client_limit(&server);
     let Some(client) = server.clients.add(addr.to_string(), laddr, fd, max) else {
         server.counters.rejected.fetch_add(1, Relaxed);
-        let _ = stream.write_all(TOO_MANY).await;
+        let _ = stream.write_all(MAX_CLIENTS_ERROR).await;
         let _ = stream.shutdown().await;
         return;
     };
 
     // The allow-list may have changed during the handshake. The client is registered by now, so
     // later changes apply to it too.
-    if !server.lets_in(addr.ip()) {
+    if !server.allows_address(addr.ip()) {
         server.clients.remove(client.id);
         return tracing::debug!(%addr, "connection refused: no longer on the allow-list");
     }
@@ -363,7 +364,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     // While the data loads, the client is authenticated by the node's configuration alone. Record
     // that before setting `authenticated`, so that `users_changed` sees the record if the service's
     // users arrive between these two lines.
-    server.note_early(&session.client, is_open() && server.engine.era() == 0);
+    server.set_early_login(&session.client, is_open() && server.engine.era() == 0);
     session.authenticated = is_open();
     Conn::new(stream, server, session).run().await;
 }
@@ -396,7 +397,7 @@ mod tests {
             let mut next = TcpStream::connect(addr).await.unwrap();
             let mut reply = Vec::new();
             next.read_to_end(&mut reply).await.unwrap();
-            assert_eq!(reply, TOO_MANY);
+            assert_eq!(reply, MAX_CLIENTS_ERROR);
         });
     }
 

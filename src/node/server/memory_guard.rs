@@ -19,6 +19,7 @@ use pontoon_common::background;
 use pontoon_common::memory::pressure::{self, CRITICAL, Round};
 use pontoon_common::memory::{self, STEP};
 use pontoon_engine::command::tracking;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 
 use crate::Server;
 use crate::clients::footprint::CONNECTION_BYTES;
@@ -97,7 +98,7 @@ async fn drop_caches(server: &Arc<Server>) {
         if bytes > STEP {
             tracing::warn!(bytes, "tracking table flushed: the node is out of memory");
             core.tracking.touch_all();
-            core.settle_events();
+            core.schedule_events();
         }
         server.scripts.shrink();
     });
@@ -205,7 +206,7 @@ impl DataLimit {
                 tracing::info!("data may grow to maxmemory again");
             }
         } else if headroom < CRITICAL
-            && let Some(core) = server.engine.locked_soon().await
+            && let Some(core) = server.engine.lock_with_timeout().await
         {
             // Evict nothing if other processes use most of the cgroup's memory, because they would
             // take whatever is freed.

@@ -27,6 +27,7 @@ use pontoon_common::telemetry;
 use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::table::{self, runs_as};
 use pontoon_engine::durability::{self, Durability};
+use pontoon_engine::ext::EngineExt;
 use pontoon_engine::{EngineState, Guard, Role, indexes};
 use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_net::{http, tls};
@@ -56,7 +57,7 @@ pub async fn listen(addr: SocketAddr, server: Arc<Server>) -> std::io::Result<()
 }
 
 async fn scrape(server: Arc<Server>, previous: Arc<Mutex<Option<DataSet>>>) -> Response {
-    let core = server.engine.locked_soon().await;
+    let core = server.engine.lock_with_timeout().await;
     let text = text(&server, core, &previous);
     (
         [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
@@ -447,7 +448,7 @@ fn certificates(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         "pontoon_certificate_ends_seconds",
         "Expiry of the certificate as a Unix time.",
         "of",
-        files().filter_map(|(name, path)| Some((*name, tls::files::ends(path)?))),
+        files().filter_map(|(name, path)| Some((*name, tls::files::earliest_expiry(path)?))),
     )?;
 
     let overdue = |path| u64::from(tls::files::overdue(path, now_s).is_some());

@@ -44,18 +44,18 @@ impl Monitors {
 
     /// Disconnects all monitors when this node stops being the primary, as they would see nothing
     /// more.
-    pub fn end(&self) {
+    pub(crate) fn disconnect_all(&self) {
         self.clients.lock().values().for_each(|c| c.kill());
     }
 
     /// Whether there is any monitor.
-    pub fn watched(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.count.load(Relaxed) != 0
     }
 
     /// Sends a command to all monitors, with its time in Unix microseconds, database and client
     /// address.
-    pub fn tell(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
+    pub(crate) fn broadcast(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
         let s = at_us / 1_000_000;
         let us = at_us % 1_000_000;
         let mut line = format!("+{s}.{us:06} [{db} {addr}]").into_bytes();

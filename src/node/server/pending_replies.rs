@@ -181,9 +181,9 @@ impl PendingReplies {
     }
 
     /// Starts a new span for the replies that the caller is about to write under the engine lock.
-    /// Returns the span's index, for [`PendingReplies::unproven`] and
-    /// [`PendingReplies::hold_back`].
-    pub fn begin_run(&mut self) -> usize {
+    /// Returns the span's index, for [`PendingReplies::can_leave_before`] and
+    /// [`PendingReplies::hold_until`].
+    pub(crate) fn begin_turn(&mut self) -> usize {
         self.starts_span = true;
         if self.out.buffer_mut().capacity() == 0 {
             self.out.buffer_mut().reserve(CAPACITY_MIN);
@@ -193,7 +193,7 @@ impl PendingReplies {
 
     /// Makes the replies from span index `from` onward wait at least until `batch` is committed. A
     /// primary without a lease uses this to confirm its leadership before it replies.
-    pub fn hold_back(&mut self, from: usize, era: u64, batch: u64) {
+    pub(crate) fn hold_until(&mut self, from: usize, era: u64, batch: u64) {
         for span in self.spans.iter_mut().skip(from) {
             span.era = era;
             span.batch = span.batch.max(batch);
@@ -206,13 +206,13 @@ impl PendingReplies {
     /// Whether any reply from span index `from` onward could be sent before the current batch,
     /// `batch`, commits. A primary without a lease must hold such replies back: the commit of an
     /// earlier batch does not confirm its leadership, because another leader may have committed it.
-    pub fn unproven(&self, from: usize, batch: u64) -> bool {
+    pub(crate) fn can_leave_before(&self, from: usize, batch: u64) -> bool {
         self.spans.iter().skip(from).any(|span| span.batch < batch)
     }
 
     /// Moves the replies whose batches are committed to `ready`.
     pub fn release(&mut self, outcome: impl Fn(u64, u64) -> Outcome) {
-        if self.defers() {
+        if self.is_release_postponed() {
             return;
         }
 
@@ -245,13 +245,13 @@ impl PendingReplies {
 
     /// Whether `release` is postponed until `ready` is empty. That is the case for large replies,
     /// because appending them to `ready` would copy them.
-    pub(super) fn defers(&self) -> bool {
+    pub(super) fn is_release_postponed(&self) -> bool {
         self.out.len() > 2 * STEP && !self.ready.is_empty()
     }
 
     /// Whether a reply was dropped because it is unknown whether its batch committed. If so, only
     /// the replies that are already in `ready` are sent, and the connection then closes.
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn has_unknown_outcome(&self) -> bool {
         self.cut
     }
 
@@ -291,7 +291,7 @@ impl PendingReplies {
 
     /// Recycles the buffer after all of `ready` has been sent. A large buffer is replaced by one of
     /// `CAPACITY_MAX` bytes.
-    pub fn sent(&mut self) {
+    pub(crate) fn recycle_buffer(&mut self) {
         let mut buffer = std::mem::take(&mut self.ready);
         // Reclaiming fails if pending replies still share the allocation.
         if !buffer.try_reclaim(buffer.capacity() + 1) {
@@ -310,7 +310,7 @@ impl PendingReplies {
     }
 
     /// Returns the buffer capacity that is kept for replies, in bytes.
-    pub fn room(&mut self) -> usize {
+    pub(crate) fn retained_capacity(&mut self) -> usize {
         self.out
             .buffer_mut()
             .capacity()
@@ -328,7 +328,7 @@ impl PendingReplies {
 
     /// Returns the numbers of the batches that pending replies wait for. Replies from an
     /// `Engine::era` other than `era` are skipped.
-    pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn awaited_batches(&self, era: u64) -> impl Iterator<Item = u64> {
         self.spans
             .iter()
             .filter(move |span| span.batch != 0 && span.era == era)
@@ -347,19 +347,19 @@ mod tests {
     #[test]
     fn only_the_run_is_held_back() {
         let mut replies = PendingReplies::new(Proto::Resp2);
-        let from = replies.begin_run();
+        let from = replies.begin_turn();
         replies.out.int(1);
         replies.mark(1, 5);
-        assert!(!replies.unproven(from, 5) && replies.unproven(from, 6));
+        assert!(!replies.can_leave_before(from, 5) && replies.can_leave_before(from, 6));
 
-        let from = replies.begin_run();
+        let from = replies.begin_turn();
         for (reply, batch) in [(2, 0), (3, 5), (4, 7)] {
             replies.out.int(reply);
             replies.mark(1, batch);
         }
-        assert!(replies.unproven(from, 6));
-        replies.hold_back(from, 1, 6);
-        assert!(!replies.unproven(from, 6));
+        assert!(replies.can_leave_before(from, 6));
+        replies.hold_until(from, 1, 6);
+        assert!(!replies.can_leave_before(from, 6));
 
         let committed_up_to = |n| {
             move |_, batch| {
@@ -381,17 +381,17 @@ mod tests {
         let mut replies = PendingReplies::new(Proto::Resp2);
         for (len, kept) in [(1, 1024), (1 << 20, 16 * 1024), (1, 16 * 1024)] {
             for _ in 0..3 {
-                replies.begin_run();
+                replies.begin_turn();
                 replies.out.bulk(&vec![b'x'; len]);
                 replies.mark(1, 0);
-                assert_eq!(replies.room(), kept);
+                assert_eq!(replies.retained_capacity(), kept);
 
                 replies.release(|_, _| Outcome::Committed);
                 while !replies.ready.is_empty() {
                     let part = replies.ready.len().min(1000);
                     replies.ready.advance(part);
                 }
-                replies.sent();
+                replies.recycle_buffer();
                 let both = replies.out.buffer_mut().capacity() + replies.ready.capacity();
                 assert!(both <= kept, "{both} after {len}");
             }
@@ -427,7 +427,7 @@ mod tests {
         assert_eq!(text(&replies), ":1\r\n:2\r\n");
 
         replies.release(|_, _| Outcome::Unknown);
-        assert!(replies.is_cut());
+        assert!(replies.has_unknown_outcome());
 
         // The client would mistake any later reply for the missing one.
         replies.out.int(4);
@@ -443,10 +443,10 @@ mod tests {
         // Mark an empty reply, as a command after CLIENT REPLY SKIP does.
         replies.mark(1, 5);
         replies.release(|_, _| Outcome::Unknown);
-        assert!(!replies.is_cut());
+        assert!(!replies.has_unknown_outcome());
         replies.out.int(1);
         replies.mark(1, 6);
         replies.release(|_, _| Outcome::Unknown);
-        assert!(replies.is_cut() && text(&replies).is_empty());
+        assert!(replies.has_unknown_outcome() && text(&replies).is_empty());
     }
 }

@@ -167,7 +167,7 @@ impl PubSub {
     }
 
     /// Calls `visit` for every subscription.
-    pub fn each(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
+    pub(crate) fn for_each_subscription(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
         let maps = &self.state.lock().current;
         let channels = maps.channels.iter().map(|(n, s)| (Kind::Channel, n, s));
         let patterns = maps.patterns.iter().map(|(n, s)| (Kind::Pattern, n, s));
@@ -185,7 +185,7 @@ impl PubSub {
     }
 
     /// Delivers a committed event to its subscribers.
-    pub fn release(&self, event: Event) {
+    pub(crate) fn deliver_event(&self, event: Event) {
         match event {
             // These events are handled by `invalidation` and `replicas`.
             Event::Invalidate(_) | Event::Propagate(_) => {}

@@ -40,6 +40,7 @@ use pontoon_engine::command::CommandError;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::propagate::Unit;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
@@ -64,7 +65,7 @@ pub(crate) const TOO_MANY: CommandError =
     CommandError::new("ERR too many clients are reading the replication stream");
 
 /// A replica as ROLE reports it: its address, listening port and acknowledged offset.
-pub type Shown = (String, u16, u64);
+pub type ReplicaSummary = (String, u16, u64);
 
 /// The Redis replicas that are connected to this node.
 #[derive(Default)]
@@ -107,7 +108,7 @@ impl Position {
         } else {
             link.offset.map(|offset| (link.replication_id, offset))
         };
-        let stream = stream.filter(|_| core.leading_role());
+        let stream = stream.filter(|_| core.is_primary());
 
         let in_bytes = stream.is_some();
         let (id, offset) = stream.unwrap_or_else(|| {
@@ -231,7 +232,7 @@ impl Replicas {
             announced: *client.announced.lock(),
             is_psync,
             timeout: Duration::from_secs(timeout.unwrap_or(TIMEOUT_DEFAULT)),
-            batch: (core.era(), core.want_mark()),
+            batch: (core.era(), core.force_proposal()),
             reply: reply.clone(),
         };
 
@@ -283,7 +284,7 @@ impl Replicas {
     }
 
     /// Returns all replicas, for ROLE.
-    pub fn list(&self) -> Vec<Shown> {
+    pub fn list(&self) -> Vec<ReplicaSummary> {
         let all = self.statuses().into_iter();
         all.map(|r| (r.addr, r.port, r.offset)).collect()
     }
@@ -294,7 +295,7 @@ impl Replicas {
     }
 
     /// Sends the commands of a committed request, transaction or script to the replicas.
-    pub fn release(&self, unit: &Unit) {
+    pub(crate) fn propagate(&self, unit: &Unit) {
         let mut out = Vec::new();
         unit.requests(|words| put_request(&mut out, words));
         let out = Bytes::from(out);
@@ -349,7 +350,7 @@ pub async fn ping(server: Weak<Server>) {
         let period = period.and_then(|text| text.parse().ok()).unwrap_or(10);
         // Send the PING only if no write is waiting for its commit. The offset already counts such
         // writes, so the PING must not overtake them.
-        if waited >= period && core.unsettled().is_none() {
+        if waited >= period && core.last_uncommitted_batch().is_none() {
             waited = 0;
             server.replicas.ping(&mut core);
         }

@@ -153,7 +153,7 @@ impl RuntimeConfig {
     }
 
     /// Returns the end of the current DEBUG SLEEP, if there is one.
-    pub fn asleep(&self) -> Option<Instant> {
+    pub(crate) fn sleep_deadline(&self) -> Option<Instant> {
         let until = match self.asleep_until.load(Relaxed) {
             0 => return None,
             ms => self.started + Duration::from_millis(ms),

@@ -73,7 +73,7 @@ fn declared_flags(
         }
         "fcall" | "fcall_ro" => {
             let find = |vm: &mut CachedVm| vm.function(args[1]).map(|f| f.marks);
-            let found = server.scripts.machine(&server.engine.kill, system, find);
+            let found = server.scripts.with_vm(&server.engine.kill, system, find);
             found.ok().flatten()
         }
         _ => None,

@@ -65,7 +65,7 @@ impl Watch {
 /// The CLIENT TRACKING flags that every command checks. The rest of the tracking state is in the
 /// engine.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Tracks {
+pub struct TrackingFlags {
     pub on: bool,
     /// Invalidations are redirected to another client.
     pub redirects: bool,
@@ -92,12 +92,12 @@ impl Progress {
     }
 
     /// Counts one command.
-    pub fn step(&mut self) {
+    pub(crate) fn count_command(&mut self) {
         self.done += 1;
     }
 
     /// Prepares for a restart of the request.
-    pub fn again(&mut self) {
+    pub(crate) fn restart(&mut self) {
         *self = Progress {
             done: 0,
             done_before: self.done_before.max(self.done),
@@ -138,7 +138,7 @@ pub struct Session {
     /// Set while EXEC or a script runs, and always for the source of REPLICAOF. Commands never
     /// block while it is set.
     pub in_exec: bool,
-    pub tracking: Tracks,
+    pub tracking: TrackingFlags,
     /// Keys in the client's cache (CLIENT TRACKING) that were evicted just before the current
     /// command. Their invalidations are sent ahead of that command's reply.
     pub told_ahead: Vec<Bytes>,
@@ -183,7 +183,7 @@ pub struct Session {
     pub memory: Memory,
 }
 
-/// A connection's buffer sizes in bytes; see the fields of [`crate::clients::About`].
+/// A connection's buffer sizes in bytes; see the fields of [`crate::clients::ClientInfo`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
     pub input: usize,
@@ -215,7 +215,7 @@ impl Session {
             names_changed: 0,
             closing: false,
             in_exec: false,
-            tracking: Tracks::default(),
+            tracking: TrackingFlags::default(),
             told_ahead: Vec::new(),
             tracked: None,
             in_script: false,
@@ -245,25 +245,25 @@ impl Session {
 
     /// Whether the current command belongs in the statistics. A command that a restarted script or
     /// transaction repeats has been counted already.
-    pub fn counts(&self) -> bool {
+    pub(crate) fn should_count(&self) -> bool {
         !self.in_exec || self.progress.is_new()
     }
 
     /// Whether the session must be served by the primary, because it has subscriptions or uses
     /// CLIENT TRACKING REDIRECT.
-    pub fn tied(&self) -> bool {
+    pub(crate) fn needs_primary(&self) -> bool {
         self.subscriptions() > 0 || self.tracking.redirects
     }
 
     /// Whether the session cannot move to another primary: it is a monitor, a replica or an admin
     /// session, or has a pending CLIENT REPLY SKIP.
-    pub fn stays(&self) -> bool {
+    pub(crate) fn is_pinned(&self) -> bool {
         let skips = matches!(self.reply, ReplyMode::Skip | ReplyMode::SkipNext);
         self.monitor || self.replica || self.operator || skips
     }
 
     /// Returns the subscriptions of one kind.
-    pub fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
+    pub(crate) fn subscriptions_mut(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
         self.names_changed += 1;
         match kind {
             Kind::Channel => &mut self.channels,
@@ -275,7 +275,7 @@ impl Session {
     /// Ends all subscriptions.
     pub fn unsubscribe_all(&mut self, pubsub: &PubSub) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
-            for name in std::mem::take(self.names(kind)) {
+            for name in std::mem::take(self.subscriptions_mut(kind)) {
                 pubsub.unsubscribe(kind, &name, self.client.id);
             }
         }
@@ -306,12 +306,12 @@ impl Session {
     }
 
     /// Publishes the session's state for CLIENT LIST.
-    pub fn show(&self) {
-        self.show_at(Instant::now());
+    pub(crate) fn publish_info(&self) {
+        self.publish_info_at(Instant::now());
     }
 
-    /// Like [`Session::show`], for a caller that already has the time.
-    pub fn show_at(&self, now: Instant) {
+    /// Like [`Session::publish_info`], for a caller that already has the time.
+    pub(crate) fn publish_info_at(&self, now: Instant) {
         let mut about = self.client.about.lock();
         about.db = self.db;
         about.last_command = self.last_command;

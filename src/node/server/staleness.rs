@@ -23,7 +23,7 @@ use super::Server;
 
 /// The time at which a read index was requested.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked {
+pub struct RequestTime {
     at: Instant,
     boot_us: u64,
 }
@@ -34,19 +34,19 @@ pub struct Freshness {
     clock: Clock,
     /// The last read index and when it was requested. It covers every write acknowledged before
     /// then.
-    last: Mutex<Option<(u64, Asked)>>,
+    last: Mutex<Option<(u64, RequestTime)>>,
     renewal: Notify,
 }
 
 impl Default for Freshness {
     fn default() -> Self {
-        Freshness::by(Clock::system())
+        Freshness::with_clock(Clock::system())
     }
 }
 
 impl Freshness {
     /// Creates a tracker that measures time with `clock`. The data's age is unknown at first.
-    pub fn by(clock: Clock) -> Freshness {
+    pub(crate) fn with_clock(clock: Clock) -> Freshness {
         Freshness {
             clock,
             last: Mutex::default(),
@@ -55,8 +55,8 @@ impl Freshness {
     }
 
     /// Returns the timestamp for a read index request that is about to be sent.
-    pub fn now(&self) -> Asked {
-        Asked {
+    pub fn now(&self) -> RequestTime {
+        RequestTime {
             at: Instant::now(),
             boot_us: self.clock.boottime_us(),
         }
@@ -64,7 +64,7 @@ impl Freshness {
 
     /// Records that the primary answered the request sent at `requested` with the read index
     /// `index`, and that this node has applied the log up to that index.
-    pub fn confirm(&self, index: u64, requested: Asked) {
+    pub fn confirm(&self, index: u64, requested: RequestTime) {
         let mut last = self.last.lock();
         if last.is_none_or(|(_, before)| before.at < requested.at) {
             *last = Some((index, requested));
@@ -95,12 +95,13 @@ impl Freshness {
     }
 
     /// Requests a new read index in the background, before a read has to wait for one.
-    pub fn want(&self) {
+    pub(crate) fn request_renewal(&self) {
         self.renewal.notify_one();
     }
 }
 
-/// Fetches a read index after each call of [`Freshness::want`], for as long as the server exists.
+/// Fetches a read index after each call of [`Freshness::request_renewal`], for as long as the
+/// server exists.
 pub async fn renew(server: Weak<Server>) {
     let Some(freshness) = server.upgrade().map(|s| s.freshness.clone()) else {
         return;
@@ -156,7 +157,7 @@ mod tests {
     #[test]
     fn the_age_counts_from_the_request_and_includes_a_suspend() {
         let time = Manual::new(10_000, 0);
-        let freshness = Freshness::by(Clock::new(time.clone()));
+        let freshness = Freshness::with_clock(Clock::new(time.clone()));
         assert_eq!(freshness.age_ms(10), u64::MAX, "nothing is known");
 
         let long_ago = freshness.now();

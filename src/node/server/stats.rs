@@ -77,7 +77,7 @@ impl Default for Stats {
 
 impl Stats {
     /// Counts an error reply by its prefix.
-    pub fn error(&self, text: &[u8]) {
+    pub(crate) fn count_error(&self, text: &[u8]) {
         let head = &text[..text.len().min(32)];
         let prefix = match head.iter().position(|&b| b == b' ') {
             Some(end) => String::from_utf8_lossy(&head[..end]),
@@ -127,7 +127,7 @@ impl Stats {
     }
 
     /// Records a latency event. Only the highest sample of each second is kept.
-    pub fn event(&self, name: &'static str, ms: u64, now_s: u64) {
+    pub(crate) fn record_event(&self, name: &'static str, ms: u64, now_s: u64) {
         let mut events = self.events.lock();
         let series = events.entry(name).or_default();
         series.max = series.max.max(ms);
@@ -148,7 +148,7 @@ impl Stats {
     }
 
     /// Deletes the named latency event, or all of them. Returns the number deleted.
-    pub fn forget_events(&self, name: Option<&[u8]>) -> usize {
+    pub(crate) fn reset_events(&self, name: Option<&[u8]>) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
         match name {
@@ -223,16 +223,16 @@ mod tests {
     #[test]
     fn errors_are_counted_by_prefix_and_bounded() {
         let stats = Stats::default();
-        stats.error(b"ERR no");
-        stats.error(b"WRONGTYPE x");
-        stats.error(b"nospace");
+        stats.count_error(b"ERR no");
+        stats.count_error(b"WRONGTYPE x");
+        stats.count_error(b"nospace");
         assert_eq!(
             stats.errors(),
             [("ERR".to_string(), 2), ("WRONGTYPE".to_string(), 1)]
         );
 
         for i in 0..2 * ERROR_KINDS_MAX {
-            stats.error(format!("E{i} x").as_bytes());
+            stats.count_error(format!("E{i} x").as_bytes());
         }
         assert_eq!(stats.errors().len(), ERROR_KINDS_MAX);
     }
@@ -240,16 +240,16 @@ mod tests {
     #[test]
     fn events_keep_the_worst_of_a_second() {
         let stats = Stats::default();
-        stats.event("command", 5, 100);
-        stats.event("command", 9, 100);
-        stats.event("command", 3, 101);
+        stats.record_event("command", 5, 100);
+        stats.record_event("command", 9, 100);
+        stats.record_event("command", 3, 101);
         let series = &stats.events()["command"];
         assert_eq!((series.max, series.samples.len()), (9, 2));
         assert_eq!(series.samples[0], (100, 9));
-        assert_eq!(stats.forget_events(Some(b"COMMAND")), 1);
+        assert_eq!(stats.reset_events(Some(b"COMMAND")), 1);
 
         for s in 0..1000 {
-            stats.event("command", 1, s);
+            stats.record_event("command", 1, s);
         }
         assert_eq!(stats.events()["command"].samples.len(), LATENCY_SAMPLES_MAX);
     }

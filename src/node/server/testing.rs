@@ -176,7 +176,7 @@ impl Shell {
             }
             (result, core.era())
         };
-        self.session.show();
+        self.session.publish_info();
         self.proto = out.proto();
 
         match result {
@@ -223,7 +223,7 @@ impl Shell {
 
         let command = waiting.command;
         let core = self.server.engine.lock();
-        dispatch::served(&self.server, &core, &self.session, command, &delivery);
+        dispatch::count_unblocked(&self.server, &core, &self.session, command, &delivery);
         drop(core);
         self.waiting = None;
         let outcome = self.server.engine.outcome(delivery.era, delivery.wait);

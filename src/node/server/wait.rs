@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use pontoon_engine::command::blocking::{Block, Kind, ReplySlot};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Outcome, apply};
 use pontoon_resp::ReplyBuffer;
 
@@ -162,7 +163,7 @@ impl Acks {
     }
 
     /// Resolves when at least one client is waiting.
-    pub async fn somebody(&self) {
+    pub(crate) async fn wait_for_clients(&self) {
         while self.waiting.lock().is_empty() {
             self.waiter_added.notified().await;
         }
@@ -204,9 +205,9 @@ impl Server {
             // A timeout reply reveals that the keys were empty. Like any other read, it must wait
             // for uncommitted writes or, without a lease, for a commit that confirms leadership.
             let wait = if self.engine.lease_valid() {
-                core.unsettled().unwrap_or(0)
+                core.last_uncommitted_batch().unwrap_or(0)
             } else {
-                core.want_mark()
+                core.force_proposal()
             };
             return core.unblock_after(client, wait, ReplyBuffer::null_array);
         };

@@ -5,8 +5,8 @@
 //! row would exceed the memory of a small node.
 //!
 //! Invariant: the sizes of the largest row of each uncompacted run add up to at most twice
-//! `memory::turn_len_max`, plus one row. A larger sum triggers a full compaction, provided that the
-//! disk has room for it.
+//! `memory::pending_bytes_max`, plus one row. A larger sum triggers a full compaction, provided
+//! that the disk has room for it.
 
 use pontoon_common::memory::{self, StoreReservation};
 
@@ -55,7 +55,7 @@ pub(super) struct LargeRows {
 
 impl LargeRows {
     /// Records a newly written sorted run. If the largest rows of all runs now total more than
-    /// twice `memory::turn_len_max`, and `can_compact` allows it, compacts all runs into one.
+    /// twice `memory::pending_bytes_max`, and `can_compact` allows it, compacts all runs into one.
     pub(super) fn record_run(
         &mut self,
         db: &dyn Directory,
@@ -74,7 +74,7 @@ impl LargeRows {
         self.bytes += largest_row;
         self.runs = runs;
 
-        if self.bytes > 2 * memory::turn_len_max() && can_compact() {
+        if self.bytes > 2 * memory::pending_bytes_max() && can_compact() {
             written
                 .reservation
                 .resize(self.bytes + WRITE_COPIES * largest_row);

@@ -15,6 +15,7 @@ pub mod backend;
 mod compat;
 mod current;
 mod error;
+pub mod ext;
 mod heap;
 mod large_rows;
 pub mod limits;
@@ -69,7 +70,7 @@ pub struct Options {
     /// The size in bytes at which the write buffer is flushed. A larger buffer coalesces more
     /// changes, but two buffers may be in memory at once.
     pub window_bytes: usize,
-    /// The number of unwritten bytes above which [`Store::over_limit`] returns true.
+    /// The number of unwritten bytes above which [`Store::is_backlog_full`] returns true.
     pub backlog_bytes: usize,
     /// The maximum time that a row waits to be written. If only the log position has changed, the
     /// write is delayed six times as long.
@@ -164,16 +165,16 @@ impl Store {
     }
 
     /// Whether more than [`Options::backlog_bytes`] are submitted but not yet written. If so, the
-    /// caller must propose no log entries until [`Store::room`] returns.
-    pub fn over_limit(&self) -> bool {
-        self.shared.over_limit()
+    /// caller must propose no log entries until [`Store::wait_for_room`] returns.
+    pub(crate) fn is_backlog_full(&self) -> bool {
+        self.shared.is_backlog_full()
     }
 
     /// Waits until the backlog is within its limit, or the store has stopped.
-    pub async fn room(&self) {
+    pub(crate) async fn wait_for_room(&self) {
         loop {
             let changed = self.shared.room.notified();
-            if !self.shared.over_limit() {
+            if !self.shared.is_backlog_full() {
                 return;
             }
             changed.await;
@@ -181,16 +182,16 @@ impl Store {
     }
 
     /// Whether the disk is nearly full.
-    pub fn is_crowded(&self) -> bool {
-        self.shared.is_crowded()
+    pub(crate) fn is_disk_nearly_full(&self) -> bool {
+        self.shared.is_disk_nearly_full()
     }
 
     /// Whether the output of a full compaction might not fit on the disk. Automatic compactions are
     /// then paused, and [`Store::reclaim`] starts a manual compaction once its output fits.
-    pub fn lacks_room(&self) -> bool {
+    pub(crate) fn lacks_compaction_space(&self) -> bool {
         self.shared
             .db()
-            .is_ok_and(|db| self.shared.lacks_room(&*db))
+            .is_ok_and(|db| self.shared.lacks_compaction_space(&*db))
     }
 
     /// Whether enough rows were deleted to justify [`Store::reclaim`]. `data_bytes` is the size of

@@ -259,16 +259,16 @@ async fn a_full_backlog_applies_backpressure() {
     options.window_bytes = usize::MAX;
     options.backlog_bytes = 10_000;
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
-    store.room().await;
+    store.wait_for_room().await;
 
     let mut index = 0;
-    while !store.over_limit() {
+    while !store.is_backlog_full() {
         index += 1;
         submit(&store, index..=index);
     }
     assert!(store.backlog() > 10_000 && index > 50);
 
-    let (_, flushed) = tokio::join!(store.room(), store.flush());
+    let (_, flushed) = tokio::join!(store.wait_for_room(), store.flush());
     assert_eq!(flushed.unwrap(), Some(at(index)));
     assert_eq!(store.backlog(), 0);
 }
@@ -287,7 +287,7 @@ fn child_that_writes_until_killed() {
 
     for index in position.map_or(0, |at| at.index) + 1.. {
         submit(&store, index..=index);
-        runtime.block_on(store.room());
+        runtime.block_on(store.wait_for_room());
         if durable.has_changed().unwrap() {
             let at = durable.borrow_and_update().clone().unwrap();
             println!("durable {}", at.index);
@@ -344,7 +344,7 @@ fn a_checkpoint_is_consistent_during_writes() {
                     break;
                 }
                 submit(&store, index..=index);
-                runtime.block_on(store.room());
+                runtime.block_on(store.wait_for_room());
             }
         });
 

@@ -216,17 +216,17 @@ impl Shared {
     }
 
     /// Whether the backlog exceeds its limit, so that no more log entries should be proposed.
-    pub(crate) fn over_limit(&self) -> bool {
+    pub(crate) fn is_backlog_full(&self) -> bool {
         self.backlog() > self.backlog_limit
     }
 
     /// Whether the disk is nearly full.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_disk_nearly_full(&self) -> bool {
         (self.disk_room)() == 0
     }
 
     /// Whether a full compaction would leave the disk nearly full.
-    pub(crate) fn lacks_room(&self, db: &dyn Directory) -> bool {
+    pub(crate) fn lacks_compaction_space(&self, db: &dyn Directory) -> bool {
         (self.disk_room)() <= db.disk_bytes()
     }
 
@@ -323,7 +323,8 @@ impl Shared {
             && !discarded
             && bytes > 0
         {
-            let has_room = || !self.lacks_room(&*db) && !self.closing.load(Ordering::Relaxed);
+            let has_room =
+                || !self.lacks_compaction_space(&*db) && !self.closing.load(Ordering::Relaxed);
             self.large_rows.lock().record_run(&*db, large, has_room);
         }
 
@@ -400,13 +401,13 @@ impl Shared {
     /// Reopens the store if its compactions stopped for lack of disk space and may now succeed.
     fn resume_compactions(&self) -> Result<(), Error> {
         let db = self.db()?;
-        if !db.lacked_room() || self.is_crowded() {
+        if !db.lacked_room() || self.is_disk_nearly_full() {
             return Ok(());
         }
 
         let reopened_at = *self.reopened_at.lock();
         let may_retry = reopened_at.is_none_or(|at| at.elapsed() >= COMPACTION_RETRY_DELAY);
-        if !self.lacks_room(&*db) || may_retry && db.runs() >= limits::STORE_RUNS_MAX {
+        if !self.lacks_compaction_space(&*db) || may_retry && db.runs() >= limits::STORE_RUNS_MAX {
             drop(db);
             self.reopen()?;
         }
@@ -444,7 +445,7 @@ impl Shared {
         let slack = flush_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
             && self.backlog() <= flush_bytes.saturating_add(slack)
-            && !self.is_crowded()
+            && !self.is_disk_nearly_full()
     }
 
     /// Sleeps for up to [`WRITE_DELAY`] to leave the disk to the log, as long as throttling is
@@ -475,8 +476,11 @@ impl Shared {
         let db = self.db()?;
         // Pause automatic compactions if their output might not fit on the disk. `Store::reclaim`
         // starts a compaction once it fits.
-        db.hold_merges(self.lacks_room(&*db) && db.runs() < limits::STORE_RUNS_MAX);
-        while db.runs() >= limits::STORE_RUNS_MAX && !self.is_crowded() && !db.lacked_room() {
+        db.hold_merges(self.lacks_compaction_space(&*db) && db.runs() < limits::STORE_RUNS_MAX);
+        while db.runs() >= limits::STORE_RUNS_MAX
+            && !self.is_disk_nearly_full()
+            && !db.lacked_room()
+        {
             std::thread::sleep(STALL_POLL_INTERVAL);
             db.health()?;
         }

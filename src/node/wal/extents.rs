@@ -49,7 +49,7 @@ impl Extents {
             self.extents.back().is_none_or(|last| last.first < index),
             "entries are added in order"
         );
-        let end = slot.offset + record::total(slot.len);
+        let end = slot.offset + record::stored_len(slot.len);
         match self.extents.back_mut() {
             Some(last) if last.segment == slot.segment && end - last.start <= EXTENT_LEN => {
                 last.end = end;
@@ -126,7 +126,7 @@ mod tests {
         for n in 0..1_000_000 {
             let slot = Slot {
                 segment: 1,
-                offset: n * record::total(64),
+                offset: n * record::stored_len(64),
                 len: 64,
             };
             index.push(n.into(), slot);

@@ -17,8 +17,10 @@
 //! See [`record`] for the format, `recover` for recovery at startup, and `writer` for the write
 //! loop.
 
+mod compat;
 pub mod disk;
 mod error;
+pub mod ext;
 mod extents;
 mod fault_injection;
 mod index;
@@ -340,7 +342,7 @@ impl Log {
     }
 
     /// Appends `entries` without blocking. They can be read at once, and `done` is called when they
-    /// are on disk. Use [`Log::room`] for backpressure.
+    /// are on disk. Use [`Log::wait_for_room`] for backpressure.
     ///
     /// # Errors
     /// Fails if the entries do not follow the last entry, or if one does not fit in a segment.
@@ -402,7 +404,7 @@ impl Log {
     }
 
     /// Waits until the writer's queue is below its limit, or the log has stopped.
-    pub async fn room(&self) {
+    pub(crate) async fn wait_for_room(&self) {
         loop {
             let notified = self.shared.room.notified();
             {
@@ -469,8 +471,8 @@ impl Log {
     }
 
     /// Truncates the log at `committed.index` if the entry there has a term other than
-    /// `committed.term`, or at its first entry of a later term if it ends before that index. Returns
-    /// whether the log was truncated.
+    /// `committed.term`, or at its first entry of a later term if it ends before that index.
+    /// Returns whether the log was truncated.
     ///
     /// A node may apply a committed entry before its own log has synced it. After a power failure
     /// the store is then ahead of the log, which may still end with a deposed leader's entries.
@@ -599,13 +601,13 @@ impl Log {
     }
 
     /// On the leader, records the disk-space state of the followers that are needed for a quorum.
-    pub fn note_others_space(&self, space: Space) {
+    pub(crate) fn set_follower_space(&self, space: Space) {
         self.shared.options.space.set_others(space);
     }
 
     /// Returns the number of free bytes that a compaction may use temporarily without making the
     /// disk so full that clients' deletes are refused.
-    pub fn spare(&self) -> u64 {
+    pub(crate) fn spare_bytes(&self) -> u64 {
         space::spare(&self.shared)
     }
 

@@ -129,7 +129,7 @@ impl DiskRead {
 
         while offset + HEAD <= self.extent.end {
             let rest = &bytes[(offset - self.extent.start) as usize..];
-            let head = match record::head(rest, self.salt, offset) {
+            let head = match record::decode_head(rest, self.salt, offset) {
                 Found::Head(head) if head.len as usize <= rest.len() - HEAD as usize => head,
                 _ => {
                     let what = "a record header is missing or invalid";
@@ -143,7 +143,7 @@ impl DiskRead {
                 found.truncate((head.index - self.indexes.start) as usize);
                 found.push((offset, head));
             }
-            offset = record::place(offset + record::total(head.len));
+            offset = record::header_offset(offset + record::stored_len(head.len));
         }
         Ok(found)
     }
@@ -162,8 +162,8 @@ impl DiskRead {
 
             let at = offset - self.extent.start;
             let mut body =
-                bytes.slice((at + HEAD) as usize..(at + record::total(head.len)) as usize);
-            if !record::is_whole(&head, &body) {
+                bytes.slice((at + HEAD) as usize..(at + record::stored_len(head.len)) as usize);
+            if !record::has_valid_checksum(&head, &body) {
                 let what = format!("entry {index} has a wrong checksum");
                 return Err(Error::damage(path, offset, what));
             }

@@ -92,13 +92,13 @@ pub enum Found {
 }
 
 /// The first offset from `pos` on at which a header does not cross a sector boundary.
-pub fn place(pos: u32) -> u32 {
+pub fn header_offset(pos: u32) -> u32 {
     let left = SECTOR - pos % SECTOR;
     if left < HEAD { pos + left } else { pos }
 }
 
 /// The size on disk of a record whose body has `len` bytes.
-pub fn total(len: u32) -> u32 {
+pub fn stored_len(len: u32) -> u32 {
     HEAD + len.next_multiple_of(ALIGN)
 }
 
@@ -119,7 +119,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Decodes the header at the start of `bytes`, which were read from offset `at` of a segment.
-pub fn head(bytes: &[u8], salt: u64, at: u32) -> Found {
+pub fn decode_head(bytes: &[u8], salt: u64, at: u32) -> Found {
     let bytes = &bytes[..HEAD as usize];
     if is_zero(bytes) {
         return Found::Nothing;
@@ -146,13 +146,13 @@ pub fn head(bytes: &[u8], salt: u64, at: u32) -> Found {
 /// Appends a record to `buf`, whose next byte goes to offset `at` of the segment. `head.len`,
 /// `crc` and `mask` are set here.
 pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, mut head: Head, body: &[u8]) {
-    debug_assert_eq!(place(at), at);
+    debug_assert_eq!(header_offset(at), at);
     let start = buf.len();
     let body_start = start + HEAD as usize;
     buf.resize(body_start, 0);
     buf.extend_from_slice(body);
     head.len = body.len() as u32;
-    buf.resize(start + total(head.len) as usize, 0);
+    buf.resize(start + stored_len(head.len) as usize, 0);
 
     let stored = &mut buf[body_start..];
     head.mask = pick_mask(at, stored);
@@ -230,14 +230,14 @@ pub fn apply_mask(stored: &mut [u8], mask: u32) {
 }
 
 /// Whether the padded body matches the checksum in its header.
-pub fn is_whole(head: &Head, stored: &[u8]) -> bool {
+pub fn has_valid_checksum(head: &Head, stored: &[u8]) -> bool {
     crc32fast::hash(stored) == head.crc
 }
 
 /// Returns the maximum length of a record body in a segment of `segment_len` bytes, leaving room
 /// for the segment header and the initial state record.
 pub fn body_max(segment_len: u32) -> u32 {
-    let state = total(super::state::State::LEN_MAX as u32);
+    let state = stored_len(super::state::State::LEN_MAX as u32);
     let rest = segment_len.saturating_sub(super::segment::FIRST_RECORD + state + 2 * SECTOR);
     rest.saturating_sub(HEAD).min(limits::BATCH_LEN_MAX as u32)
 }
@@ -260,8 +260,8 @@ mod tests {
     fn encode_record(at: u32, body: &[u8]) -> (Head, Vec<u8>) {
         let mut buf = Vec::new();
         encode(&mut buf, 42, at, SAMPLE_HEADER, body);
-        assert_eq!(buf.len() as u32, total(body.len() as u32));
-        let Found::Head(header) = head(&buf, 42, at) else {
+        assert_eq!(buf.len() as u32, stored_len(body.len() as u32));
+        let Found::Head(header) = decode_head(&buf, 42, at) else {
             panic!("no head")
         };
         (header, buf)
@@ -274,7 +274,7 @@ mod tests {
                 let body = vec![fill; len];
                 let (header, mut buf) = encode_record(at, &body);
                 let stored = &mut buf[HEAD as usize..];
-                assert!(is_whole(&header, stored));
+                assert!(has_valid_checksum(&header, stored));
                 assert!(!is_torn(at, stored), "len {len} fill {fill} at {at}");
                 apply_mask(stored, header.mask);
                 assert_eq!(&stored[..len], &body[..]);
@@ -309,31 +309,31 @@ mod tests {
             let from = (512 - 240) + lost * 512;
             let to = (from + 512).min(torn.len());
             torn[from..to].fill(0);
-            assert!(is_torn(at, &torn) && !is_whole(&header, &torn));
+            assert!(is_torn(at, &torn) && !has_valid_checksum(&header, &torn));
         }
 
         let mut wrong = stored.to_vec();
         wrong[700] ^= 1;
-        assert!(!is_torn(at, &wrong) && !is_whole(&header, &wrong));
+        assert!(!is_torn(at, &wrong) && !has_valid_checksum(&header, &wrong));
     }
 
     #[test]
     fn a_header_is_valid_only_at_its_offset_and_salt() {
         let (_, buf) = encode_record(4096, b"body");
-        assert_eq!(head(&buf, 42, 4104), Found::Damage);
-        assert_eq!(head(&buf, 43, 4096), Found::Damage);
-        assert_eq!(head(&[0; 40], 42, 4096), Found::Nothing);
+        assert_eq!(decode_head(&buf, 42, 4104), Found::Damage);
+        assert_eq!(decode_head(&buf, 43, 4096), Found::Damage);
+        assert_eq!(decode_head(&[0; 40], 42, 4096), Found::Nothing);
         for bit in 0..HEAD as usize * 8 {
             let mut flipped = buf.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(head(&flipped, 42, 4096), Found::Damage, "bit {bit}");
+            assert_eq!(decode_head(&flipped, 42, 4096), Found::Damage, "bit {bit}");
         }
     }
 
     #[test]
     fn headers_do_not_cross_sectors() {
-        assert_eq!(place(4096 + 472), 4096 + 472);
-        assert_eq!(place(4096 + 480), 4096 + 512);
-        assert_eq!(place(4096), 4096);
+        assert_eq!(header_offset(4096 + 472), 4096 + 472);
+        assert_eq!(header_offset(4096 + 480), 4096 + 512);
+        assert_eq!(header_offset(4096), 4096);
     }
 }

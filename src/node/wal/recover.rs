@@ -98,8 +98,9 @@ pub(super) fn recover(
         let (file, header) = segment::load_into(dir, *seq, &mut data)?;
         // A spare segment has zeros in place of its state record. A segment with a corrupt state
         // record counts as used, so that the replay below reports the corruption.
-        let is_used = record::head(&data[FIRST_RECORD as usize..], header.salt, FIRST_RECORD)
-            != Found::Nothing;
+        let is_used =
+            record::decode_head(&data[FIRST_RECORD as usize..], header.salt, FIRST_RECORD)
+                != Found::Nothing;
         if is_used || has_head_after(&data, &header, FIRST_RECORD, |_| true) || *seq == seqs[0] {
             active = Some((file, header));
             break;
@@ -264,7 +265,7 @@ pub(super) fn has_head_after(
                 if at < from {
                     continue;
                 }
-                if let Found::Head(h) = record::head(&data[at as usize..], header.salt, at)
+                if let Found::Head(h) = record::decode_head(&data[at as usize..], header.salt, at)
                     && pred(&h)
                 {
                     return true;
@@ -310,7 +311,7 @@ impl Replay {
         let mut pos = FIRST_RECORD;
 
         loop {
-            let at = record::place(pos);
+            let at = record::header_offset(pos);
             if !record::is_zero(&data[pos as usize..(at as usize).min(data.len())]) {
                 return Err(Error::damage(
                     path,
@@ -326,7 +327,7 @@ impl Replay {
                 });
             }
 
-            let head = match record::head(&data[pos as usize..], header.salt, pos) {
+            let head = match record::decode_head(&data[pos as usize..], header.salt, pos) {
                 Found::Nothing => return Ok(RecordsEnd { pos, torn: false }),
                 Found::Damage => {
                     return Err(Error::damage(
@@ -347,9 +348,9 @@ impl Replay {
                 ));
             }
 
-            let end = pos + record::total(head.len);
+            let end = pos + record::stored_len(head.len);
             let stored = &data[(pos + HEAD) as usize..end as usize];
-            if !record::is_whole(&head, stored) {
+            if !record::has_valid_checksum(&head, stored) {
                 if record::is_torn(pos, stored) {
                     return Ok(RecordsEnd { pos, torn: true });
                 }

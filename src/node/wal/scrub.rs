@@ -120,22 +120,22 @@ fn intact_len(file: File, path: &Path, seq: u32) -> io::Result<Option<u64>> {
     };
 
     let mut end = FIRST_RECORD;
-    while record::place(end) + HEAD <= header.len {
-        let offset = record::place(end);
+    while record::header_offset(end) + HEAD <= header.len {
+        let offset = record::header_offset(end);
         bytes.resize((offset + HEAD - end) as usize, 0);
         reader.read_exact(&mut bytes)?;
         let (padding, head) = bytes.split_at((offset - end) as usize);
-        let head = match record::head(head, header.salt, offset) {
+        let head = match record::decode_head(head, header.salt, offset) {
             _ if !record::is_zero(padding) => return Ok(None),
             Found::Nothing => break,
             Found::Head(head) if head.len < header.len => head,
             _ => return Ok(None),
         };
 
-        end = offset + record::total(head.len);
+        end = offset + record::stored_len(head.len);
         bytes.resize((end - offset - HEAD) as usize, 0);
         reader.read_exact(&mut bytes)?;
-        if !record::is_whole(&head, &bytes) {
+        if !record::has_valid_checksum(&head, &bytes) {
             return Ok(None);
         }
     }

@@ -19,7 +19,7 @@ use super::{Shared, recover};
 /// The delay before a failed creation or deletion is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often free space is checked. It is also checked after each new segment, and by the writer
-/// (`limits::LOG_LOOK_LEN`).
+/// (`limits::LOG_SPACE_CHECK_LEN`).
 pub(super) const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the writer waits for a segment on a full disk before it gives up.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);

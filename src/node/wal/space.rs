@@ -62,7 +62,7 @@ fn with_margin(mark: u64) -> u64 {
     mark + mark / 4
 }
 
-/// See [`super::Log::spare`].
+/// See [`super::Log::spare_bytes`].
 pub(super) fn spare(shared: &Shared) -> u64 {
     let free = shared.counters.free.load(Ordering::Relaxed);
     free.saturating_sub(SpaceFloors::of(&shared.options).reclaim)

@@ -235,14 +235,15 @@ impl Writer {
     fn has_room_for(&self, body: &[u8]) -> bool {
         let mut pos = self.pos;
         if pos == FIRST_RECORD {
-            pos += record::total(self.state.encode().len() as u32);
+            pos += record::stored_len(self.state.encode().len() as u32);
         }
-        let end = u64::from(record::place(pos)) + u64::from(record::total(body.len() as u32));
+        let end = u64::from(record::header_offset(pos))
+            + u64::from(record::stored_len(body.len() as u32));
         end <= u64::from(self.header.len)
     }
 
     fn encode(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> u32 {
-        let at = record::place(self.pos);
+        let at = record::header_offset(self.pos);
         if self.buf.is_empty() {
             self.buf_offset = at;
         } else {
@@ -295,7 +296,7 @@ impl Writer {
         // Check the free space here too: the store will soon write about as many bytes as the log
         // did, and the segment manager may be too busy to check in time.
         self.unchecked_bytes += len;
-        if self.unchecked_bytes >= limits::LOG_LOOK_LEN {
+        if self.unchecked_bytes >= limits::LOG_SPACE_CHECK_LEN {
             self.unchecked_bytes = 0;
             space::check(&self.shared);
         }

@@ -81,7 +81,7 @@ pub fn roots(path: &Path) -> Result<RootCertStore, Error> {
 
 /// The earliest expiry among a PEM file's certificates, in Unix seconds. `None` if the file cannot
 /// be read.
-pub fn ends(path: &Path) -> Option<i64> {
+pub fn earliest_expiry(path: &Path) -> Option<i64> {
     let chain = certificates(path).ok()?;
     chain.iter().filter_map(validity).map(|(_, end)| end).min()
 }
@@ -279,7 +279,7 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "one").unwrap();
-        let end = ends(&authority.cert_path()).unwrap();
+        let end = earliest_expiry(&authority.cert_path()).unwrap();
         let found = [15, 13].map(|left| overdue(&authority.cert_path(), end - left * DAY));
         assert_eq!(found, [None, Some(end)]);
     }

@@ -65,7 +65,7 @@ impl Key {
     }
 
     /// Generates a random key, in the format of a key file.
-    pub fn make() -> String {
+    pub(crate) fn generate() -> String {
         hex::encode(rand::random::<[u8; 32]>())
     }
 
@@ -144,7 +144,7 @@ impl Key {
     ///
     /// # Errors
     /// Fails if the header is invalid or not signed with this key, or the connection closes.
-    pub async fn take(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+    pub(crate) async fn read_header(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
         let mut head = [0; 16];
         loop {
             let peeked = tcp.peek(&mut head).await?;
@@ -283,7 +283,7 @@ mod tests {
             client.write_all(&header).await.unwrap();
             client.write_all(b"\x16\x03\x01hello").await.unwrap();
             let (mut tcp, _) = listener.accept().await.unwrap();
-            assert_eq!(key.take(&mut tcp).await.unwrap(), expected);
+            assert_eq!(key.read_header(&mut tcp).await.unwrap(), expected);
             let mut rest = [0; 8];
             tcp.read_exact(&mut rest).await.unwrap();
             assert_eq!(&rest, b"\x16\x03\x01hello");
@@ -295,6 +295,6 @@ mod tests {
         forged[14..16].copy_from_slice(&12u16.to_be_bytes());
         client.write_all(&forged).await.unwrap();
         let (mut tcp, _) = listener.accept().await.unwrap();
-        assert!(key.take(&mut tcp).await.is_err());
+        assert!(key.read_header(&mut tcp).await.is_err());
     }
 }

@@ -57,7 +57,7 @@ pub struct ClockAnchor {
 
 impl ClockAnchor {
     /// Creates an anchor from a trusted time.
-    pub fn told(time_ms: u64, boot_us: u64) -> ClockAnchor {
+    pub(crate) fn trusted(time_ms: u64, boot_us: u64) -> ClockAnchor {
         ClockAnchor::at(time_ms.saturating_mul(1000), boot_us)
     }
 
@@ -69,7 +69,7 @@ impl ClockAnchor {
     }
 
     /// Whether the estimate is recent enough for a new leader to continue from it.
-    pub fn known(&self, boot_us: u64) -> bool {
+    pub(crate) fn is_recent(&self, boot_us: u64) -> bool {
         self.is_set() && self.error_at(boot_us) <= KNOWN_ERROR_MAX_US
     }
 

@@ -139,7 +139,7 @@ fn without_an_estimate_the_earlier_of_two_clocks_counts() {
     node.apply(&open);
     assert_eq!(node.cluster_ms(), START_MS);
 
-    assert_eq!(middle(vec![3_607, 8, 7]), 8);
+    assert_eq!(lower_median(vec![3_607, 8, 7]), 8);
 }
 
 #[test]

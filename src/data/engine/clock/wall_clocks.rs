@@ -73,13 +73,13 @@ impl WallClocks {
 
     /// The best guess at the time, whether or not the clocks agree.
     pub(super) fn median_us(&self, boot_us: u64) -> u64 {
-        middle(self.readings.iter().map(|r| r.at(boot_us)).collect())
+        lower_median(self.readings.iter().map(|r| r.at(boot_us)).collect())
     }
 }
 
 /// Returns the lower median of several nodes' wall clocks, so that one fast clock cannot expire
 /// keys early.
-pub fn middle(mut wall_times: Vec<u64>) -> u64 {
+pub fn lower_median(mut wall_times: Vec<u64>) -> u64 {
     wall_times.sort_unstable();
     let at = wall_times.len().saturating_sub(1) / 2;
     wall_times.get(at).copied().unwrap_or(0)

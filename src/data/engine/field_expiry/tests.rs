@@ -59,7 +59,7 @@ impl Pair {
         let stream = pair.stream.clone();
         let mut state = pair.primary.lock();
         state.record.on = true;
-        state.set_sink(Box::new(move |events| {
+        state.set_event_sink(Box::new(move |events| {
             for event in events {
                 if let Event::Propagate(unit) = event {
                     let line = |words: &[Bytes]| String::from_utf8(words.join(&b' ')).unwrap();
@@ -80,7 +80,7 @@ impl Pair {
     }
 
     fn commit(&self) {
-        self.primary.lock().want_mark();
+        self.primary.lock().force_proposal();
         let proposal = self.primary.lock().take_proposal().expect("a batch");
         proposal.payloads.iter().for_each(|part| self.apply(part));
     }
@@ -111,7 +111,7 @@ fn run(engine: &Engine, line: &str) -> (String, u64) {
     if let Some(mark) = mark {
         state.record_done(&mark, spec, &args, 0, out.as_slice());
     }
-    state.end_unit(true);
+    state.propagate_recorded(true);
     let (reply, _) = parse_value(out.as_slice()).unwrap().expect("a reply");
     (render(&reply), wait)
 }

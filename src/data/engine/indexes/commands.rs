@@ -106,8 +106,8 @@ pub fn execute(
     // A key that the reply treats as expired must not return under the next primary's clock. The
     // commit of a batch with the current time ensures that.
     let mut wait = request.ctx.wait;
-    if request.observed_expiry && state.leading_role() {
-        wait = state.want_mark();
+    if request.observed_expiry && state.is_primary() {
+        wait = state.force_proposal();
     }
 
     state.indexes.by_slot = by_slot;

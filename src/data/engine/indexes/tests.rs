@@ -78,7 +78,7 @@ impl Service {
     }
 
     fn commit(&mut self) {
-        self.primary.lock().want_mark();
+        self.primary.lock().force_proposal();
         let proposal = self.primary.lock().take_proposal().expect("a batch");
         proposal.payloads.iter().for_each(|part| self.apply(part));
     }
@@ -239,7 +239,7 @@ fn the_commands_are_refused_until_every_node_is_upgraded() {
         let reply = service.run(line);
         assert!(reply.contains("needs a newer cluster version"), "{reply}");
     }
-    assert_eq!(service.primary.lock().unsettled(), None);
+    assert_eq!(service.primary.lock().last_uncommitted_batch(), None);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_standby_knows_that_a_short_entry_has_much_to_index() {
 
     for (line, is_indexed) in [("rename a b", false), ("rename b doc:1", true)] {
         service.run(line);
-        service.primary.lock().want_mark();
+        service.primary.lock().force_proposal();
         let entry = service
             .primary
             .lock()
@@ -261,7 +261,7 @@ fn a_standby_knows_that_a_short_entry_has_much_to_index() {
             .remove(0);
 
         let mut standby = service.standby.lock();
-        assert_eq!(standby.is_much(100_000, &entry), is_indexed);
+        assert_eq!(standby.is_expensive(100_000, &entry), is_indexed);
         let index = standby.applied.0 + 1;
         standby.apply(index, service.term, &entry).unwrap();
         assert_eq!(status(&standby).documents, u64::from(is_indexed));

@@ -48,7 +48,7 @@ impl EngineState {
     ///
     /// Events without mutations need no log entry. They are delivered after the last batch in
     /// flight or, if there is none, when the lock is released and the lease is valid.
-    pub fn settle_events(&mut self) -> u64 {
+    pub(crate) fn schedule_events(&mut self) -> u64 {
         self.flush_invalidations(self.pending.mutations.is_empty());
         if self.pending.events.is_empty() {
             return 0;

@@ -1,7 +1,7 @@
 //! Decides when the pending batch is proposed, and encodes it for the log.
 //!
 //! Invariant: a batch is never delayed indefinitely. While it waits for more writes,
-//! [`EngineState::gathers`] returns a timeout for the proposer task.
+//! [`EngineState::proposal_delay`] returns a timeout for the proposer task.
 
 use std::time::Duration;
 
@@ -18,21 +18,21 @@ use crate::pipeline::BatchSize;
 
 impl EngineState {
     /// The number of mutations in the pending batch.
-    pub fn turn_count(&self) -> u64 {
+    pub(crate) fn pending_changes(&self) -> u64 {
         self.pending.count
     }
 
     /// The size of the pending batch in bytes, including its rows, its undo records with the old
     /// values, and messages that may be waiting for a commit.
-    pub fn turn_len(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.pending.bytes() + retained_bytes(&self.pending.effects) + self.published
     }
 
     /// Whether the pending batch has exceeded its size limit, and so must be proposed before more
     /// commands execute.
     #[inline]
-    pub fn is_turn_full(&self) -> bool {
-        self.turn_len() > memory::turn_len_max()
+    pub(crate) fn is_batch_full(&self) -> bool {
+        self.pending_bytes() > memory::pending_bytes_max()
     }
 
     pub(crate) fn wants_proposal(&self) -> bool {
@@ -56,7 +56,7 @@ impl EngineState {
         self.async_writes.may_defer(self.pending.batch)
             && !self.waiters.contains_key(&self.pending.batch)
             && self.pending.events.is_empty()
-            && self.turn_len() < DEFERRED_BYTES_MAX
+            && self.pending_bytes() < DEFERRED_BYTES_MAX
     }
 
     fn has_room_in_flight(&self) -> bool {
@@ -91,20 +91,21 @@ impl EngineState {
     }
 
     /// Enables group commit, which pays off only when the log is replicated.
-    pub fn gather(&mut self, on: bool) {
+    pub(crate) fn set_group_commit(&mut self, on: bool) {
         self.group_commit.set_enabled(on);
     }
 
     /// How long the pending batch may wait for more writes, or `None` if it is not held back.
-    pub fn gathers(&self) -> Option<Duration> {
+    pub(crate) fn proposal_delay(&self) -> Option<Duration> {
         if self.is_deferred() {
             return Some(self.async_writes.deferral_left(self.boottime_us()));
         }
         self.group_commit.hold_time(self.pending.count)
     }
 
-    /// Stops holding back the pending batch, after the time from [`Self::gathers`] has passed.
-    pub fn gather_no_more(&mut self) {
+    /// Stops holding back the pending batch, after the time from [`Self::proposal_delay`] has
+    /// passed.
+    pub(crate) fn end_proposal_delay(&mut self) {
         self.end_deferral();
         self.group_commit
             .finish_hold(self.time.boottime_us(), self.pending.count);

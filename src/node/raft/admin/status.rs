@@ -8,6 +8,7 @@ use openraft::rt::WatchReceiver as _;
 
 use pontoon_common::disk_space::Space;
 use pontoon_engine::Role;
+use pontoon_engine::ext::EngineExt;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
 use pontoon_proto::{Member as MemberInfo, StatusReply};
@@ -20,18 +21,22 @@ use crate::types::NodeId;
 impl Service {
     pub(super) async fn current_status(&self) -> StatusReply {
         let group = &self.0;
-        let current = group.engine.locked_soon().await.map(|core| EngineStatus {
-            role: core.role,
-            epoch: core.sequence.epoch,
-            keys: core.ks.len() as u64,
-            bytes: core.ks.bytes() + pontoon_engine::indexes::status(&core).bytes,
-            expired_before: core.expired_before,
-            refuses_at: match core.settings.eviction.policy {
-                Policy::NoEviction => core.settings.maxmemory,
-                _ => 0,
-            },
-            vocabulary: core.ks.system.vocabulary(),
-        });
+        let current = group
+            .engine
+            .lock_with_timeout()
+            .await
+            .map(|core| EngineStatus {
+                role: core.role,
+                epoch: core.sequence.epoch,
+                keys: core.ks.len() as u64,
+                bytes: core.ks.bytes() + pontoon_engine::indexes::status(&core).bytes,
+                expired_before: core.expired_before,
+                refuses_at: match core.settings.eviction.policy {
+                    Policy::NoEviction => core.settings.maxmemory,
+                    _ => 0,
+                },
+                vocabulary: core.ks.system.vocabulary(),
+            });
 
         // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.
         let metrics = group.raft.metrics().borrow_watched().clone();
@@ -99,7 +104,9 @@ impl Service {
             });
         let state = match &metrics.running_state {
             Ok(()) if loading => "loading".to_string(),
-            Ok(()) if group.gate.is_shut() => "empty log: waits to be admitted".to_string(),
+            Ok(()) if group.gate.awaits_admission() => {
+                "empty log: waits to be admitted".to_string()
+            }
             Ok(()) if group.log.space() == Space::Full => "disk full".to_string(),
             Ok(()) if group.log.space() == Space::Low => "disk low".to_string(),
             Ok(()) if group.is_witness() && group.log_over_cap() => {
@@ -149,7 +156,7 @@ impl Service {
             log_at_cap: group.is_witness() && group.log_over_cap(),
             segment_due: group
                 .archive
-                .lacks(stats.complete, stats.purged.map_or(0, |id| id.index)),
+                .is_behind(stats.complete, stats.purged.map_or(0, |id| id.index)),
             state,
         }
     }

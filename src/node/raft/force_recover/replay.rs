@@ -17,7 +17,7 @@ use futures_util::stream;
 use openraft::storage::RaftStateMachine;
 
 use pontoon_engine::command::Settings;
-use pontoon_engine::{Engine, unparks};
+use pontoon_engine::{Engine, thread_waker};
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace};
@@ -92,7 +92,7 @@ pub(super) fn replay(
 /// Runs a future without a runtime. Applying an entry waits only for room in the store's queue.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
-    let waker = unparks();
+    let waker = thread_waker();
     loop {
         match future.as_mut().poll(&mut task::Context::from_waker(&waker)) {
             Poll::Ready(done) => return done,

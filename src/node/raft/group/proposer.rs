@@ -14,6 +14,8 @@ use tokio::sync::Semaphore;
 
 use pontoon_common::{background, fault_injection};
 use pontoon_engine::Proposal;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_store::ext::StoreExt;
 
 use super::Group;
 use crate::limits::{ENTRY_LEN_MAX, PARTS_IN_FLIGHT_MAX};
@@ -42,8 +44,8 @@ impl Group {
             self.engine.propose.notified().await;
 
             while self.engine.proposable() && self.is_alone() == among_clients {
-                if self.store.over_limit() {
-                    self.store.room().await;
+                if self.store.is_backlog_full() {
+                    self.store.wait_for_room().await;
                 }
                 self.wait_for_majority().await;
                 if among_clients {
@@ -81,9 +83,9 @@ impl Group {
     /// more writes.
     async fn take_batch(&self) -> (Option<Proposal>, Option<Duration>) {
         let mut core = self.engine.locked().await;
-        let changes = core.turn_count();
+        let changes = core.pending_changes();
         // Heartbeats must continue while a large batch is encoded.
-        let proposal = if core.turn_len() > ENTRY_LEN_MAX {
+        let proposal = if core.pending_bytes() > ENTRY_LEN_MAX {
             background::in_place(|| core.take_proposal())
         } else {
             core.take_proposal()
@@ -92,13 +94,13 @@ impl Group {
         if proposal.is_some() {
             self.factory.follower_delay().count_batch(changes);
         }
-        (proposal, core.gathers())
+        (proposal, core.proposal_delay())
     }
 
     async fn wait_for_writes(&self, wait: Duration) {
         tokio::select! {
             () = self.engine.propose.notified() => {}
-            () = tokio::time::sleep(wait) => self.engine.locked().await.gather_no_more(),
+            () = tokio::time::sleep(wait) => self.engine.locked().await.end_proposal_delay(),
         }
     }
 
@@ -152,7 +154,7 @@ impl Group {
     async fn close_rejected_epoch(&self, era: u64) {
         if self.engine.era() == era {
             tracing::warn!("Raft rejected a batch; closing the epoch");
-            self.engine.end_script();
+            self.engine.abort_script();
             self.engine.end_epoch_of(era).await;
         }
         // Request a new epoch even if the engine had already closed the rejected one.
@@ -164,14 +166,14 @@ impl Group {
     /// meanwhile, which would disconnect every waiting client.
     async fn wait_for_majority(&self) {
         let deadline = Instant::now() + self.options.election_timeout_max;
-        while self.lease.late() && self.engine.leading() && Instant::now() < deadline {
+        while self.lease.awaits_renewal() && self.engine.leading() && Instant::now() < deadline {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;
         }
 
         // A follower's reply renews the lease slightly before Raft processes the reply. Wait for
         // Raft too, because it rejects entries until then.
         let recently = self.options.election_timeout_min;
-        if !self.lease.is_own() && !self.has_quorum_ack(recently) {
+        if !self.lease.is_sole_voter() && !self.has_quorum_ack(recently) {
             let recent = InstantOf::<Config>::now() - recently;
             let timeout = deadline.saturating_duration_since(Instant::now());
             let wait = self.raft.wait(Some(timeout));
@@ -184,7 +186,7 @@ impl Group {
     async fn yield_to_ready_requests(&self) {
         let mut before = 0;
         for _ in 0..READY_TURNS_MAX {
-            let count = self.engine.locked().await.turn_count();
+            let count = self.engine.locked().await.pending_changes();
             if count == before || count >= READY_CHANGES_MAX {
                 return;
             }

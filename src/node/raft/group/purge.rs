@@ -10,6 +10,8 @@ use openraft::rt::WatchReceiver as _;
 use pontoon_common::background;
 use pontoon_common::disk_space::Space;
 use pontoon_store::Store;
+use pontoon_store::ext::StoreExt;
+use pontoon_wal::ext::LogExt;
 
 use super::{Group, PURGE_INTERVAL};
 use crate::log_claims::LogClaims;
@@ -33,13 +35,13 @@ impl Group {
 
             // A compaction's benefit and cost are estimated from the data set, which must be
             // loaded.
-            if self.store.lacks_room()
+            if self.store.lacks_compaction_space()
                 && !self.engine.loading()
                 && compaction.as_ref().is_none_or(|task| task.is_finished())
             {
                 let free = match self.log.space() {
                     Space::Ok => self.log.free_above_mark(),
-                    _ => self.log.spare(),
+                    _ => self.log.spare_bytes(),
                 };
                 let data_bytes = self.engine.locked().await.ks.bytes();
                 let reclaim = reclaim_store_space(self.store.clone(), data_bytes, free);
@@ -67,7 +69,7 @@ impl Group {
         let bounds = RetentionBounds {
             durable: self.store.durable().map_or(0, |p| p.index),
             matched: self.unclaimed_upto(&metrics, claims).await,
-            archived: self.archive.upto(purged),
+            archived: self.archive.purge_limit(purged),
             purged,
             bytes: self.log.stats().bytes,
             keep: self.options.log_keep_bytes,

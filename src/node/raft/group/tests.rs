@@ -14,6 +14,7 @@ mod flush;
 use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
@@ -162,19 +163,19 @@ fn an_empty_node_joins_once_admitted_and_stays_admitted_after_a_restart() {
     let members = || BTreeMap::from([(1, member(1)), (2, member(2))]);
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
-        let left = tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.enter(members(), true, false));
-        assert!(left.await.is_err() && group.gate.is_shut());
+        let left = tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.join(members(), true, false));
+        assert!(left.await.is_err() && group.gate.awaits_admission());
 
         group.admitted.notify_one();
-        group.enter(members(), true, false).await.unwrap();
-        assert!(!group.gate.is_shut() && group.is_blank());
+        group.join(members(), true, false).await.unwrap();
+        assert!(!group.gate.awaits_admission() && group.is_blank());
         group.stop().await;
     });
 
     runtime().block_on(async {
         let started_at = Instant::now();
         let group = start_among(dir.path(), "one", &[]).await;
-        assert!(!group.gate.is_shut());
+        assert!(!group.gate.awaits_admission());
         // The node may have granted a lease to a leader whose first entry never arrived.
         let left = group.gate.remaining();
         let started_quickly = started_at.elapsed() < ELECTION_TIMEOUT_MAX;
@@ -191,20 +192,20 @@ fn a_single_node_listens_for_former_peers_before_it_bootstraps() {
         let group = start_among(dir.path(), "one", &[]).await;
         group.gate.note_remembered_by(2);
         let reason = group
-            .enter(alone(), true, false)
+            .join(alone(), true, false)
             .await
             .unwrap_err()
             .to_string();
         assert!(reason.contains("node 2 knows it as a member"), "{reason}");
         assert!(reason.contains("pontoon admin replace --old 1"), "{reason}");
-        assert!(group.gate.is_shut() && group.log.last().is_none());
+        assert!(group.gate.awaits_admission() && group.log.last().is_none());
         group.stop().await;
     });
 
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
-        group.enter(alone(), true, false).await.unwrap();
+        group.join(alone(), true, false).await.unwrap();
         // Any other member would have requested a vote by now: even a restarted former leader
         // campaigns after three timeouts.
         assert!(group.started.elapsed() >= ELECTION_TIMEOUT_MAX * 4);
@@ -215,7 +216,7 @@ fn a_single_node_listens_for_former_peers_before_it_bootstraps() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
-        let entered = group.enter(alone(), true, true);
+        let entered = group.join(alone(), true, true);
         let entered = tokio::time::timeout(ELECTION_TIMEOUT_MAX * 2, entered).await;
         entered.expect("it is known to be new").unwrap();
         group.stop().await;
@@ -376,7 +377,10 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             value: b"allkeys-lfu",
         };
         group.engine.lock().ctx(0).apply(policy).unwrap();
-        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || {
+            group.engine.lock().last_uncommitted_batch().is_none()
+        })
+        .await;
         group.store.flush().await.unwrap();
         group.stop().await;
     });
@@ -560,7 +564,7 @@ fn a_node_that_is_elected_before_it_has_loaded_a_snapshot_serves_once_it_has() {
         held.await.unwrap();
 
         group.raft.trigger().elect(false).await.unwrap();
-        wait_until("the election", || group.leads()).await;
+        wait_until("the election", || group.is_leader()).await;
         // Give the `follow_raft_role` task time to react. There is no signal to wait for.
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert_eq!(group.engine.lock().role, Role::Loading);
@@ -608,7 +612,7 @@ fn the_engine_lock_never_blocks_the_raft_thread() {
         let operator = admin::Service(group.clone());
         tokio::spawn(async move { operator.status(Request::new(Empty {})).await });
         let settling = group.clone();
-        tokio::spawn(async move { settling.settle().await });
+        tokio::spawn(async move { settling.wait_for_commits().await });
 
         // Run for longer than one round of the purge task.
         let deadline = Instant::now() + PURGE_INTERVAL * 3 / 2;
@@ -716,7 +720,7 @@ fn raft_stops_with_a_reason_if_an_entry_cannot_be_applied() {
     let runtime = runtime();
     runtime.block_on(async {
         let group = start(dir.path(), "one").await;
-        let ended = group.ended();
+        let ended = group.wait_for_stop();
         tokio::pin!(ended);
         let early = tokio::time::timeout(Duration::from_millis(100), &mut ended).await;
         assert!(early.is_err(), "Raft stopped early: {early:?}");
@@ -790,7 +794,10 @@ fn a_survivor_continues_from_its_store_if_that_is_ahead_of_its_log() {
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         set(&group, "k", "v");
-        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || {
+            group.engine.lock().last_uncommitted_batch().is_none()
+        })
+        .await;
         group.stop().await;
     });
 
@@ -862,7 +869,10 @@ fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
         .await;
 
         set_version(&group, b"9 2.0.0");
-        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || {
+            group.engine.lock().last_uncommitted_batch().is_none()
+        })
+        .await;
         group.store.flush().await.unwrap();
         group.stop().await;
     });

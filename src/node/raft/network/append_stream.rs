@@ -312,7 +312,7 @@ impl Session {
 
         // Take the timestamp after the wait, so that time spent in the queue does not shorten the
         // lease.
-        let stamp = self.shared.lease.stamp();
+        let stamp = self.shared.lease.send_time();
         let term = request.vote.leader_id.term;
         self.sent.lock().push_back(InFlight {
             term,
@@ -336,7 +336,7 @@ impl Session {
                 self.shared
                     .peers
                     .load()
-                    .note_answer(sent.at, Instant::now());
+                    .record_reply(sent.at, Instant::now());
             }
             let lease = &self.shared.lease;
             lease.acknowledged(self.target, sent.term, sent.stamp, promise_ms);

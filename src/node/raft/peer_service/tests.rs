@@ -559,7 +559,7 @@ async fn votes_are_answered_and_a_grant_revokes_the_lease() {
     fixture.lease.begin(2, &group());
     fixture
         .lease
-        .acknowledged(1, 2, fixture.lease.stamp(), 50_000);
+        .acknowledged(1, 2, fixture.lease.send_time(), 50_000);
     assert!(fixture.lease.valid(), "node 2 leads");
 
     let vote_request = VoteRequest::new(Vote::new(3, 1), Some(id(9)));
@@ -598,7 +598,7 @@ async fn a_message_of_a_newer_leader_ends_the_lease() {
         fixture.lease.begin(term, &group());
         fixture
             .lease
-            .acknowledged(1, term, fixture.lease.stamp(), 50_000);
+            .acknowledged(1, term, fixture.lease.send_time(), 50_000);
         assert!(fixture.lease.valid());
 
         let mut append = request(1, &[1]);
@@ -618,7 +618,7 @@ async fn a_message_of_a_newer_leader_ends_the_lease() {
 
 #[tokio::test]
 async fn a_node_that_is_not_admitted_takes_neither_votes_nor_entries() {
-    let gate = VoteGate::shut(Clock::system());
+    let gate = VoteGate::unadmitted(Clock::system());
     let fixture = Fixture::start_gated(|_| gate.clone()).await;
     fixture.raft.0.lock().grant = true;
     let (mut client, _) = fixture.client().await;
@@ -644,7 +644,7 @@ async fn a_node_that_is_not_admitted_takes_neither_votes_nor_entries() {
     assert!(!taken, "an entry was taken");
     drop(streamed);
 
-    gate.open_now();
+    gate.admit();
     assert!(
         client
             .vote(vote_request, option())
@@ -657,7 +657,7 @@ async fn a_node_that_is_not_admitted_takes_neither_votes_nor_entries() {
 
 #[tokio::test]
 async fn votes_and_heartbeats_reveal_a_lost_log_but_not_a_new_one() {
-    let gate = VoteGate::shut(Clock::system());
+    let gate = VoteGate::unadmitted(Clock::system());
     let fixture = Fixture::start_gated(|_| gate.clone()).await;
     let (mut factory, lease) = fixture.factory();
     let mut client = factory.new_heartbeat_client(2, &fixture.member()).await;

@@ -57,8 +57,8 @@ impl VoteGate {
         }
     }
 
-    /// Creates a gate that refuses votes and entries until [`VoteGate::open_now`] is called.
-    pub fn shut(clock: Clock) -> Self {
+    /// Creates a gate that refuses votes and entries until [`VoteGate::admit`] is called.
+    pub(crate) fn unadmitted(clock: Clock) -> Self {
         Self {
             clock,
             opens_at: Arc::new(u64::MAX.into()),
@@ -73,8 +73,8 @@ impl VoteGate {
         Duration::from_millis(opens_at.saturating_sub(self.clock.boottime_ms()))
     }
 
-    /// Whether the node refuses votes and entries until [`VoteGate::open_now`] admits it.
-    pub fn is_shut(&self) -> bool {
+    /// Whether the node refuses votes and entries until [`VoteGate::admit`] admits it.
+    pub(crate) fn awaits_admission(&self) -> bool {
         self.opens_at.load(Ordering::Relaxed) == u64::MAX
     }
 
@@ -91,7 +91,7 @@ impl VoteGate {
 
     /// Lets the node vote and accept entries from now on. The caller must know that no leader's
     /// lease depends on this node.
-    pub fn open_now(&self) {
+    pub(crate) fn admit(&self) {
         self.opens_at.store(0, Ordering::Relaxed);
         self.opened.notify_waiters();
     }
@@ -100,7 +100,7 @@ impl VoteGate {
     pub async fn opened(&self) {
         loop {
             let opened = self.opened.notified();
-            if !self.is_shut() {
+            if !self.awaits_admission() {
                 break;
             }
             opened.await;
@@ -109,7 +109,7 @@ impl VoteGate {
     }
 
     pub(super) fn check_admitted(&self) -> Result<(), Status> {
-        if self.is_shut() {
+        if self.awaits_admission() {
             Err(Status::unavailable(
                 "this node has an empty log and has not been admitted yet",
             ))

@@ -14,7 +14,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::client_filter::{Filter, Purpose};
-use crate::clients::{About, Client};
+use crate::clients::{Client, ClientInfo};
 use crate::dispatch::{Exec, Handler};
 use crate::durability::Choice;
 use crate::limits::CLIENT_NAME_LEN_MAX;
@@ -55,7 +55,7 @@ pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
 }
 
 /// Formats the `flags` field of a client's line in CLIENT LIST.
-pub(super) fn flags(client: &Client, about: &About) -> String {
+pub(super) fn flags(client: &Client, about: &ClientInfo) -> String {
     let mut flags = String::new();
     for (is_set, flag) in [
         (about.monitor, 'O'),
@@ -144,13 +144,13 @@ fn id(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
 }
 
 fn info(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    exec.session.show();
+    exec.session.publish_info();
     out.verbatim(*b"txt", line(&exec.session.client).as_bytes());
     Ok(())
 }
 
 fn list(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    exec.session.show();
+    exec.session.publish_info();
     let clients = Filter::parse(exec, args, Purpose::List)?.select(exec);
     let text: String = clients.iter().map(|c| line(c)).collect();
     out.verbatim(*b"txt", text.as_bytes());
@@ -229,7 +229,7 @@ fn reply(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 }
 
 fn kill(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    exec.session.show();
+    exec.session.publish_info();
     let old_form = args.len() == 3;
     let filter = if old_form {
         Filter::address(args[2])
@@ -244,7 +244,7 @@ fn kill(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
             // Close only after this command's reply has been sent.
             exec.session.closing = true;
         } else {
-            exec.server.clients.end(&client);
+            exec.server.clients.disconnect(&client);
         }
     }
 

@@ -14,7 +14,7 @@ use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
 use pontoon_resp::number::parse_i64;
 
 use super::client::flags;
-use crate::clients::{About, Client};
+use crate::clients::{Client, ClientInfo};
 use crate::dispatch::Exec;
 
 /// The client flag letters that the FLAGS filter accepts. Pontoon never sets some of them.
@@ -57,7 +57,7 @@ impl Kind {
         })
     }
 
-    fn of(about: &About) -> Kind {
+    fn of(about: &ClientInfo) -> Kind {
         // A monitor is a normal client here, as in Redis.
         if about.source {
             Kind::Master
@@ -158,7 +158,7 @@ impl<'a> Condition<'a> {
         }))
     }
 
-    fn matches(&self, client: &Client, about: &About) -> bool {
+    fn matches(&self, client: &Client, about: &ClientInfo) -> bool {
         // A client without a name matches nothing, not even the empty string.
         let named = |name: &str, wanted: &[u8]| !name.is_empty() && name.as_bytes() == wanted;
         let age_ms = || client.since.elapsed().as_millis() as u64;

@@ -56,7 +56,7 @@ fn login(
     // alone.
     let early = exec.core.role == Role::Loading && exec.core.users.version() == 0;
     if let Some(user) = exec.core.users.login(user, password) {
-        exec.server.note_early(&exec.session.client, early);
+        exec.server.set_early_login(&exec.session.client, early);
         exec.session.log_in(&user.name);
         return Ok(());
     }
@@ -69,7 +69,7 @@ fn login(
     }
 
     let user = Bytes::copy_from_slice(&user[..user.len().min(ACL_LOG_OBJECT_LEN_MAX)]);
-    authorize::note(
+    authorize::log_denial(
         exec.server,
         exec.core,
         exec.session,
@@ -254,7 +254,7 @@ fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     exec.session.reset(&exec.server.hub);
 
     exec.core.refresh_users();
-    exec.session.speak_for(Bytes::from_static(b"default"));
+    exec.session.set_user(Bytes::from_static(b"default"));
     exec.session.authenticated = exec.core.users.open();
 
     out.set_proto(Proto::Resp2);

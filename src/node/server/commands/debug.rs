@@ -136,7 +136,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             out.ok();
         }
         ("error", 3) => {
-            exec.server.stats.error(args[2]);
+            exec.server.stats.count_error(args[2]);
             out.error_bytes(args[2]);
         }
         ("log", 3) => {
@@ -158,7 +158,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         }
         ("replybuffer", 4) if is(args[2], "peak-reset-time") || is(args[2], "resizing") => out.ok(),
         ("client-eviction", 2) => {
-            let limit = crate::client_eviction::bound(&exec.core.settings);
+            let limit = crate::client_eviction::memory_limit(&exec.core.settings);
             let limit = limit.ok_or(CommandError::new("ERR maxmemory-clients is disabled."))?;
             let clients = exec.server.clients.list();
             let held: usize = clients.iter().map(|client| client.memory()).sum();

@@ -12,6 +12,7 @@ use pontoon_common::memory;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb;
 use pontoon_keyspace::system::Table;
@@ -50,7 +51,7 @@ fn with_vm<R>(exec: &mut Exec<'_>, f: impl FnOnce(&mut CachedVm) -> R) -> Result
     exec.wait = exec.wait.max(exec.core.gate.system());
     exec.server
         .scripts
-        .machine(&exec.server.engine.kill, &exec.core.ks.system, f)
+        .with_vm(&exec.server.engine.kill, &exec.core.ks.system, f)
 }
 
 fn fcall(
@@ -59,7 +60,7 @@ fn fcall(
     out: &mut ReplyBuffer,
     read_only: bool,
 ) -> Result<(), CommandError> {
-    caller::announce(exec, args);
+    caller::feed_monitors(exec, args);
     let found = with_vm(exec, |vm| vm.function(args[1]).cloned())?;
     let Registered {
         name,
@@ -332,7 +333,7 @@ fn restore(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         Ok(libraries)
     })??;
 
-    let savepoint = exec.core.mark();
+    let savepoint = exec.core.savepoint();
     if policy == Policy::Flush {
         let all = library_names(exec);
         delete_libraries(exec, all)?;

@@ -48,7 +48,7 @@ fn eval(
     out: &mut ReplyBuffer,
     read_only: bool,
 ) -> Result<(), CommandError> {
-    caller::announce(exec, args);
+    caller::feed_monitors(exec, args);
     let keys = number_of_keys(args, int)?;
     let sha = hash_script(args[1])?;
     let plan = plan(exec, &sha, args[1], args, keys, read_only)?;
@@ -77,7 +77,7 @@ fn evalsha(
     out: &mut ReplyBuffer,
     read_only: bool,
 ) -> Result<(), CommandError> {
-    caller::announce(exec, args);
+    caller::feed_monitors(exec, args);
     exec.wait = exec.wait.max(exec.core.gate.system());
     if args[1].len() != 40 {
         return Err(NO_SCRIPT);
@@ -101,7 +101,7 @@ fn plan<'a>(
 ) -> Result<Plan<'a>, CommandError> {
     let scripts = &exec.server.scripts;
     let (script, marks) =
-        scripts.machine(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
+        scripts.with_vm(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
             vm.script(name, body)
         })??;
     Ok(Plan {
@@ -126,7 +126,7 @@ fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Comma
     }
 
     let grows = Flags::WRITE.union(Flags::DENYOOM);
-    if let Some(error) = dispatch::no_room(exec.server.disk.for_commands(), grows) {
+    if let Some(error) = dispatch::check_disk_space(exec.server.disk.for_commands(), grows) {
         return Err(error);
     }
     if body.len() > SCRIPTS_BYTES_MAX {
@@ -179,7 +179,7 @@ fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8
 fn load(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let sha = hash_script(args[2])?;
     let scripts = &exec.server.scripts;
-    scripts.machine(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
+    scripts.with_vm(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
         vm.script(&sha, args[2]).map(|_| ())
     })??;
     store_script(exec, &sha, args[2])?;
@@ -227,7 +227,7 @@ fn flush(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 
     exec.server.scripts.shrink();
     if let Some(vm) = &mut *exec.server.scripts.machine.lock() {
-        vm.forget_scripts();
+        vm.clear_scripts();
     }
     out.ok();
     Ok(())

@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use pontoon_engine::budget::transactions;
 use pontoon_engine::command::table;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::slot;
 
@@ -31,7 +32,7 @@ fn multi(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     if exec.session.multi.is_some() {
         return Err(CommandError::new("ERR MULTI calls can not be nested"));
     }
-    dispatch::multi(exec.session);
+    dispatch::begin_transaction(exec.session);
     out.ok();
     Ok(())
 }
@@ -81,7 +82,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     let db = session.db;
     session.in_exec = true;
     out.array(multi.queue.len());
-    let savepoint = core.mark();
+    let savepoint = core.savepoint();
     let mut must_restart = false;
 
     for command in &multi.queue {
@@ -90,9 +91,9 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         let Some(spec) = spec else { continue };
 
         // The command may have become restricted since it was queued.
-        if let Some(error) = dispatch::restricted(server, core, session, spec, &args) {
-            if session.counts() {
-                server.stats.error(error.as_str().as_bytes());
+        if let Some(error) = dispatch::check_restricted(server, core, session, spec, &args) {
+            if session.should_count() {
+                server.stats.count_error(error.as_str().as_bytes());
             }
             out.error(error.as_str());
             continue;
@@ -101,14 +102,14 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         // The user's ACL rules may have changed too.
         if let Err(denied) = authorize::check(server, core, session, spec, &args) {
             let text = denied.in_exec();
-            if session.counts() {
-                server.stats.error(text.as_bytes());
+            if session.should_count() {
+                server.stats.count_error(text.as_bytes());
             }
             out.error(&text);
             continue;
         }
 
-        let command_start = core.mark();
+        let command_start = core.savepoint();
         match dispatch::execute(server, core, session, spec, &args, out) {
             DispatchResult::Replied { wait: batch } => *wait = (*wait).max(batch),
             DispatchResult::Long => {

@@ -11,7 +11,9 @@ use bytes::BytesMut;
 
 use super::Conn;
 use crate::clients::footprint::TLS_BACKLOG_BYTES;
-use crate::limits::{IDLE_BUFFER_MAX, LOGIN_MAX, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX};
+use crate::limits::{
+    IDLE_BUFFER_MAX, LOGIN_TIMEOUT, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX,
+};
 
 /// Frees a large buffer that is empty.
 #[inline]
@@ -28,7 +30,8 @@ impl<S> Conn<S> {
     #[inline]
     pub(super) fn count_buffers(&mut self) {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let replies = self.replies.len().max(self.replies.room()) + self.replies.withheld_len();
+        let replies =
+            self.replies.len().max(self.replies.retained_capacity()) + self.replies.withheld_len();
         let encrypted = if self.flushing { TLS_BACKLOG_BYTES } else { 0 };
 
         let bytes = self.input.capacity() + queued + replies + encrypted;
@@ -61,7 +64,7 @@ impl<S> Conn<S> {
             return None;
         }
         let since = self.session.stranger_since.get_or_insert_with(Instant::now);
-        Some(*since + LOGIN_MAX)
+        Some(*since + LOGIN_TIMEOUT)
     }
 
     /// Whether the client still has to authenticate. While the slow-script worker owns its session,
@@ -87,7 +90,7 @@ mod tests {
                 let server = server(|o| o.password = password.into());
                 let client = server.clients.add("test".into(), "test".into(), -1, 10);
                 let mut session = Session::new(client.unwrap());
-                session.stranger_since = Instant::now().checked_sub(LOGIN_MAX);
+                session.stranger_since = Instant::now().checked_sub(LOGIN_TIMEOUT);
                 let (mut near, far) = tokio::io::duplex(1 << 10);
                 tokio::task::spawn_local(Conn::new(far, server, session).run());
 

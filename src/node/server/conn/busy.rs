@@ -11,6 +11,7 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_engine::EngineState;
+use pontoon_engine::ext::EngineExt;
 
 use super::Conn;
 use crate::limits::COMMANDS_PER_TURN_MAX;
@@ -48,12 +49,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Answers requests while a slow script holds the engine lock. Returns whether it answered any.
     pub(super) fn execute_busy(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.server.engine.long.holds(cx.waker()) {
+        if !self.server.engine.is_locked_by_script(cx.waker()) {
             cx.waker().wake_by_ref();
             return false;
         }
 
-        match busy::since(&self.server) {
+        match busy::starts_at(&self.server) {
             Some(at) if at <= Instant::now() => {}
             until => {
                 self.paused_until = until;
@@ -93,7 +94,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         self.consume(consumed);
-        self.session.show();
+        self.session.publish_info();
         ran > 0
     }
 }

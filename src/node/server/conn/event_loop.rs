@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_common::memory::pressure;
+use pontoon_engine::ext::EngineExt;
 
 use super::intake::{Admission, Backlog};
 use super::{Conn, Event, Need};
@@ -63,14 +64,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let mut progress = !lacks_memory && self.push_messages(cx);
         progress |= self.collect_finished_requests(cx);
         progress |= self.send_committed_replies(cx)?;
-        if self.replies.is_cut() {
+        if self.replies.has_unknown_outcome() {
             // The next round closes the connection.
             return Continue(true);
         }
 
         // Without memory, a connection only sends replies, because that frees memory.
         if lacks_memory {
-            self.session.client.wake_at_end(cx.waker());
+            self.session.client.wake_on_kill(cx.waker());
             return Break(Poll::Pending);
         }
         if !self.pushing.is_empty() {
@@ -95,14 +96,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if self.session.client.killed() {
             return Break(CLOSED);
         }
-        if self.replies.is_cut() {
+        if self.replies.has_unknown_outcome() {
             // A client that does not read the remaining replies can still be killed.
-            self.session.client.wake_at_end(cx.waker());
+            self.session.client.wake_on_kill(cx.waker());
             // Close without an error reply, as if the primary had crashed: drivers handle a
             // disconnect, but would treat an error as the command's result.
             return Break(self.write(cx).map(|_| Event::Closed));
         }
-        if self.server.engine.holds_up(cx.waker()) {
+        if self.server.engine.is_paused(cx.waker()) {
             return Break(Poll::Pending);
         }
         Continue(())
@@ -126,30 +127,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn send_committed_replies(&mut self, cx: &mut Context<'_>) -> Step<bool> {
         let was_full = self.replies.len() >= REPLY_BACKLOG_MAX;
         if was_full {
-            self.session.client.wake_at_end(cx.waker());
+            self.session.client.wake_on_kill(cx.waker());
         }
 
         let engine = &self.server.engine;
         if !self.replies.is_empty() || self.early.is_exposed() {
             // A batch's outcome may be unavailable while a script holds the engine lock, so ask to
             // be woken when the script ends.
-            engine.long.holds(cx.waker());
+            engine.is_locked_by_script(cx.waker());
         }
         self.replies
             .release(|era, batch| engine.outcome(era, batch));
         if self.saw_undone_writes() {
             return Break(CLOSED);
         }
-        if self.replies.is_cut() {
+        if self.replies.has_unknown_outcome() {
             return Continue(false);
         }
 
-        let was_postponed = self.replies.defers();
+        let was_postponed = self.replies.is_release_postponed();
         if let Poll::Ready(Err(_)) = self.write(cx) {
             return Break(CLOSED);
         }
         let has_room = was_full && self.replies.len() < REPLY_BACKLOG_MAX;
-        Continue(has_room || was_postponed && !self.replies.defers())
+        Continue(has_room || was_postponed && !self.replies.is_release_postponed())
     }
 
     /// Closes the connection once a client that has quit or left has nothing more to receive.
@@ -169,7 +170,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Stops once a session that needs another node has sent all its replies.
     fn check_needs_other_node(&mut self) -> Step {
-        if self.session.tied() && !self.has_running_request() && !self.server.engine.leading() {
+        if self.session.needs_primary()
+            && !self.has_running_request()
+            && !self.server.engine.leading()
+        {
             // Move the session to the primary, because subscribers get no messages at a standby.
             self.need = Some(Need::Primary);
         }
@@ -187,7 +191,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         Backpressure {
             is_held: self.need.is_some() || self.replies.is_withholding(),
             has_unread_replies: self.replies.len() >= self.backlog_max(),
-            log_is_behind: !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker()),
+            log_is_behind: !self.input.is_empty() && self.server.engine.is_log_behind(cx.waker()),
         }
     }
 
@@ -246,7 +250,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if backpressure.is_active() {
             self.has_backlog = true;
             self.session.memory.input = self.input.len();
-            self.session.show();
+            self.session.publish_info();
         }
         Continue(true)
     }

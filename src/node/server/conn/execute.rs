@@ -36,6 +36,7 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, blocking, table};
 use pontoon_engine::durability::take_barrier;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_resp::ProtocolError;
 
 use super::prefetch::Prefetcher;
@@ -74,7 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.postpone_requests(&requests);
             return self.execute_busy(cx);
         };
-        if server.engine.holds_up(cx.waker()) {
+        if server.engine.is_paused(cx.waker()) {
             self.postpone_requests(&requests);
             return false;
         }
@@ -88,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.release_async_replies(&mut core, &turn);
         self.subscribe_to_commits(&mut core, cx);
         let now = self.sample_statistics(&core);
-        let batch_bytes = core.turn_len();
+        let batch_bytes = core.pending_bytes();
         drop(core);
 
         self.end_turn(turn, batch_bytes, now)
@@ -128,9 +129,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         Turn {
             credit: self.intake.credit(),
-            batch_bytes: core.turn_len(),
-            first_span: self.replies.begin_run(),
-            savepoint: core.mark(),
+            batch_bytes: core.pending_bytes(),
+            first_span: self.replies.begin_turn(),
+            savepoint: core.savepoint(),
             tally: Tally::start(server),
             ran: 0,
             consumed: 0,
@@ -288,7 +289,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // After READONLY, the forwarding standby may serve the following requests itself.
         let sent_readonly = self.state_sender.is_some() && self.session.last_command == "readonly";
         // A full batch must be proposed before more commands run.
-        sent_readonly || core.is_turn_full() || self.server.engine.pause.active()
+        sent_readonly || core.is_batch_full() || self.server.engine.pause.active()
     }
 
     /// Makes sure that the turn's reads saw current data. They did if the leader's lease is still
@@ -298,12 +299,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// A batch that was already proposed cannot confirm that: while this process was paused, the
     /// next leader may have committed it and then overwritten its keys.
     fn confirm_leadership(&mut self, core: &mut EngineState, turn: &Turn<'_>) {
-        if core.leading_role()
-            && self.replies.unproven(turn.first_span, core.batch())
+        if core.is_primary()
+            && self.replies.can_leave_before(turn.first_span, core.batch())
             && !self.server.engine.lease_valid()
         {
-            let batch = core.want_mark();
-            self.replies.hold_back(turn.first_span, core.era(), batch);
+            let batch = core.force_proposal();
+            self.replies.hold_until(turn.first_span, core.era(), batch);
         }
     }
 
@@ -312,7 +313,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let server = &self.server;
         let session = &mut self.session;
         if let Some(batch) = early_replies::open_window(server, core, session) {
-            self.replies.hold_back(turn.first_span, core.era(), batch);
+            self.replies.hold_until(turn.first_span, core.era(), batch);
         }
         if self.early.release(server, core, session, &mut self.replies) {
             early_replies::invalidate_caches(server, core, &turn.savepoint);
@@ -321,8 +322,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Asks the engine to wake this task when a batch commits that its replies wait for.
     pub(super) fn subscribe_to_commits(&self, core: &mut EngineState, cx: &Context<'_>) {
-        for batch in self.replies.waits_for(core.era()) {
-            core.wait(batch, cx.waker());
+        for batch in self.replies.awaited_batches(core.era()) {
+            core.wake_on_commit(batch, cx.waker());
         }
     }
 
@@ -330,7 +331,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn sample_statistics(&mut self, core: &EngineState) -> Instant {
         // Reuse the last command's end time, which saves reading the clock.
         let now = self.session.begins.take().unwrap_or_else(Instant::now);
-        let totals = self.server.counters.rated();
+        let totals = self.server.counters.throughput_totals();
         self.server.stats.sample(now, totals, || core.memory());
         now
     }
@@ -353,8 +354,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         self.record_input_size();
         self.session.memory.output = self.replies.len();
-        self.session.memory.room = self.replies.room();
-        self.session.show_at(now);
+        self.session.memory.room = self.replies.retained_capacity();
+        self.session.publish_info_at(now);
 
         if turn.ran > 0 && self.need.is_none() && self.standby_can_take_over() {
             self.need = Some(Need::ForwardingNode);
@@ -377,7 +378,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // The connection keeps an unused placeholder until the worker returns the session.
         let placeholder = Session::new(self.session.client.clone());
         let session = std::mem::replace(&mut self.session, placeholder);
-        let receiver = worker::hand(&self.server, session, args, self.replies.out.proto());
+        let receiver = worker::submit(&self.server, session, args, self.replies.out.proto());
         self.worker_job = Some((receiver, len));
         self.intake.release();
     }

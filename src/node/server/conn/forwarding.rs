@@ -21,7 +21,7 @@ use pontoon_resp::{Parser, Proto};
 
 use super::{Conn, Event, Need, RequeuedRequest};
 use crate::forward::{self, Primary};
-use crate::limits::{RELAY_TAIL_MAX, REPLY_BACKLOG_MAX};
+use crate::limits::{REPLY_BACKLOG_MAX, UNANSWERED_BYTES_MAX};
 use crate::{Server, invalidation};
 
 /// Maximum number of times in a row that a session's requests are sent again because the primary
@@ -85,12 +85,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let session = &self.session;
         let is_waiting =
             self.blocked.is_some() || self.worker_job.is_some() || self.requeued.is_some();
-        let is_sending = !self.replies.is_empty() || self.replies.is_cut() || self.flushing;
+        let is_sending =
+            !self.replies.is_empty() || self.replies.has_unknown_outcome() || self.flushing;
         self.has_lost_primary()
             && self.state_sender.is_none()
             && self.need.is_none()
             && session.authenticated
-            && !(session.readonly || session.closing || session.stays())
+            && !(session.readonly || session.closing || session.is_pinned())
             && !(is_waiting || is_sending || self.eof)
     }
 
@@ -112,8 +113,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         );
         let primary = match need {
             Need::ForwardingNode => return self.hand_back(),
-            Need::Primary => forward::primary(&self.server).await,
-            _ => forward::primary_now(&self.server).await,
+            Need::Primary => forward::wait_for_primary(&self.server).await,
+            _ => forward::find_primary(&self.server).await,
         };
 
         // A blocked request waits at the next primary for what is left of its timeout.
@@ -126,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         self.need = None;
         match primary {
-            Primary::Here => self.session.leave_unless_welcome(&self.server),
+            Primary::Here => self.session.disconnect_if_revoked(&self.server),
             _ if self.has_missed_messages() => return false,
             Primary::At(..) if self.can_hand_back() => return self.hand_back(),
             Primary::At(node, stream) => return self.forward_session(node, stream).await,
@@ -163,16 +164,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Whether the session can be returned to the node that forwards it here. It must be a
-    /// forwarded session, its unanswered input must fit in `RELAY_TAIL_MAX`, and it must have no
-    /// state that cannot move (`Session::stays`).
+    /// forwarded session, its unanswered input must fit in `UNANSWERED_BYTES_MAX`, and it must have
+    /// no state that cannot move (`Session::is_pinned`).
     fn can_hand_back(&self) -> bool {
-        self.state_sender.is_some() && self.input.len() <= RELAY_TAIL_MAX && !self.session.stays()
+        self.state_sender.is_some()
+            && self.input.len() <= UNANSWERED_BYTES_MAX
+            && !self.session.is_pinned()
     }
 
     /// Whether a blocked request that was not served can keep waiting at another primary.
     pub(super) fn can_requeue_blocked(&self) -> bool {
-        let takes_back =
-            |state_sender: &forward::StateSender| state_sender.takes_back && !self.session.stays();
+        let takes_back = |state_sender: &forward::StateSender| {
+            state_sender.takes_back && !self.session.is_pinned()
+        };
         self.state_sender.as_ref().is_none_or(takes_back)
     }
 
@@ -181,7 +185,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn hand_back(&mut self) -> bool {
         if let Some(state_sender) = &self.state_sender {
             let len = self.requeued.as_ref().map_or(0, |requeued| requeued.len);
-            state_sender.back(&self.input[..len]);
+            state_sender.hand_back(&self.input[..len]);
             self.forwarding.handed_back = true;
         }
         false
@@ -206,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn standby_can_take_over(&self) -> bool {
         let session = &self.session;
         let is_free =
-            || session.multi.is_none() && session.watch.keys.is_empty() && !session.tied();
+            || session.multi.is_none() && session.watch.keys.is_empty() && !session.needs_primary();
         self.can_hand_back() && session.last_command == "readonly" && is_free()
     }
 
@@ -220,14 +224,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if let Some(state_sender) = &mut self.state_sender
             && !mid_message
             && self.replies.is_empty()
-            && !self.replies.is_cut()
+            && !self.replies.has_unknown_outcome()
             && self.worker_job.is_none()
         {
             let requeued_len = self.requeued.as_ref().map_or(0, |requeued| requeued.len);
             let consumed = self.bytes_received - (self.input.len() - requeued_len) as u64;
             let progress = (consumed, self.blocked.is_some() || requeued_len > 0);
             self.flushing |=
-                state_sender.tell(progress, &self.session, proto, self.has_unreported_replies);
+                state_sender.report(progress, &self.session, proto, self.has_unreported_replies);
             self.has_unreported_replies = false;
         }
     }
@@ -259,7 +263,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             forward::forward(&self.server, socket, node, stream, (preamble, input)).await;
         client.about.lock().relayed = false;
 
-        let forward::After::Back(returned) = outcome else {
+        let forward::ForwardOutcome::Back(returned) = outcome else {
             return false;
         };
         let state = &mut self.forwarding;
@@ -276,9 +280,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Continues a session that came back from a primary. Returns false if it must be closed.
-    async fn resume(&mut self, returned: forward::Returned) -> bool {
+    async fn resume(&mut self, returned: forward::ReturnedSession) -> bool {
         self.server.counters.returned.fetch_add(1, Relaxed);
-        let forward::Returned { session, input, .. } = returned;
+        let forward::ReturnedSession { session, input, .. } = returned;
         self.replies.out.set_proto(if session.resp3 {
             Proto::Resp3
         } else {
@@ -288,7 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return false;
         }
 
-        self.session.become_that_of(&self.server, session).await;
+        self.session.restore(&self.server, session).await;
         self.bytes_received += input.len() as u64;
         self.input = input;
         self.parser = Parser::new();
@@ -305,7 +309,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// tracked keys are lost when the session moves between nodes.
     async fn invalidate_all(&mut self, session: &forward::Preamble) -> std::io::Result<()> {
         if session.resp3 && session.tracking.as_ref().is_some_and(|o| o.redirect == 0) {
-            let all = invalidation::forget_all(Proto::Resp3);
+            let all = invalidation::flush_message(Proto::Resp3);
             self.stream.write_all(&all).await?;
             self.stream.flush().await?;
         }
@@ -320,10 +324,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
 
         let client = &self.session.client;
-        if self.replies.is_cut() && !client.killed() {
+        if self.replies.has_unknown_outcome() && !client.killed() {
             state_sender.abandon()
         } else {
-            state_sender.bye()
+            state_sender.end_session()
         }
 
         // After a reset, the forwarding node would take the primary for lost and resume the

@@ -18,6 +18,7 @@ use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Wa
 use pontoon_engine::command::ctx::Stats;
 use pontoon_engine::command::table::{CommandId, Flags, Spec};
 use pontoon_engine::command::{self, Args, CommandError, Ctx};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes};
 use pontoon_resp::ReplyBuffer;
@@ -136,7 +137,7 @@ impl<'a> Call<'a> {
             db: session.db,
             reply_at: out.len(),
             errors: out.error_count(),
-            savepoint: core.mark(),
+            savepoint: core.savepoint(),
             stats: core.stats.clone(),
         }
     }
@@ -258,8 +259,8 @@ impl<'a> Call<'a> {
             core.rollback(self.savepoint);
             outcome.wait = 0;
         }
-        if session.counts() {
-            self.server.stats.error(error.as_str().as_bytes());
+        if session.should_count() {
+            self.server.stats.count_error(error.as_str().as_bytes());
         }
         out.truncate(self.reply_at);
         out.error(error.as_str());
@@ -269,13 +270,13 @@ impl<'a> Call<'a> {
     /// unblocked, and schedules its events. Returns the batch that those events wait for, or 0.
     #[inline]
     fn publish_effects(&self, core: &mut EngineState) -> u64 {
-        core.end_unit(!self.spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
+        core.propagate_recorded(!self.spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
         core.serve_blocked();
         if !core.events_since(&self.savepoint) {
             return 0;
         }
         events::count_since(core, &self.savepoint);
-        core.settle_events()
+        core.schedule_events()
     }
 
     /// Reports the command to the statistics, the command logs and the MONITOR clients.
@@ -295,7 +296,7 @@ impl<'a> Call<'a> {
         session.ended = Some(ended);
 
         // A blocked command is counted when it gets its reply.
-        if session.counts() && !is_blocked {
+        if session.should_count() && !is_blocked {
             let elapsed = ended.saturating_duration_since(self.started);
             let own_errors = spec.id != CommandId::Exec && out.error_count() != self.errors;
             tally::count(server, spec, elapsed, failed || own_errors);
@@ -303,10 +304,10 @@ impl<'a> Call<'a> {
             let reply_len = out.len().saturating_sub(self.reply_at);
             commandlog::log_if_large(server, session, spec, args, self.args_len, reply_len);
         }
-        if session.counts() && server.monitors.watched() {
+        if session.should_count() && server.monitors.is_active() {
             feed_monitors(server, session, spec, args);
         }
-        session.progress.step();
+        session.progress.count_command();
     }
 }
 
@@ -383,7 +384,7 @@ fn call_handler(
             && result.is_ok()
             && shown.get("save").is_some_and(|save| !save.is_empty())
         {
-            core.saved();
+            core.record_save();
         }
         return HandlerOutcome {
             wait,
@@ -508,7 +509,7 @@ fn block_client(
 }
 
 /// Updates the statistics for a blocked command that was served, timed out or was interrupted.
-pub fn served(
+pub fn count_unblocked(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -517,7 +518,7 @@ pub fn served(
 ) {
     let error = delivery.reply.strip_prefix(b"-");
     if let Some(error) = error {
-        server.stats.error(error.trim_ascii_end());
+        server.stats.count_error(error.trim_ascii_end());
         server.counters.errors.fetch_add(1, Relaxed);
     }
 
@@ -530,7 +531,7 @@ pub fn served(
     let args: SmallVec<[&[u8]; 8]> = ran.args.iter().map(|a| &a[..]).collect();
     if let Some(denied) = ran.denied {
         server.counters.calls.count_rejected(spec);
-        authorize::note_denied(server, core, session, spec, &args, denied);
+        authorize::log_denied_command(server, core, session, spec, &args, denied);
     } else {
         tally::count(server, spec, elapsed, error.is_some());
         log_if_slow(server, core, session, spec, &args, elapsed);
@@ -557,7 +558,7 @@ fn log_if_slow(
         } else {
             "command"
         };
-        server.stats.event(event, ms, wall_us() / 1_000_000);
+        server.stats.record_event(event, ms, wall_us() / 1_000_000);
     }
 
     let slow = core.settings.slowlog_slower_than_us;
@@ -581,7 +582,9 @@ fn feed_monitors(server: &Server, session: &Session, spec: &Spec, args: Args<'_>
         &session.client.addr
     };
     // The command has already run, so for SELECT the monitors see the newly selected database.
-    server.monitors.tell(wall_us(), session.db, origin, shown);
+    server
+        .monitors
+        .broadcast(wall_us(), session.db, origin, shown);
 }
 
 /// Returns the wall clock in Unix microseconds, for display only.

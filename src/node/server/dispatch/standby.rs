@@ -65,7 +65,7 @@ impl Request<'_> {
             self.require_read_index()?;
         }
         if age_ms > allowed_ms / 2 {
-            self.server.freshness.want();
+            self.server.freshness.request_renewal();
         }
         Ok(())
     }

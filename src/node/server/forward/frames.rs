@@ -21,7 +21,7 @@ use pontoon_resp::Proto;
 use super::{Capabilities, Preamble};
 use crate::Session;
 use crate::conn::shrink_if_empty;
-use crate::limits::{RELAY_FRAME_LEN_MAX, RELAY_NOTE_LEN_MAX, RELAY_TAIL_MAX};
+use crate::limits::{FORWARD_FRAME_LEN_MAX, SESSION_STATE_LEN_MAX, UNANSWERED_BYTES_MAX};
 
 /// The frame types. A frame starts with its type and its payload's length, a big-endian `u32`.
 const DATA: u8 = 0;
@@ -95,7 +95,7 @@ impl StateSender {
     /// the session's full state if that has changed. `force` sends the report even if nothing has
     /// changed, which tells the forwarding node that the replies sent since the last report are
     /// complete. Returns whether there is something to flush.
-    pub fn tell(
+    pub(crate) fn report(
         &mut self,
         (consumed, blocked): (u64, bool),
         session: &Session,
@@ -104,7 +104,7 @@ impl StateSender {
     ) -> bool {
         let unchanged = self.last.as_mut().filter(|last| {
             self.names_changed == session.names_changed
-                && last.stays == session.stays()
+                && last.stays == session.is_pinned()
                 && last.session.matches_session(session, proto)
                 && last.capabilities == Capabilities::of(&session.client)
         });
@@ -125,13 +125,13 @@ impl StateSender {
         let mut state = SessionState {
             consumed,
             blocked,
-            stays: session.stays(),
+            stays: session.is_pinned(),
             session: Preamble::of(session, proto),
             capabilities: Capabilities::of(&session.client),
         };
 
         let mut json = serde_json::to_vec(&state).unwrap_or_default();
-        if json.len() > RELAY_NOTE_LEN_MAX {
+        if json.len() > SESSION_STATE_LEN_MAX {
             state.session.names = Default::default();
             let stays = std::mem::replace(&mut state.stays, true);
             json = serde_json::to_vec(&state).unwrap_or_default();
@@ -144,7 +144,7 @@ impl StateSender {
     }
 
     /// Reports that the session has ended.
-    pub fn bye(&self) {
+    pub(crate) fn end_session(&self) {
         put_frame(&mut self.out.lock(), BYE, &[]);
     }
 
@@ -154,12 +154,12 @@ impl StateSender {
     /// older forwarding node would answer its request with an error.
     pub(crate) fn abandon(&self) {
         if self.last.as_ref().is_some_and(|state| state.blocked) {
-            self.bye();
+            self.end_session();
         }
     }
 
     /// Returns the session to the forwarding node, with its blocked request if there is one.
-    pub fn back(&self, blocked_request: &[u8]) {
+    pub(crate) fn hand_back(&self, blocked_request: &[u8]) {
         put_frame(&mut self.out.lock(), BACK, blocked_request);
     }
 }
@@ -213,7 +213,7 @@ impl AsyncWrite for Framed {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<std::io::Result<usize>> {
-        if self.out.lock().len() >= RELAY_FRAME_LEN_MAX {
+        if self.out.lock().len() >= FORWARD_FRAME_LEN_MAX {
             match self.drain(cx) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(e)) => return Poll::Ready(Err(e)),
@@ -221,7 +221,7 @@ impl AsyncWrite for Framed {
             }
         }
 
-        let len = bytes.len().min(RELAY_FRAME_LEN_MAX);
+        let len = bytes.len().min(FORWARD_FRAME_LEN_MAX);
         put_frame(&mut self.out.lock(), DATA, &bytes[..len]);
         Poll::Ready(Ok(len))
     }
@@ -304,9 +304,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             ]) as usize;
 
             let max = match kind {
-                DATA => RELAY_FRAME_LEN_MAX,
-                BACK => RELAY_TAIL_MAX,
-                _ => RELAY_NOTE_LEN_MAX,
+                DATA => FORWARD_FRAME_LEN_MAX,
+                BACK => UNANSWERED_BYTES_MAX,
+                _ => SESSION_STATE_LEN_MAX,
             };
             if len > max || kind > BACK {
                 return Err(std::io::Error::other(format!(

@@ -29,7 +29,7 @@ use crate::Server;
 use crate::clients::Client;
 use crate::clients::footprint::TLS_BACKLOG_BYTES;
 use crate::conn::shrink_if_empty;
-use crate::limits::RELAY_TAIL_MAX;
+use crate::limits::UNANSWERED_BYTES_MAX;
 
 /// How long a former primary with outstanding replies may send nothing before it counts as lost.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(300);
@@ -41,15 +41,15 @@ const UPSTREAM_BYTES: usize = 22 * 1024;
 const NAME_OVERHEAD: usize = 64;
 
 /// The state of a session after forwarding has stopped.
-pub enum After {
+pub enum ForwardOutcome {
     /// The connection must be closed.
     Over,
     /// The session continues on this node.
-    Back(Box<Returned>),
+    Back(Box<ReturnedSession>),
 }
 
 /// A forwarded session that continues on this node, because its primary handed it back or was lost.
-pub struct Returned {
+pub struct ReturnedSession {
     pub session: Preamble,
     /// The requests that this node must run or forward next: those that the former primary handed
     /// back without running them, and unanswered ones that are safe to repeat.
@@ -69,7 +69,7 @@ pub(super) struct Pipe {
     /// The total bytes sent to the primary.
     sent: u64,
     /// A copy of the unanswered input, for the next primary. `None` from when it exceeds
-    /// `RELAY_TAIL_MAX` until all of it has been answered.
+    /// `UNANSWERED_BYTES_MAX` until all of it has been answered.
     tail: Option<BytesMut>,
     /// Bytes went to the client since the last state update, so a reply may be half sent.
     pub(super) mid_reply: bool,
@@ -107,7 +107,7 @@ impl Pipe {
     pub(super) fn send(&mut self, bytes: &[u8]) {
         self.sent += bytes.len() as u64;
         match &mut self.tail {
-            Some(tail) if tail.len() + bytes.len() <= RELAY_TAIL_MAX => {
+            Some(tail) if tail.len() + bytes.len() <= UNANSWERED_BYTES_MAX => {
                 tail.extend_from_slice(bytes);
             }
             tail => *tail = None,
@@ -164,40 +164,42 @@ impl Pipe {
     }
 
     /// Whether every request has been answered completely.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_fully_answered(&self) -> bool {
         self.accepted && !self.mid_reply && !self.state.blocked && self.state.consumed == self.sent
     }
 
     /// Whether the primary has answered none of the session's input. An idle session that the
     /// primary has accepted does not count.
     fn is_unanswered(&self) -> bool {
-        self.state.consumed == 0 && !self.is_settled()
+        self.state.consumed == 0 && !self.is_fully_answered()
     }
 
     /// Decides whether the session can continue without this primary. `handed_back` is set if the
     /// primary confirmed that it has not run the unanswered input; it holds the blocked request, if
     /// any.
-    pub(super) fn end(self, handed_back: Option<Bytes>) -> After {
+    pub(super) fn end(self, handed_back: Option<Bytes>) -> ForwardOutcome {
         let Some(tail) = self.tail else {
-            return After::Over;
+            return ForwardOutcome::Over;
         };
         if self.mid_reply || self.state.stays || self.client_closed && self.state.blocked {
-            return After::Over;
+            return ForwardOutcome::Over;
         }
 
         let blocked = match (handed_back, self.blocked_read) {
             (Some(request), _) => request,
-            _ if self.state.capabilities.exposed => return After::Over,
-            _ if !retry::is_repeatable(&tail, self.state.session.multi) => return After::Over,
+            _ if self.state.capabilities.exposed => return ForwardOutcome::Over,
+            _ if !retry::is_repeatable(&tail, self.state.session.multi) => {
+                return ForwardOutcome::Over;
+            }
             (None, Some(read)) => read.request(Instant::now()).into(),
             // A blocking pop may have been served just before the primary was lost.
-            (None, None) if self.state.blocked => return After::Over,
+            (None, None) if self.state.blocked => return ForwardOutcome::Over,
             (None, None) => Bytes::new(),
         };
 
         let mut input = BytesMut::from(blocked);
         input.unsplit(tail);
-        After::Back(Box::new(Returned {
+        ForwardOutcome::Back(Box::new(ReturnedSession {
             session: self.state.session,
             input,
             unknown: false,
@@ -240,7 +242,7 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     node: u64,
     mut stream: Stream,
     (preamble, input): (Preamble, BytesMut),
-) -> (After, bool) {
+) -> (ForwardOutcome, bool) {
     let (reading, writing) = tokio::io::split(&mut stream);
     let mut first = Capabilities::of(client).encode_with(&preamble);
     first.extend_from_slice(&input);
@@ -274,11 +276,11 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     let pipe = pipe.into_inner();
     pipe.state.capabilities.grant(client);
     match reason {
-        StopReason::Session => (After::Over, false),
+        StopReason::Session => (ForwardOutcome::Over, false),
         StopReason::Client => {
             // The primary still runs the requests that it was sent, as it does for a direct client.
             super::close(&mut stream).await;
-            (After::Over, false)
+            (ForwardOutcome::Over, false)
         }
         StopReason::Back(blocked_request) => (pipe.end(Some(blocked_request)), false),
         StopReason::Lost => {
@@ -395,7 +397,7 @@ async fn primary_replaced(server: &Server, node: u64, pipe: &Mutex<Pipe>) {
         // If the client has seen uncommitted writes, keep waiting until the timeout: after a
         // switchover, the former primary still reports that those writes were committed.
         let is_exposed = pipe.lock().state.capabilities.exposed;
-        if timed_out || !is_exposed && pipe.lock().is_settled() {
+        if timed_out || !is_exposed && pipe.lock().is_fully_answered() {
             return;
         }
         tokio::time::sleep(FORMER_PRIMARY_TIMEOUT / 10).await;

@@ -10,7 +10,7 @@ use pontoon_resp::{Proto, put_request};
 use super::frames::{Frame, FrameReader};
 use super::proxy::Pipe;
 use super::retry::BlockedRead;
-use super::{After, Framed, Preamble};
+use super::{ForwardOutcome, Framed, Preamble};
 use crate::Session;
 use crate::clients::Clients;
 
@@ -34,8 +34,8 @@ fn pipe(sent: &[u8]) -> Pipe {
 /// Returns the input that is run again without the primary, or `None` if the connection is closed.
 fn returned_input(pipe: Pipe, handed_back: bool) -> Option<BytesMut> {
     match pipe.end(handed_back.then(Bytes::new)) {
-        After::Over => None,
-        After::Back(returned) => Some(returned.input),
+        ForwardOutcome::Over => None,
+        ForwardOutcome::Back(returned) => Some(returned.input),
     }
 }
 
@@ -43,7 +43,7 @@ fn returned_input(pipe: Pipe, handed_back: bool) -> Option<BytesMut> {
 fn blocked(requests: &str) -> Pipe {
     let mut pipe = pipe(requests.as_bytes());
     pipe.answered(requests.len() as u64, true).unwrap();
-    assert!(!pipe.is_settled());
+    assert!(!pipe.is_fully_answered());
     pipe
 }
 
@@ -54,7 +54,7 @@ const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n";
 fn a_write_that_may_have_run_is_not_sent_again() {
     let mut answered = pipe(INCR);
     answered.answered(INCR.len() as u64, false).unwrap();
-    assert!(answered.is_settled());
+    assert!(answered.is_fully_answered());
     assert_eq!(
         returned_input(answered, false).expect("nothing is owed"),
         ""
@@ -69,7 +69,7 @@ fn a_write_that_may_have_run_is_not_sent_again() {
     let mut half = pipe(INCR);
     half.answered(INCR.len() as u64, false).unwrap();
     half.send(&INCR[..9]);
-    assert!(!half.is_settled());
+    assert!(!half.is_fully_answered());
     assert_eq!(
         returned_input(half, false).expect("half a request"),
         &INCR[..9]
@@ -144,7 +144,9 @@ fn a_blocked_pop_continues_only_if_its_primary_hands_it_back() {
 
     let mut handed_back = blocked("BLPOP k 9\r\n");
     handed_back.send(&PING[..3]);
-    let After::Back(returned) = handed_back.end(Some(Bytes::from_static(b"BLPOP k 8\r\n"))) else {
+    let ForwardOutcome::Back(returned) =
+        handed_back.end(Some(Bytes::from_static(b"BLPOP k 8\r\n")))
+    else {
         panic!("the connection is closed");
     };
     assert_eq!(&returned.input[..], b"BLPOP k 8\r\n*1\r");
@@ -194,7 +196,7 @@ fn a_blocked_xread_is_run_again_for_the_rest_of_its_timeout() {
 
 #[test]
 fn oversized_input_prevents_failover_only_while_unanswered() {
-    let long = vec![b'x'; crate::limits::RELAY_TAIL_MAX + 1];
+    let long = vec![b'x'; crate::limits::UNANSWERED_BYTES_MAX + 1];
     assert_eq!(returned_input(pipe(&long), true), None);
     let mut later = pipe(&long);
     later.answered(long.len() as u64, false).unwrap();
@@ -209,17 +211,17 @@ async fn state_updates_are_ordered_with_the_replies() {
     let mut frames = FrameReader::new(far);
     let mut session = session();
 
-    assert!(state_sender.tell((0, false), &session, Proto::Resp2, false));
-    assert!(!state_sender.tell((0, false), &session, Proto::Resp2, false));
+    assert!(state_sender.report((0, false), &session, Proto::Resp2, false));
+    assert!(!state_sender.report((0, false), &session, Proto::Resp2, false));
     stream.write_all(b"+OK\r\n").await.unwrap();
-    assert!(state_sender.tell((31, false), &session, Proto::Resp2, true));
+    assert!(state_sender.report((31, false), &session, Proto::Resp2, true));
 
     session.db = 3;
     session
-        .names(crate::pubsub::Kind::Channel)
+        .subscriptions_mut(crate::pubsub::Kind::Channel)
         .insert("c".into());
-    assert!(state_sender.tell((40, true), &session, Proto::Resp3, true));
-    state_sender.back(PING);
+    assert!(state_sender.report((40, true), &session, Proto::Resp3, true));
+    state_sender.hand_back(PING);
     stream.flush().await.unwrap();
     drop(stream);
 

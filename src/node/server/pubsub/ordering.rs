@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::batch::Event;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::state::events;
 
 use super::{Kind, Maps, PubSub, State, Subscription};
@@ -102,7 +103,7 @@ impl PubSub {
     /// Queues the marker of the latest change again, because a rollback may have discarded it.
     pub(crate) fn repeat_marker(&self, core: &mut EngineState) {
         self.state.lock().order.mark_latest(core);
-        core.settle_events();
+        core.schedule_events();
     }
 
     /// Subscribes a client to the messages that are published after `change`.

@@ -14,6 +14,7 @@ use anyhow::{anyhow, bail, ensure};
 use pontoon_common::memory;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Flags;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{self as engine, EngineState, Guard, Outcome};
 
 use super::{Link, Upstream};
@@ -85,15 +86,15 @@ impl EngineAccess {
             let engine = &self.server.engine;
             let mut core = engine.lock();
             ensure!(
-                core.leading_role()
+                core.is_primary()
                     && core.era() == self.era
                     && self.server.follow.is_current(&self.upstream),
                 "this node is no longer the primary, or the source has changed"
             );
 
             core.tick();
-            let asleep = self.server.live.asleep();
-            let held = asleep.or_else(|| dispatch::held_back(&core, Flags::WRITE));
+            let asleep = self.server.live.sleep_deadline();
+            let held = asleep.or_else(|| dispatch::paused_until(&core, Flags::WRITE));
             if held.is_none() && !engine.pause.active() {
                 return Ok(core);
             }
@@ -136,7 +137,7 @@ impl EngineAccess {
     /// Fails if the disk is nearly full.
     pub(super) fn check_disk(&self) -> anyhow::Result<()> {
         let grows = Flags::WRITE.union(Flags::DENYOOM);
-        let refusal = dispatch::no_room(self.server.disk.for_commands(), grows);
+        let refusal = dispatch::check_disk_space(self.server.disk.for_commands(), grows);
         refusal.map_or(Ok(()), |error| Err(to_anyhow(error)))
     }
 
@@ -147,7 +148,7 @@ impl EngineAccess {
     /// stop.
     pub(super) fn wait_for_commit(&self, batch: u64) -> anyhow::Result<()> {
         let engine = &self.server.engine;
-        let waker = engine::unparks();
+        let waker = engine::thread_waker();
         loop {
             match engine.outcome(self.era, batch) {
                 Outcome::Committed => return Ok(()),
@@ -156,7 +157,7 @@ impl EngineAccess {
             }
 
             ensure!(!self.halted(), "halted");
-            engine.lock().wait(batch, &waker);
+            engine.lock().wake_on_commit(batch, &waker);
             if engine.outcome(self.era, batch) == Outcome::Pending {
                 thread::park_timeout(POLL_INTERVAL);
             }

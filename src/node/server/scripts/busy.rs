@@ -12,7 +12,7 @@ use crate::{Server, Session, authorize, dispatch};
 
 /// Returns the time from which other clients' requests get a BUSY error. Returns `None` if
 /// busy-reply-threshold is 0, in which case they wait for the script.
-pub fn since(server: &Server) -> Option<Instant> {
+pub fn starts_at(server: &Server) -> Option<Instant> {
     let threshold = server.live.busy_after();
     // If the script is about to start, or a transaction is between two scripts, count from now.
     let started = server
@@ -54,10 +54,10 @@ pub fn answer(
 
     let from = out.len();
     // Permissions apply as usual, so that not every user can kill a script.
-    let refusal = dispatch::restricted(server, core, session, spec, args)
+    let refusal = dispatch::check_restricted(server, core, session, spec, args)
         .or_else(|| {
             let denied = authorize::check(server, core, session, spec, args).err()?;
-            Some(authorize::fail(denied, session, spec))
+            Some(authorize::denial_error(denied, session, spec))
         })
         .or_else(|| (!spec.has(Flags::ALLOW_BUSY)).then(|| running.busy()));
     if let Some(error) = refusal {
@@ -97,7 +97,7 @@ pub fn answer(
                 return true;
             }
             Some(Err(error)) => {
-                server.stats.error(error.as_str().as_bytes());
+                server.stats.count_error(error.as_str().as_bytes());
                 out.error(error.as_str());
                 dispatch::suppress_reply(session, out, from);
                 return true;

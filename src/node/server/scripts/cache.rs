@@ -22,7 +22,7 @@ use pontoon_script::{
 };
 
 use super::Scripts;
-use crate::limits::{LIBRARY_AGAIN_MAX, SCRIPTS_MAX, script_share};
+use crate::limits::{LIBRARY_RELOAD_TIMEOUT, SCRIPTS_MAX, script_share};
 
 /// A library of functions.
 pub struct Library {
@@ -59,7 +59,7 @@ impl Scripts {
     ///
     /// # Errors
     /// Fails if there is not enough memory to create the VM.
-    pub fn machine<R>(
+    pub(crate) fn with_vm<R>(
         &self,
         kill: &Arc<AtomicBool>,
         system: &System,
@@ -84,14 +84,14 @@ impl Scripts {
         if let Some(cached_vm) = &mut *self.machine.lock()
             && cached_vm.script_bytes > 2 * STEP
         {
-            cached_vm.forget_scripts();
+            cached_vm.clear_scripts();
             collect_garbage(&cached_vm.vm);
             self.memory.store(cached_vm.vm.memory(), Relaxed);
         }
     }
 
     /// Drops the VM. The next use creates a new one.
-    pub fn forget_machine(&self) {
+    pub(crate) fn drop_vm(&self) {
         *self.machine.lock() = None;
     }
 }
@@ -168,7 +168,7 @@ impl CachedVm {
     }
 
     /// Drops all compiled scripts.
-    pub fn forget_scripts(&mut self) {
+    pub(crate) fn clear_scripts(&mut self) {
         self.scripts.clear();
         self.script_bytes = 0;
         self.vm.release();
@@ -240,7 +240,7 @@ impl CachedVm {
             let same = |l: &Library| l.code.as_ptr() == code.as_ptr() && l.code.len() == code.len();
             let library = match previous.remove(name).filter(same) {
                 Some(library) => library,
-                None => match self.load(code, LIBRARY_AGAIN_MAX, |_| Ok(())) {
+                None => match self.load(code, LIBRARY_RELOAD_TIMEOUT, |_| Ok(())) {
                     Ok((_, library)) => Library {
                         code: code.clone(),
                         ..library

@@ -10,6 +10,7 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, ScriptFlags};
@@ -71,13 +72,13 @@ pub fn number_of_keys(
 
 /// Sends an EVAL or FCALL command to the MONITOR clients before it runs. They then see it ahead of
 /// the commands that the script calls, and even if it fails.
-pub fn announce(exec: &mut Exec<'_>, command: Args<'_>) {
+pub fn feed_monitors(exec: &mut Exec<'_>, command: Args<'_>) {
     let monitors = &exec.server.monitors;
     let session = &mut *exec.session;
-    if session.progress.is_new() && monitors.watched() {
-        monitors.tell(wall_us(), session.db, &session.client.addr, command);
+    if session.progress.is_new() && monitors.is_active() {
+        monitors.broadcast(wall_us(), session.db, &session.client.addr, command);
     }
-    session.progress.step();
+    session.progress.count_command();
 }
 
 /// Runs a script within the command that called it.
@@ -100,7 +101,7 @@ pub fn run(
     }
 
     let started = Instant::now();
-    let savepoint = exec.core.mark();
+    let savepoint = exec.core.savepoint();
     let from = out.len();
     let errors = out.error_count();
     let scripts = &exec.server.scripts;
@@ -122,7 +123,7 @@ pub fn run(
         }
     }
     if is_overgrown {
-        scripts.forget_machine();
+        scripts.drop_vm();
     }
     let ended = ended.ok_or(CommandError::new("ERR cannot start Lua"))?;
     finish(exec, ended, savepoint, out, (from, errors))
@@ -221,13 +222,13 @@ fn finish(
         Ended::OutOfTime => exec.session.overran = true,
         // The script was stopped because this node is losing leadership. Roll back now, or its
         // partial changes could still be proposed to Raft.
-        Ended::Failed { .. } if server.engine.scripts_ended() => {
+        Ended::Failed { .. } if server.engine.scripts_aborted() => {
             exec.core.rollback(savepoint);
             return Err(NOT_PRIMARY);
         }
         Ended::Failed { text, counted } => {
-            if !counted && exec.session.counts() {
-                server.stats.error(&text);
+            if !counted && exec.session.should_count() {
+                server.stats.count_error(&text);
             }
             exec.session.errors_counted += u64::from(counted);
             out.error_bytes(&text);
@@ -236,8 +237,8 @@ fn finish(
             let reply = &out.as_slice()[from..];
             if reply.first() == Some(&b'-') {
                 exec.session.errors_counted += u64::from(counted);
-                if !counted && exec.session.counts() {
-                    server.stats.error(&reply[1..]);
+                if !counted && exec.session.should_count() {
+                    server.stats.count_error(&reply[1..]);
                 }
             } else {
                 // Errors nested in a reply come from redis.pcall, which has counted them.
@@ -299,7 +300,7 @@ impl<'a, 'b> Caller<'a, 'b> {
             ..
         } = &mut *self.exec;
         if dispatch::is_restricted(server, spec) {
-            authorize::note_denied(server, core, session, spec, args, Denied::COMMAND);
+            authorize::log_denied_command(server, core, session, spec, args, Denied::COMMAND);
             return Err(Denied::COMMAND);
         }
         authorize::check(server, core, session, spec, args)
@@ -352,10 +353,11 @@ impl<'a, 'b> Caller<'a, 'b> {
             if follows && spec.has(Flags::WRITE) {
                 return Err(CommandError::READONLY);
             }
-            if let Some(error) = dispatch::no_room(server.disk.for_commands(), spec.flags) {
+            if let Some(error) = dispatch::check_disk_space(server.disk.for_commands(), spec.flags)
+            {
                 return Err(error);
             }
-            if let Some(error) = dispatch::no_replicas(server, self.exec.core, spec.flags) {
+            if let Some(error) = dispatch::check_min_replicas(server, self.exec.core, spec.flags) {
                 return Err(error);
             }
             if self.full && spec.has(Flags::DENYOOM) {
@@ -410,7 +412,7 @@ impl Host for Caller<'_, '_> {
         });
         out.set_proto(proto);
 
-        let should_count = self.exec.session.counts();
+        let should_count = self.exec.session.should_count();
         let resolved = match table::resolve(args) {
             Ok(spec) if spec.accepts(args.len()) => self.check_command(spec, args).map(|()| spec),
             Ok(_) => Err(CommandError::new(
@@ -430,7 +432,7 @@ impl Host for Caller<'_, '_> {
                     wait,
                     ..
                 } = &mut *self.exec;
-                let command_start = core.mark();
+                let command_start = core.savepoint();
                 let result = dispatch::execute(server, core, session, spec, args, &mut out);
                 transactions::free_temporaries(core, &command_start, &self.savepoint);
                 if let DispatchResult::Replied { wait: batch } = result {
@@ -443,12 +445,12 @@ impl Host for Caller<'_, '_> {
             Err(error) => {
                 let server = self.exec.server;
                 if should_count {
-                    server.stats.error(error.as_str().as_bytes());
+                    server.stats.count_error(error.as_str().as_bytes());
                     if let Ok(spec) = table::resolve(args) {
                         server.counters.calls.count_rejected(spec);
                     }
                 }
-                self.exec.session.progress.step();
+                self.exec.session.progress.count_command();
                 out.error(error.as_str());
             }
         }

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use pontoon_common::limits::THREAD_STACK_LEN;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use crate::dispatch::{self, DispatchResult};
@@ -20,11 +21,11 @@ pub struct Job {
     session: Session,
     args: Vec<Bytes>,
     proto: Proto,
-    done: oneshot::Sender<Done>,
+    done: oneshot::Sender<JobResult>,
 }
 
 /// The result of a [`Job`]: the session, which returns to its connection, and the command's reply.
-pub struct Done {
+pub struct JobResult {
     pub session: Session,
     /// `None` if the command could not run now. The connection then dispatches it again.
     pub reply: Option<Reply>,
@@ -40,12 +41,12 @@ pub struct Reply {
 
 /// Passes a command to the worker thread. The returned receiver yields an error only if that thread
 /// could not start or has died.
-pub fn hand(
+pub fn submit(
     server: &Arc<Server>,
     session: Session,
     args: Vec<Bytes>,
     proto: Proto,
-) -> oneshot::Receiver<Done> {
+) -> oneshot::Receiver<JobResult> {
     let (done, receiver) = oneshot::channel();
     let thread = server.scripts.thread.get_or_init(|| {
         let (jobs, queue) = mpsc::channel::<Job>();
@@ -83,14 +84,14 @@ fn serve(job: Job) {
     // Nothing commits while a script runs, so commit the pending batches first. Their replies would
     // otherwise wait for the script.
     server.engine.settling.begin();
-    server.engine.settle();
+    server.engine.wait_for_commits();
     server.engine.long.begin();
     server.engine.settling.end();
 
     let reply = run(&server, &mut session, &args, proto);
     server.engine.long.end();
     // The connection may have closed meanwhile.
-    let _ = done.send(Done { session, reply });
+    let _ = done.send(JobResult { session, reply });
 
     // Let commits, other clients and role changes take the engine lock before the next script.
     std::thread::sleep(SCRIPT_GAP);
@@ -118,8 +119,8 @@ pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto)
 
     // Without a leader lease, hold the reply until a new batch commits, which confirms that this
     // node was still the leader when the script read the data. `Conn::execute` does the same.
-    if core.leading_role() && wait < core.batch() && !server.engine.lease_valid() {
-        wait = core.want_mark();
+    if core.is_primary() && wait < core.batch() && !server.engine.lease_valid() {
+        wait = core.force_proposal();
     }
     Some(Reply {
         bytes: out.take(),

@@ -364,7 +364,7 @@ fn a_first_password_ends_no_session_at_a_standby() {
     let (leader, standby) = pair();
     let early = || {
         let shell = Shell::of(&standby);
-        standby.note_early(&shell.session.client, true);
+        standby.set_early_login(&shell.session.client, true);
         shell
     };
 

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::table::CommandId;
+use pontoon_engine::ext::EngineStateExt;
 
 use crate::conn::Conn;
 use crate::testing::{self, TestNode, line, run, send};
@@ -167,7 +168,7 @@ fn with_a_lease_a_read_waits_only_for_the_writes_that_it_saw() {
 
         send(&mut client, "GET k\r\n").await;
         assert_eq!(line(&mut client).await, "$1");
-        assert_eq!(node.engine.lock().unsettled(), None);
+        assert_eq!(node.engine.lock().last_uncommitted_batch(), None);
     });
 }
 
@@ -428,10 +429,10 @@ fn subscriber_output_limits_are_configurable() {
     client.send(message.clone());
     client.send(message.clone());
     assert_eq!(client.unread(), (2, 2000));
-    clients.end_late();
+    clients.disconnect_slow_readers();
     assert!(!client.killed());
     std::thread::sleep(std::time::Duration::from_millis(1050));
-    clients.end_late();
+    clients.disconnect_slow_readers();
     assert!(client.killed(), "even without a further message");
 
     // Reading restarts the soft limit's timer. A replica has its own limit.
@@ -662,7 +663,7 @@ async fn other_tasks_run_during_a_large_fan_out() {
                 sharded: false,
             });
         }
-        core.settle_events();
+        core.schedule_events();
     });
     tokio::spawn(async move { ran.send(()) });
     delivery.await.unwrap();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream};
 
 use pontoon_engine::durability::{self, Status};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::limits::ASYNC_BYTES_MAX;
 use pontoon_keyspace::mutation::version;
 
@@ -154,8 +155,8 @@ fn a_deferred_batch_has_a_deadline() {
 
         let engine = &primary.0.server.engine;
         assert!(engine.proposable());
-        assert!(engine.lock().gathers().unwrap() <= Duration::from_millis(10));
-        engine.lock().gather_no_more();
+        assert!(engine.lock().proposal_delay().unwrap() <= Duration::from_millis(10));
+        engine.lock().end_proposal_delay();
         assert!(primary.commit());
     });
 }

@@ -159,7 +159,7 @@ fn simulate_failover(shell: &Shell) {
     let open = core.open_epoch(9);
     let index = core.applied.0 + 1;
     core.apply(index, 9, &open).unwrap();
-    shell.server.scripts.forget_machine();
+    shell.server.scripts.drop_vm();
 }
 
 #[test]

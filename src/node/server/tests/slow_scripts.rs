@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use pontoon_engine::ext::EngineExt;
+
 use crate::testing::{Shell, TestNode, line, run, send};
 
 /// Creates a primary that is running the endless `script`, and replies BUSY to other clients at
@@ -87,7 +89,7 @@ fn a_script_that_has_written_is_unkillable() {
         .await;
 
         // Losing the primary role stops the script and undoes its writes.
-        node.server.engine.end_script();
+        node.server.engine.abort_script();
         let mut core = node.server.engine.locked().await;
         core.end_epoch();
         assert_eq!(core.ks.len(), 0);
@@ -171,7 +173,7 @@ fn a_script_that_starts_after_stepping_down_is_stopped() {
     let mut shell = Shell::new();
     shell.script_timeout = Duration::from_secs(2);
     let engine = shell.server.engine.clone();
-    engine.end_script();
+    engine.abort_script();
     assert!(engine.long.begin());
 
     let script = "eval \"redis.call('set', 'k', 1) while true do end\" 0";

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use pontoon_store::ext::StoreExt;
 use pontoon_store::{Options, Position, Store, WriteBatch};
 
 /// Builds a row key like those of the keyspace: a row type, a database number, a hash and the Redis
@@ -94,9 +95,9 @@ fn main() -> anyhow::Result<()> {
                     ..Position::default()
                 },
             );
-            if store.over_limit() {
+            if store.is_backlog_full() {
                 peak = peak.max(resident_mib());
-                runtime.block_on(store.room());
+                runtime.block_on(store.wait_for_room());
             }
         }
         runtime.block_on(store.flush()).map(|_| ())?;

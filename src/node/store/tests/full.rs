@@ -101,7 +101,7 @@ fn compactions_pause_while_they_could_fill_the_disk() {
     let mut runs = 0;
     for index in 1..=30 {
         runs = runs_after(index);
-        assert!(store.lacks_room());
+        assert!(store.lacks_compaction_space());
     }
     assert!(runs > 20, "{runs} runs");
 

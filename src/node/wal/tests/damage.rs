@@ -41,14 +41,14 @@ impl Fixture {
         let (file, header, data) = segment::load(dir.path(), 1).unwrap();
 
         let is_entry = |at: &u32| {
-            let found = record::head(&data[*at as usize..], header.salt, *at);
+            let found = record::decode_head(&data[*at as usize..], header.salt, *at);
             matches!(found, record::Found::Head(head) if head.kind == record::Kind::Entry)
         };
         let offsets =
             (segment::FIRST_RECORD..header.len - record::HEAD).step_by(record::ALIGN as usize);
         let mut records: Vec<_> = offsets.filter(is_entry).collect();
         let last = entries.last().unwrap().body.len() as u32;
-        records.push(records.last().unwrap() + record::total(last));
+        records.push(records.last().unwrap() + record::stored_len(last));
         Fixture {
             dir,
             file,

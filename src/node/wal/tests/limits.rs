@@ -250,7 +250,7 @@ fn a_full_queue_applies_backpressure() {
     let mut last = None;
     runtime.block_on(async {
         for index in 0.. {
-            let mut room = std::pin::pin!(log.room());
+            let mut room = std::pin::pin!(log.wait_for_room());
             if futures_util::poll!(&mut room).is_pending() {
                 assert!(log.stats().queued >= crate::limits::LOG_QUEUE_LEN);
                 drop(resume);

@@ -193,7 +193,7 @@ fn random_step(service: &mut Service, rng: &mut SmallRng) {
             state.settings.maxmemory = 0;
         }
         25..32 => {
-            let savepoint = service.primary.lock().mark();
+            let savepoint = service.primary.lock().savepoint();
             for _ in 0..3 {
                 call(&service.primary, db, &random_write(rng));
             }

@@ -71,7 +71,7 @@ fn a_new_cluster_is_reported_once_its_first_entry_is_on_disk() {
     runtime().block_on(async {
         let (group, disk) = start_empty(dir.path()).await;
         disk.stall(true);
-        let entered = group.enter(BTreeMap::from([(1, member(1))]), true, true);
+        let entered = group.join(BTreeMap::from([(1, member(1))]), true, true);
         disk.delays(entered).await.unwrap();
         group.stop().await;
     });

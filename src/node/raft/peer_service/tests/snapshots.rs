@@ -114,7 +114,9 @@ async fn a_corrupt_snapshot_is_refused_and_deleted() {
 #[tokio::test]
 async fn a_snapshot_that_fails_verification_never_reaches_raft() {
     let fixture = Fixture::start().await;
-    let service = fixture.service().checking_with(Some(Arc::new(Rocks)));
+    let service = fixture
+        .service()
+        .with_snapshot_verifier(Some(Arc::new(Rocks)));
     let (member, _stop) = fixture.serve("127.0.0.8:0", service).await;
     let from = tempfile::tempdir().unwrap();
     std::fs::write(from.path().join("1.sst"), b"no table").unwrap();
@@ -134,7 +136,7 @@ async fn a_snapshot_that_fails_verification_never_reaches_raft() {
 async fn a_snapshot_ends_once_the_disk_is_full() {
     let fixture = Fixture::start().await;
     let disk = Arc::<DiskSpace>::default();
-    let service = fixture.service().refusing_entries_on_a_full(disk.clone());
+    let service = fixture.service().with_disk_space(disk.clone());
     let received = service.receiving();
     let (member, _stop) = fixture.serve("127.0.0.8:0", service).await;
     tokio::spawn(async move {

@@ -101,7 +101,7 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
 
 pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
     let all = exec.server.clients.list();
-    let max_of = |of: fn(&crate::clients::About) -> usize| {
+    let max_of = |of: fn(&crate::clients::ClientInfo) -> usize| {
         all.iter().map(|c| of(&c.about.lock())).max().unwrap_or(0)
     };
     let replicas = all.iter().filter(|c| c.about.lock().replica).count();
@@ -246,7 +246,7 @@ fn hit_estimate(exec: &Exec<'_>, text: &mut String) {
 
 pub(super) fn stats(exec: &Exec<'_>, text: &mut String) {
     let counters = &exec.server.counters;
-    let rates = exec.server.stats.rates(counters.rated());
+    let rates = exec.server.stats.rates(counters.throughput_totals());
     let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
 
     field(
