@@ -13,6 +13,7 @@ use url::Url;
 
 use pontoon_common::input;
 use pontoon_net::allowlist::Allow;
+use pontoon_net::ext::AllowExt;
 
 use crate::Console;
 
@@ -84,7 +85,7 @@ impl Options {
 
     /// Whether `ip` is the address of a trusted proxy.
     pub(crate) fn trusts(&self, ip: IpAddr) -> bool {
-        self.trusted.as_ref().is_some_and(|list| list.holds(ip))
+        self.trusted.as_ref().is_some_and(|list| list.allows(ip))
     }
 
     /// Identifies the client of a request that arrived on a connection from `peer`.
@@ -218,7 +219,7 @@ fn parse_public_url(text: &str) -> anyhow::Result<Url> {
 }
 
 fn parse_trusted(text: &str) -> anyhow::Result<Option<Allow>> {
-    let list = Allow::parse(input::trim(text)).map_err(anyhow::Error::msg)?;
+    let list: Allow = input::trim(text).parse()?;
     let blocks = list.to_string();
     ensure!(
         !blocks.contains("/0"),

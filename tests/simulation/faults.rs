@@ -21,6 +21,7 @@ use tonic::Request;
 use pontoon_proto::NodeRequest;
 use pontoon_proto::admin_server::Admin as _;
 use pontoon_raft::admin::Service;
+use pontoon_raft::ext::GroupExt;
 
 use self::clocks::ClockFaults;
 pub(crate) use self::members::repair_membership;
@@ -546,5 +547,5 @@ fn fault_for_missing_coverage(world: &World) -> Option<u32> {
 pub(crate) fn leads(world: &World, index: usize) -> bool {
     world.nodes[index]
         .handles()
-        .is_some_and(|handles| handles.group.leads())
+        .is_some_and(|handles| handles.group.is_leader())
 }

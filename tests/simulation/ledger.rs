@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Role};
 use pontoon_keyspace::Keys;
 
@@ -130,7 +131,7 @@ impl Ledger {
 
         let execution = Execution {
             epoch,
-            batch: engine.unsettled().unwrap_or(sequence.number),
+            batch: engine.last_uncommitted_batch().unwrap_or(sequence.number),
             at: Instant::now(),
         };
         self.pending.retain(|mark| {

@@ -22,6 +22,7 @@ use pontoon_net::tls::Identity;
 use pontoon_net::transport::{
     Accepted, BoxFuture, Dial, Handshake, Listen, PeerStream, Protocol, Stream,
 };
+use pontoon_server::ext::PoolExt;
 use pontoon_server::listener::{Job, Pool};
 
 use crate::duplicates::{Recording, Replays};
@@ -298,7 +299,7 @@ impl Net {
         let (caller, callee) = self.connect(CLIENTS, to).await?;
         let pool = self.0.lock().pools.get(&to).cloned();
         let pool = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
-        pool.hand(Job::Piped(Box::new(callee), addr(CLIENTS)));
+        pool.assign(Job::Piped(Box::new(callee), addr(CLIENTS)));
         Ok(caller)
     }
 

@@ -403,7 +403,7 @@ impl Provider for Local {
 
             let saved = SavedRules::read_of(&dir.join(rules::FILE), &spec.cluster_id)?;
             let list = saved.map_or_else(String::new, |saved| saved.rules.allow_list());
-            let allow = Allow::parse(&list).map_err(anyhow::Error::msg)?;
+            let allow: Allow = list.parse()?;
             let listen = |port: u16| {
                 let at = SocketAddr::new(spec.bind, port);
                 LoadingResponder::start_for(allow.clone(), at, pair.clone(), dir.join(PROGRESS))

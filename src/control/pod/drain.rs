@@ -41,7 +41,7 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
     let mut listed_at = start;
     while start.elapsed() < DRAIN_TIMEOUT {
         // Leadership is checked in every round, because this node can be elected again.
-        if group.leads() {
+        if group.is_leader() {
             let Some(to) = successor(shared, group) else {
                 return;
             };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::PROBE_PORT;
 use pontoon_raft::ext::GroupExt;
@@ -60,7 +61,7 @@ async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
 }
 
 async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>) {
-    let mut role = group.engine.follow_role();
+    let mut role = group.engine.watch_role();
     let mut next_check = async || drop(timeout(CHECK_INTERVAL, role.changed()).await);
     let mut is_marked = false;
     loop {

@@ -15,10 +15,12 @@ use tokio::time::{sleep, timeout};
 use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::Clock;
 use pontoon_config as config;
+use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Origin;
 use pontoon_kube::names::PROBE_PORT;
 use pontoon_net::transport::{BoxFuture, Dial, Listen};
 use pontoon_node::env::{Env, SystemEnv};
+use pontoon_raft::ext::VoteGateExt;
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
@@ -147,7 +149,7 @@ async fn prepare_and_serve(
     pontoon_node::process::prepare(&config)?;
     let monitor = async {
         let group = env.group.wait().await;
-        if expects_log && group.gate.is_shut() {
+        if expects_log && group.gate.awaits_admission() {
             let reason = "the log is empty, but this node has run before";
             return Err(Failure::VolumeEmpty(reason.into()).into());
         }
@@ -169,7 +171,7 @@ async fn check_liveness(health: Arc<Health>, group: Arc<SetOnce<Arc<Group>>>) {
     loop {
         let is_alive = match group.get().map(|group| &group.engine) {
             Some(engine) if !engine.long.active() && !engine.loading() => {
-                engine.locked_soon().await.is_some()
+                engine.lock_with_timeout().await.is_some()
             }
             _ => true,
         };

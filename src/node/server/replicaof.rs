@@ -30,6 +30,7 @@ use tokio::sync::{Semaphore, watch};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -222,7 +223,7 @@ pub fn stale(server: &Server, core: &EngineState) -> bool {
         && shown
             .get("replica-serve-stale-data")
             .is_some_and(|v| v == "no")
-        && core.leading_role()
+        && core.is_primary()
         && server.follow.link.lock().state != State::Connected
 }
 
@@ -330,7 +331,7 @@ pub async fn run(server: Weak<Server>, dir: PathBuf) {
     tokio::spawn(lease::release_on_disconnect(server.clone()));
     let Some((mut upstreams, mut role)) = server
         .upgrade()
-        .map(|s| (s.follow.upstream.subscribe(), s.engine.follow_role()))
+        .map(|s| (s.follow.upstream.subscribe(), s.engine.watch_role()))
     else {
         return;
     };

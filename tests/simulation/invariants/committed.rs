@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_raft::ext::GroupExt;
+
 use super::RunningNode;
 use super::election::Election;
 
@@ -52,7 +54,7 @@ impl Committed {
                     .last_of_terms(*index..*index + 1)
                     .first()
                     .map(|id| id.term);
-                if term_in_log != Some(*committed) && node.handles.group.leads() {
+                if term_in_log != Some(*committed) && node.handles.group.is_leader() {
                     violations.push(format!(
                         "leader completeness: node {} leads in term {term} and has {term_in_log:?} for entry {index}, which was \
                          committed in term {committed}",

@@ -12,6 +12,7 @@ use anyhow::Context;
 use pontoon_common::input;
 use pontoon_control::model::{Day, Service};
 use pontoon_net::allowlist::Allow;
+use pontoon_net::ext::AllowExt;
 
 use crate::operations::Operations;
 use crate::service_admin::labels::{
@@ -210,9 +211,10 @@ impl Operations {
 
         if name == "allow-list"
             && let Some(address) = request.keep_allowed
-            && !Allow::parse(&value)
-                .map_err(Reason::Invalid)?
-                .holds(address)
+            && !value
+                .parse::<Allow>()
+                .map_err(|error| Reason::Invalid(error.to_string()))?
+                .allows(address)
         {
             return Err(Reason::LocksOut(address));
         }

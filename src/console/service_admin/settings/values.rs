@@ -82,9 +82,9 @@ pub(super) fn is_same(name: &str, given: &str, current: &str) -> bool {
     let items = |text: &str| BTreeSet::from_iter(words(text));
 
     match name {
-        "allow-list" => {
-            Allow::parse(given).is_ok_and(|list| items(&list.to_string()) == items(current))
-        }
+        "allow-list" => given
+            .parse::<Allow>()
+            .is_ok_and(|list| items(&list.to_string()) == items(current)),
         "restricted-commands" | "allowed-subcommands" => items(given) == items(current),
         "notify-keyspace-events" => event_letters(given) == event_letters(current),
         "client-output-buffer-limit" if !given.is_empty() => {

@@ -18,6 +18,7 @@ use pontoon_common::limits::FILES_RESERVED;
 use pontoon_common::rlimit::open_files_limit;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, evictor};
 use pontoon_keyspace::evict;
 use pontoon_keyspace::indexing;
@@ -243,7 +244,7 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         })?;
     }
 
-    exec.core.take_settings();
+    exec.core.refresh_settings();
     evictor::maintain(exec.core);
     // Apply a lower maxmemory at once, except in a transaction, whose keys must not be evicted
     // midway.

@@ -57,11 +57,11 @@ fn history(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 fn reset(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let stats = &exec.server.stats;
     out.len_int(if args.len() == 2 {
-        stats.forget_events(None)
+        stats.reset_events(None)
     } else {
         args[2..]
             .iter()
-            .map(|name| stats.forget_events(Some(name)))
+            .map(|name| stats.reset_events(Some(name)))
             .sum()
     });
     Ok(())

@@ -23,6 +23,7 @@ use pontoon_engine::command::generic::view;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{Engine, durability};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
@@ -279,7 +280,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         era: exec.core.era(),
         // The commit of a new batch also proves that this node was the primary when it read the
         // keys.
-        batch: exec.core.want_mark(),
+        batch: exec.core.force_proposal(),
     };
 
     let reply_slot = Arc::<ReplySlot>::default();
@@ -440,7 +441,7 @@ impl Job {
     /// Deletes the keys that the target accepted.
     async fn delete(&self, accepted: &[&Item]) -> Result<(u64, u64), CommandError> {
         let mut core = self.engine.locked().await;
-        if !core.leading_role() {
+        if !core.is_primary() {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
         if core.settings.follows {
@@ -475,9 +476,9 @@ impl Job {
         }
 
         let wait = ctx.wait;
-        core.end_unit(true);
+        core.propagate_recorded(true);
         core.serve_blocked();
-        let wait = wait.max(core.settle_events());
+        let wait = wait.max(core.schedule_events());
         if changed {
             return Err(CHANGED);
         }

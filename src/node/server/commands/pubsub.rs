@@ -102,14 +102,18 @@ fn subscribe(
     }
 
     let account = exec.session.client.names.clone();
-    let subscribed = exec.session.names(kind);
+    let subscribed = exec.session.subscriptions_mut(kind);
     let names = args[1..].iter().copied();
     account.admit(names.filter(|name| !subscribed.contains(*name)))?;
 
     let hub = &exec.server.hub;
     let change = hub.begin_change(exec.core);
     for name in &args[1..] {
-        if exec.session.names(kind).insert(account.charge(name)) {
+        if exec
+            .session
+            .subscriptions_mut(kind)
+            .insert(account.charge(name))
+        {
             hub.start(kind, name, &exec.session.client, change);
         }
         out.push(3);
@@ -132,7 +136,11 @@ fn unsubscribe(
             .map(|arg| Bytes::copy_from_slice(arg))
             .collect()
     } else {
-        exec.session.names(kind).iter().cloned().collect()
+        exec.session
+            .subscriptions_mut(kind)
+            .iter()
+            .cloned()
+            .collect()
     };
 
     if names.is_empty() {
@@ -145,7 +153,7 @@ fn unsubscribe(
     let hub = &exec.server.hub;
     let change = hub.begin_change(exec.core);
     for name in names {
-        if let Some(charged) = exec.session.names(kind).take(&name) {
+        if let Some(charged) = exec.session.subscriptions_mut(kind).take(&name) {
             hub.end(kind, charged, exec.session.client.id, change);
         }
         out.push(3);
@@ -166,7 +174,7 @@ pub(super) fn end_subscriptions(exec: &mut Exec<'_>) {
     let hub = &exec.server.hub;
     let change = hub.begin_change(exec.core);
     for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
-        for name in std::mem::take(exec.session.names(kind)) {
+        for name in std::mem::take(exec.session.subscriptions_mut(kind)) {
             hub.end(kind, name, exec.session.client.id, change);
         }
     }

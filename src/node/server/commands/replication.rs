@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::{Args, CommandError, args, quoted};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
@@ -100,7 +101,9 @@ fn copy_from_memory(
     }
 
     // The copy may include uncommitted writes, so the reply waits for their commit.
-    exec.wait = exec.wait.max(exec.core.unsettled().unwrap_or(0));
+    exec.wait = exec
+        .wait
+        .max(exec.core.last_uncommitted_batch().unwrap_or(0));
     if is_psync {
         let position = replicas::Position::of(exec.server, exec.core, exec.core.applied.0);
         out.simple(&format!("FULLRESYNC {} {}", position.id, position.offset));
@@ -214,7 +217,7 @@ fn replicaof(
         if exec.core.settings.follows {
             exec.change_system(Mutation::SystemDel { table, name })?;
             replicaof::end(exec.core)?;
-            exec.core.take_settings();
+            exec.core.refresh_settings();
             tracing::info!("replication from the source turned off");
         }
         out.ok();
@@ -245,7 +248,7 @@ fn replicaof(
         name,
         value: value.as_bytes(),
     })?;
-    exec.core.take_settings();
+    exec.core.refresh_settings();
     // Blocked commands would modify data that only the source may change from now on.
     exec.core.unblock_all();
 

@@ -7,6 +7,7 @@ use pontoon_engine::command::help;
 use pontoon_engine::command::table::MODULES;
 use pontoon_engine::command::{Args, CommandError, args};
 use pontoon_engine::durability;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
 use super::cluster::split;
@@ -55,9 +56,11 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 /// Handles SAVE. No RDB file is written: the reply just waits until all earlier writes are
 /// committed.
 fn save(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    exec.wait = exec.wait.max(exec.core.unsettled().unwrap_or(0));
+    exec.wait = exec
+        .wait
+        .max(exec.core.last_uncommitted_batch().unwrap_or(0));
     durability::require_commit(exec.core);
-    exec.core.saved();
+    exec.core.record_save();
     out.ok();
     Ok(())
 }
@@ -70,7 +73,7 @@ fn bgsave(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
         _ => return Err(CommandError::SYNTAX),
     }
 
-    exec.core.saved();
+    exec.core.record_save();
     // In a transaction, Redis only schedules the save.
     out.simple(if exec.session.in_exec {
         "Background saving scheduled"

@@ -530,8 +530,8 @@ fn a_sleep_holds_all_clients_without_the_lock() {
     assert_eq!(a.run("debug sleep 0.5"), "(held)");
     assert_eq!(b.run("ping"), "(held)");
 
-    let until = server.live.asleep().expect("asleep");
-    while server.live.asleep().is_some() {
+    let until = server.live.sleep_deadline().expect("asleep");
+    while server.live.sleep_deadline().is_some() {
         std::thread::sleep(until.saturating_duration_since(std::time::Instant::now()));
     }
     assert_eq!(b.run("ping"), "PONG");

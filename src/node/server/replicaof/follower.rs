@@ -18,6 +18,7 @@ use pontoon_engine::budget::transactions;
 use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_psync::{
@@ -359,7 +360,7 @@ impl Follower {
             }
         }
 
-        let start = core.mark();
+        let start = core.savepoint();
         transactions::begin(&mut core);
         self.session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
         // The number of completed steps, and the savepoint at the start of the current transaction.
@@ -367,7 +368,7 @@ impl Follower {
         let mut unit_start = start;
         for (at, (event, _)) in steps.iter().enumerate() {
             let before = core.bytes_since(&start);
-            let change_start = core.mark();
+            let change_start = core.savepoint();
             let (applied, ends_unit) = match event {
                 ReplEvent::Change(change) => (self.apply_change(&mut core, change), !change.within),
                 ReplEvent::Exec => (Ok(()), true),
@@ -392,12 +393,12 @@ impl Follower {
                 break;
             }
 
-            core.end_unit(true);
+            core.propagate_recorded(true);
             // Serve blocked clients only after the size check above. Otherwise they could read
             // changes that are then rolled back.
             core.serve_blocked();
             count = at + 1;
-            unit_start = core.mark();
+            unit_start = core.savepoint();
         }
 
         let position_after = match steps[..count].last() {
@@ -410,7 +411,7 @@ impl Follower {
         };
 
         save_offset(&mut core, &position_after)?;
-        core.settle_events();
+        core.schedule_events();
         Ok((core.batch(), count))
     }
 
@@ -447,7 +448,7 @@ impl Follower {
             None => Some("not a write command that Pontoon supports".into()),
         };
 
-        self.session.show();
+        self.session.publish_info();
         if let Some(reason) = reason {
             ensure!(
                 !CommandError::text(reason.clone()).is_vocabulary()

@@ -15,6 +15,7 @@ use anyhow::{Context, anyhow, ensure};
 
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::generic;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Guard};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::modules::AsModule;
@@ -246,7 +247,7 @@ impl<'a> BatchWriter<'a> {
             self.access.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;
             let core = self.access.engine()?;
             self.access.check_capacity(&core)?;
-            let mark = core.mark();
+            let mark = core.savepoint();
             self.core = Some((core, mark));
         }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::IMPORT_LEASE;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -139,13 +140,13 @@ pub(super) async fn release_on_disconnect(server: Weak<Server>) {
         let is_connected = holder.is_some_and(|id| server.clients.get(id).is_some());
         // Keep the lease while its holder is connected. Keep it during a switchover too, when
         // nothing may be written and the holder moves to the next primary.
-        if core.leading_role() && (is_connected || server.engine.pause.active()) {
+        if core.is_primary() && (is_connected || server.engine.pause.active()) {
             continue;
         }
 
         server.follow.importer.send_replace(None);
         let mut lease = Lease::read(&core);
-        if core.leading_role() && lease.is_active(&core) {
+        if core.is_primary() && lease.is_active(&core) {
             lease.until_ms = 0;
             // If this fails, the lease runs out by itself.
             let _ = core.ctx(0).apply(put(&lease.encode()));

@@ -304,7 +304,7 @@ pub(super) static ROWS: &[Row] = &[
                 .live
                 .allow
                 .store(Arc::new(value.parse::<Allow>().unwrap_or_default()));
-            ctx.server.cut_off();
+            ctx.server.disconnect_disallowed();
         },
     ),
     row(
