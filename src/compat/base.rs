@@ -93,10 +93,11 @@ pub mod limits {
         TUNNEL_CONNECTIONS_MAX, VERIFICATIONS_MAX,
     };
     pub use pontoon_engine::limits::{
-        DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED, EVICT_PER_COMMAND_MAX,
-        EXPIRE_FIELDS_PER_LOOKUP_MAX, EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_PER_TICK_MAX,
-        EXPIRE_SLICES_PER_BATCH_MAX, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX,
-        RANDOM_REPLY_LEN_MAX, SETTLE_MAX, TRACKING_FORGET_PER_COMMAND_MAX, USER_RULES_LEN_MAX,
+        COMMIT_WAIT_MAX as SETTLE_MAX, DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED,
+        EVICT_PER_COMMAND_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX, EXPIRE_FIELDS_PER_SLICE_MAX,
+        EXPIRE_PER_TICK_MAX, EXPIRE_SLICES_PER_BATCH_MAX, IN_FLIGHT_BYTES_MAX,
+        IN_FLIGHT_ENTRIES_MAX, RANDOM_REPLY_LEN_MAX, TRACKING_FORGET_PER_COMMAND_MAX,
+        USER_RULES_LEN_MAX,
     };
     pub use pontoon_gateway::limits::{
         ACCEPT_BACKLOG, GATEWAY_CHUNK, GATEWAY_CONNECT_MAX, GATEWAY_HANDOVER,
@@ -109,11 +110,12 @@ pub mod limits {
     pub use pontoon_node::limits::RELAYS_QUEUED_MAX;
     pub use pontoon_psync::limits::{SOURCE_ARGS_MAX, SOURCE_REPLY_LEN_MAX};
     pub use pontoon_raft::limits::{
-        APPEND_INFLIGHT, APPEND_INFLIGHT_BYTES, APPEND_LEN, ARCHIVE_SILENCE_MAX, BASE_TIME,
-        CATCH_UP_LEN, CATCH_UP_RATE, COMMITS_WAITING_MAX, PARTS_IN_FLIGHT_MAX,
-        PEER_CONNECTIONS_MAX, PEER_HANDSHAKES_MAX, PEER_MESSAGE_LEN_MAX, READ_INDEX_WAIT_MAX,
-        SNAPSHOT_CHUNK_LEN, SNAPSHOT_QUEUE, SNAPSHOT_RATE_BUSY, SNAPSHOT_RATE_MAX,
-        SNAPSHOT_RATE_MIN, SNAPSHOT_SYNC_LEN,
+        APPEND_INFLIGHT, APPEND_INFLIGHT_BYTES, APPEND_LEN,
+        ARCHIVER_TIMEOUT as ARCHIVE_SILENCE_MAX, CATCH_UP_LEN, CATCH_UP_RATE, COMMITS_WAITING_MAX,
+        FULL_BACKUP_TIME as BASE_TIME, PARTS_IN_FLIGHT_MAX, PEER_CONNECTIONS_MAX,
+        PEER_HANDSHAKES_MAX, PEER_MESSAGE_LEN_MAX, READ_INDEX_WAIT_MAX, SNAPSHOT_CHUNK_LEN,
+        SNAPSHOT_QUEUE, SNAPSHOT_RATE_BUSY, SNAPSHOT_RATE_MAX, SNAPSHOT_RATE_MIN,
+        SNAPSHOT_SYNC_LEN,
     };
     pub use pontoon_resp::limits::{
         REPLY_DEPTH_MAX, UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_LEN_MAX,
@@ -124,17 +126,21 @@ pub mod limits {
         SCRIPT_REPLY_DEPTH_MAX, SCRIPT_REPLY_LEN_MAX, SCRIPT_REQUEST_MAX, SCRIPT_STRING_MAX,
     };
     pub use pontoon_server::limits::{
-        ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, CLIENT_NAME_LEN_MAX, CLIENTS_MEMORY_LEAST,
-        COMMANDS_PER_TURN_MAX, DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX, ERROR_KINDS_MAX,
-        FOLLOW_BATCH_CHANGES, FOLLOW_EXCESS_PERCENT, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX,
-        FOLLOW_PIECE_LEN, FOLLOWER_THREADS_MAX, HANDSHAKES_MAX, LATENCY_SAMPLES_MAX,
-        LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_AGAIN_MAX, LOGIN_MAX, METRICS_CONNECTIONS_MAX,
-        MIGRATIONS_MAX, MONITORS_MAX, OPERATORS_MAX, QUEUED_COMMANDS_MAX, RELAY_FRAME_LEN_MAX,
-        RELAY_NOTE_LEN_MAX, RELAY_TAIL_MAX, RELAY_TRY_MAX, RELAY_WAIT_SECONDS_MAX,
+        ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, ADMIN_SESSIONS_MAX as OPERATORS_MAX,
+        CLIENT_NAME_LEN_MAX, CLIENTS_MEMORY_MIN as CLIENTS_MEMORY_LEAST, COMMANDS_PER_TURN_MAX,
+        DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX, ERROR_KINDS_MAX, FOLLOW_BATCH_CHANGES,
+        FOLLOW_EXCESS_PERCENT, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, FOLLOW_PIECE_LEN,
+        FOLLOWER_THREADS_MAX, FORWARD_FRAME_LEN_MAX as RELAY_FRAME_LEN_MAX, HANDSHAKES_MAX,
+        LATENCY_SAMPLES_MAX, LIBRARIES_BYTES_MAX, LIBRARIES_MAX,
+        LIBRARY_RELOAD_TIMEOUT as LIBRARY_AGAIN_MAX, LOGIN_TIMEOUT as LOGIN_MAX,
+        METRICS_CONNECTIONS_MAX, MIGRATIONS_MAX, MONITORS_MAX,
+        PRIMARY_CONNECT_TIMEOUT as RELAY_TRY_MAX,
+        PRIMARY_WAIT_SECONDS_MAX as RELAY_WAIT_SECONDS_MAX, QUEUED_COMMANDS_MAX,
         REPLICA_BACKLOG_MAX, REPLICA_COPIES_MAX, REPLICA_DATA_MAX, REPLICA_HELD_MAX,
         REPLICA_SORT_MAX, REPLICA_SPILL_MAX, REPLICAS_MAX, REPLY_BACKLOG_MAX,
         SCRIPT_CALL_REPLY_MAX, SCRIPT_GAP, SCRIPT_INLINE_MAX, SCRIPT_RUN_MAX, SCRIPTS_BYTES_MAX,
-        SCRIPTS_MAX, SIZE_LOG_ENTRIES_MAX, SUBSCRIBER_BACKLOG_MAX, TRACKING_PREFIXES_LEN_MAX,
+        SCRIPTS_MAX, SESSION_STATE_LEN_MAX as RELAY_NOTE_LEN_MAX, SIZE_LOG_ENTRIES_MAX,
+        SUBSCRIBER_BACKLOG_MAX, TRACKING_PREFIXES_LEN_MAX, UNANSWERED_BYTES_MAX as RELAY_TAIL_MAX,
         UNAUTHENTICATED_BACKLOG_MAX, USER_NAME_LEN_MAX, USERS_MAX,
     };
     pub use pontoon_store::limits::{
@@ -144,8 +150,8 @@ pub mod limits {
         CARRIED_CHUNKS_MAX, GATEWAY_PROCESSES_MAX, GATEWAY_SPARE, LOG_CAP_LEAST,
     };
     pub use pontoon_wal::limits::{
-        LOG_CACHE_LEN, LOG_FIRST_SEGMENT_LEN, LOG_LOOK_LEN, LOG_QUEUE_LEN, LOG_VOTE_LEN,
-        LOG_WRITE_LEN,
+        LOG_CACHE_LEN, LOG_FIRST_SEGMENT_LEN, LOG_QUEUE_LEN, LOG_SPACE_CHECK_LEN as LOG_LOOK_LEN,
+        LOG_VOTE_LEN, LOG_WRITE_LEN,
     };
 }
 pub mod lock {
@@ -157,8 +163,8 @@ pub mod lock_file {
 pub mod memory {
     pub use pontoon_common::memory::{
         Credit, OVERHEAD_MIB, Reservation, STEP, StoreReservation, crosses_step, draw, fits,
-        fits_scratch, follow_maxmemory, is_planned, purge, quarter_of_plan, recently_free, relieve,
-        set_plan, store_is_busy, turn_len_max,
+        fits_scratch, follow_maxmemory, is_planned, pending_bytes_max as turn_len_max, purge,
+        quarter_of_plan, recently_free, relieve, set_plan, store_is_busy,
     };
 }
 pub mod near {
@@ -177,7 +183,8 @@ pub mod prefetch {
     pub use pontoon_common::prefetch::prefetch;
 }
 pub mod preflight {
-    pub use pontoon_common::preflight::{directory, is_in_use, listen_address, log_file, overlap};
+    pub use pontoon_common::compat::{directory, listen_address, log_file};
+    pub use pontoon_common::preflight::{is_in_use, overlap};
 }
 pub mod program {
     pub use pontoon_supervisor::self_exec::{asked, is_replaced, ours, path, report_failure};
@@ -188,7 +195,8 @@ pub mod remains {
     };
 }
 pub mod rlimit {
-    pub use pontoon_common::rlimit::{ensure_open_files, gateway_capacity, open_files_limit};
+    pub use pontoon_common::compat::ensure_open_files;
+    pub use pontoon_common::rlimit::{gateway_capacity, open_files_limit};
 }
 pub mod rows {
     pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch as Rows, WriteBatch};
@@ -202,7 +210,7 @@ pub mod slot {
     pub use pontoon_resp::slot::{COUNT, of};
 }
 pub mod socket {
-    pub use pontoon_net::socket::{is_clouds_own, tune};
+    pub use pontoon_net::socket::{is_metadata_address as is_clouds_own, tune};
 }
 pub mod suggest {
     pub use pontoon_common::suggest::nearest;

@@ -12,6 +12,7 @@ use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::glob;
 use pontoon_resp::{Parser, Proto, ReplyBuffer, parse_value};
+use pontoon_script::ext::VmExt;
 use pontoon_script::{Ended, Host, Run, Vm};
 use pontoon_wal::record::{self, Found};
 
@@ -134,7 +135,7 @@ pub(crate) fn lua(data: &[u8]) {
         }
     }
 
-    let vm = Vm::new(Arc::default()).expect("a VM");
+    let vm = Vm::start(Arc::default()).expect("a VM");
     let run = Run {
         name: "fuzz",
         keys: &[],
@@ -143,7 +144,7 @@ pub(crate) fn lua(data: &[u8]) {
         until: Instant::now() + Duration::from_millis(100),
     };
 
-    let script = vm.compile(SCRIPT).expect("valid Lua");
+    let script = vm.compile_script(SCRIPT).expect("valid Lua");
     let mut out = ReplyBuffer::new(Proto::Resp3);
     if let Ended::Failed { text, .. } = vm.run(&script, &run, &mut Mirror, &mut out) {
         panic!("an error escaped pcall: {}", text.escape_ascii());
@@ -177,13 +178,13 @@ pub(crate) fn log_record(data: &[u8]) {
         return;
     };
     let salt = u64::from_le_bytes(*front.first_chunk().expect("eight of twelve"));
-    let at = record::place(u32::from(front[8]) * record::ALIGN);
+    let at = record::header_offset(u32::from(front[8]) * record::ALIGN);
 
     let mut bytes = rest.to_vec();
     bytes.resize(rest.len().max(record::HEAD as usize), 0);
     let (head, body) = bytes.split_at_mut(record::HEAD as usize);
-    if let Found::Head(head) = record::head(head, salt, at) {
-        record::is_whole(&head, body);
+    if let Found::Head(head) = record::decode_head(head, salt, at) {
+        record::has_valid_checksum(&head, body);
         record::apply_mask(body, head.mask);
     }
     record::is_torn(at, body);

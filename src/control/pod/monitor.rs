@@ -12,8 +12,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::PROBE_PORT;
+use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 
 use crate::probes::{self, Ready};
@@ -51,7 +53,7 @@ async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
             .iter()
             .any(|m| m.id == group.id && m.is_voter);
         // A primary is ready even while a long script keeps it from applying entries.
-        if is_voter && (group.serving_term().is_some() || group.read_index().await.is_ok()) {
+        if is_voter && (group.serving_term().is_some() || group.apply_read_index().await.is_ok()) {
             shared.health.note_caught_up();
         }
         sleep(CHECK_INTERVAL).await;
@@ -59,7 +61,7 @@ async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
 }
 
 async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>) {
-    let mut role = group.engine.follow_role();
+    let mut role = group.engine.watch_role();
     let mut next_check = async || drop(timeout(CHECK_INTERVAL, role.changed()).await);
     let mut is_marked = false;
     loop {

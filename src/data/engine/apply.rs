@@ -26,7 +26,7 @@ use super::state::{EngineState, InFlight, Role};
 /// a standby spends applying mutations.
 const PREFETCH_LEN: usize = GROUP_LEN;
 
-/// The cost that [`EngineState::is_much`] assumes for removing one key or element, in bytes.
+/// The cost that [`EngineState::is_expensive`] assumes for removing one key or element, in bytes.
 const REMOVAL_COST_BYTES: u64 = 256;
 /// Indexing a byte takes about as long as applying this many.
 const INDEXING_COST_FACTOR: u64 = 16;
@@ -102,7 +102,7 @@ impl EngineState {
     }
 
     /// Advances the applied position past a Raft-internal entry (blank or membership).
-    pub fn apply_other(&mut self, index: u64, term: u64) -> Applied {
+    pub(crate) fn apply_internal(&mut self, index: u64, term: u64) -> Applied {
         self.applied = (index, term);
         self.remember_digest();
         self.unchanged()
@@ -111,7 +111,7 @@ impl EngineState {
     /// Postpones expiry times after a restore. A leader first ends its epoch, because its
     /// uncommitted batches were computed from the old times.
     fn apply_shift(&mut self, by_ms: u64, slice: u64, of: u64) -> Result<Applied, ApplyError> {
-        if self.leading_role() {
+        if self.is_primary() {
             self.end_epoch();
         }
         self.parts.clear();
@@ -147,7 +147,7 @@ impl EngineState {
         let is_own = self.role == Role::Opening { epoch };
         // A newly elected leader (`Role::Opening`) has executed no commands yet, so another epoch's
         // `Entry::Open` does not affect it. Only a node that is executing commands must roll back.
-        if !is_own && self.leading_role() {
+        if !is_own && self.is_primary() {
             self.end_epoch();
         }
 
@@ -212,7 +212,7 @@ impl EngineState {
             return Ok(self.commit_own_batch(header, batch));
         }
 
-        if self.leading_role() && !early {
+        if self.is_primary() && !early {
             self.end_epoch();
         }
         self.replay_batch(header, payload, mutations)
@@ -220,6 +220,7 @@ impl EngineState {
 
     /// Commits a batch that this leader has already executed, and releases its replies and events.
     fn commit_own_batch(&mut self, header: &Header, batch: InFlight) -> Applied {
+        debug_assert!(self.is_primary(), "only a primary has batches in flight");
         self.parts.clear();
         self.committed_digest = header.digest;
         self.committed_gen = self
@@ -251,6 +252,10 @@ impl EngineState {
         payload: &Bytes,
         mutations: &[u8],
     ) -> Result<Applied, ApplyError> {
+        debug_assert!(
+            self.in_flight.is_empty() || pontoon_common::fault_injection::any(),
+            "uncommitted batches are rolled back before another primary's batch is applied"
+        );
         let mut effects = Effects {
             // The store's rows are usually a little larger than the mutations that produce them.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
@@ -259,35 +264,7 @@ impl EngineState {
             undo: None,
         };
 
-        // Reassemble each mutation that was split across parts.
-        let mut reassembled = Vec::new();
-        let mut parts = std::mem::take(&mut self.parts).into_iter();
-        while let Some(part) = parts.next() {
-            let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
-                continue;
-            };
-
-            if cut && reassembled.is_empty() {
-                // Reserve space for all remaining parts, because growing the buffer would copy it.
-                let rest: usize = parts.as_slice().iter().map(Bytes::len).sum();
-                reassembled.reserve_exact(part.len() + rest + payload.len());
-            }
-            if cut || !reassembled.is_empty() {
-                reassembled.extend_from_slice(mutations);
-                // Return freed memory to the OS. Otherwise the allocator would retain the memory of
-                // the parts that were already copied.
-                memory::relieve();
-            }
-
-            match (cut, reassembled.is_empty()) {
-                (true, _) => {}
-                (false, true) => self.apply_mutations(mutations, &mut effects)?,
-                (false, false) => {
-                    self.apply_mutations(&std::mem::take(&mut reassembled), &mut effects)?
-                }
-            }
-        }
-
+        let mut reassembled = self.replay_earlier_parts(payload.len(), &mut effects)?;
         let mutations = if reassembled.is_empty() {
             mutations
         } else {
@@ -299,18 +276,7 @@ impl EngineState {
             let _ = self.apply_mutations(mutations, &mut effects);
         }
 
-        let digest = self.ks.digest();
-        if digest != header.digest && pontoon_common::fault_injection::any() {
-            self.differed += 1;
-        } else if digest != header.digest {
-            return Err(ApplyError::Digest {
-                epoch: header.epoch,
-                batch: header.sequence,
-                here: digest,
-                leader: header.digest,
-            });
-        }
-
+        let digest = self.verify_digest(header)?;
         self.flush_invalidations(true);
         self.committed_digest = digest;
         self.committed_gen = self.ks.next_gen();
@@ -322,16 +288,69 @@ impl EngineState {
         })
     }
 
+    /// Applies the buffered parts of a batch, and reassembles each mutation that was split across
+    /// parts. Returns the bytes that the last part, of `last_len` bytes, continues.
+    fn replay_earlier_parts(
+        &mut self,
+        last_len: usize,
+        effects: &mut Effects,
+    ) -> Result<Vec<u8>, ApplyError> {
+        let mut reassembled = Vec::new();
+        let mut parts = std::mem::take(&mut self.parts).into_iter();
+        while let Some(part) = parts.next() {
+            let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
+                continue;
+            };
+
+            if cut && reassembled.is_empty() {
+                // Reserve space for all remaining parts, because growing the buffer would copy it.
+                let rest: usize = parts.as_slice().iter().map(Bytes::len).sum();
+                reassembled.reserve_exact(part.len() + rest + last_len);
+            }
+            if cut || !reassembled.is_empty() {
+                reassembled.extend_from_slice(mutations);
+                // Return freed memory to the OS. Otherwise the allocator would retain the memory of
+                // the parts that were already copied.
+                memory::relieve();
+            }
+
+            match (cut, reassembled.is_empty()) {
+                (true, _) => {}
+                (false, true) => self.apply_mutations(mutations, effects)?,
+                (false, false) => {
+                    self.apply_mutations(&std::mem::take(&mut reassembled), effects)?
+                }
+            }
+        }
+        Ok(reassembled)
+    }
+
+    /// Returns the digest of the data, which must equal the primary's after the same batch.
+    fn verify_digest(&mut self, header: &Header) -> Result<u128, ApplyError> {
+        let digest = self.ks.digest();
+        if digest != header.digest && pontoon_common::fault_injection::any() {
+            self.differed += 1;
+        } else if digest != header.digest {
+            return Err(ApplyError::Digest {
+                epoch: header.epoch,
+                batch: header.sequence,
+                here: digest,
+                leader: header.digest,
+            });
+        }
+        Ok(digest)
+    }
+
     /// Whether some, but not all, log entries of a multi-part batch have been applied. The batch
     /// takes effect only with its last entry.
-    pub fn within_batch(&self) -> bool {
+    pub(crate) fn has_partial_batch(&self) -> bool {
         !self.parts.is_empty()
     }
 
     /// Whether an entry is expensive to apply even if it is short. That is the case if it is not a
     /// batch, forces a rollback, or touches more than `bytes` of data, as COPY or a SETRANGE at a
     /// large offset can.
-    pub fn is_much(&self, bytes: u64, payload: &[u8]) -> bool {
+    pub(crate) fn is_expensive(&self, bytes: u64, payload: &[u8]) -> bool {
         let Ok(Entry::Batch(header, mutations)) = decode(payload) else {
             return true;
         };
@@ -375,8 +394,8 @@ impl EngineState {
     }
 
     /// Whether this node is the leader and has applied the entry that opens its epoch.
-    pub fn serves(&self) -> bool {
-        self.leading_role() && !self.runs_early()
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_primary() && !self.runs_early()
     }
 
     /// Injected bug for tests: whether this node is executing commands although the log entry that

@@ -19,6 +19,7 @@ use pontoon_resp::ReplyBuffer;
 use super::state::EngineState;
 use crate::budget;
 use crate::command::acl::{self, Denied};
+use crate::command::batch::Savepoint;
 use crate::command::blocking::{self, BlockedReply, Kind, Ran, Waiter};
 use crate::command::tracking::track_reads;
 use crate::command::{self, CommandError};
@@ -48,7 +49,7 @@ impl EngineState {
 
     /// Serves the blocked XREADGROUP CLAIM requests for which an entry has become idle long enough.
     pub fn serve_claims(&mut self) {
-        if self.blocking.is_empty() || !self.leading_role() || self.is_turn_full() {
+        if self.blocking.is_empty() || !self.is_primary() || self.is_batch_full() {
             return;
         }
         let now = self.tick();
@@ -69,12 +70,17 @@ impl EngineState {
         })
     }
 
+    /// Reruns a blocked client's command, and delivers its reply unless it blocks again.
     fn serve(&mut self, waiter: Waiter) {
         let spec = waiter.command.spec();
         let Some(handler) = command::handler_of(spec) else {
             return;
         };
 
+        debug_assert!(
+            self.blocking.get(waiter.client).is_none(),
+            "a client is dequeued before it is served"
+        );
         let started = Instant::now();
         let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|a| &a[..]).collect();
         let mut out = ReplyBuffer::new(waiter.proto).budgeted();
@@ -92,7 +98,7 @@ impl EngineState {
             .cloned();
         let acl_batch = self.gate.system();
 
-        let savepoint = self.mark();
+        let savepoint = self.savepoint();
         let record_start = self.begin_record();
         let (mut result, wait, block) = self.within_budget(|state| {
             let _exempt = budget::exempt(spec);
@@ -110,20 +116,7 @@ impl EngineState {
             (result, ctx.wait.max(acl_batch), ctx.block.take())
         });
 
-        // Report the reply's memory now: one write can unblock thousands of readers, each with its
-        // own copy of the data, before any reply is sent.
-        pressure::note_growth(out.len());
-        let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
-        let refusal = if self.bytes_since(&savepoint) > BATCH_LEN_MAX {
-            Some(CommandError::TOO_MUCH)
-        } else if result == Err(CommandError::NO_MEMORY) {
-            Some(CommandError::NO_MEMORY)
-        } else if is_large_copy && pressure::is_low() {
-            Some(CommandError::NO_MEMORY_FOR_REPLY)
-        } else {
-            CommandError::of_overflow(&mut out)
-        };
-        if let Some(error) = refusal {
+        if let Some(error) = self.exceeded_limit(&waiter, &savepoint, &result, &mut out) {
             self.rollback(savepoint);
             out = ReplyBuffer::new(waiter.proto);
             result = Err(error);
@@ -131,7 +124,7 @@ impl EngineState {
 
         if let Some(record_start) = &record_start {
             record_command(self, record_start, spec, &args, waiter.db, out.as_slice());
-            self.end_unit(true);
+            self.propagate_recorded(true);
         }
         track_reads(
             &mut self.tracking,
@@ -167,6 +160,31 @@ impl EngineState {
             }),
             unserved: None,
         });
+    }
+
+    /// Returns the error for a rerun command that must be rolled back, because its changes or its
+    /// reply are too large.
+    fn exceeded_limit(
+        &self,
+        waiter: &Waiter,
+        savepoint: &Savepoint,
+        result: &Result<(), CommandError>,
+        out: &mut ReplyBuffer,
+    ) -> Option<CommandError> {
+        // Report the reply's memory now: one write can unblock thousands of readers, each with its
+        // own copy of the data, before any reply is sent.
+        pressure::note_growth(out.len());
+
+        let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
+        if self.bytes_since(savepoint) > BATCH_LEN_MAX {
+            Some(CommandError::TOO_MUCH)
+        } else if *result == Err(CommandError::NO_MEMORY) {
+            Some(CommandError::NO_MEMORY)
+        } else if is_large_copy && pressure::is_low() {
+            Some(CommandError::NO_MEMORY_FOR_REPLY)
+        } else {
+            CommandError::of_overflow(out)
+        }
     }
 
     /// Unblocks a client with the given reply. Returns whether the client was blocked.

@@ -29,6 +29,7 @@ mod data_limit;
 pub mod defrag;
 pub mod durability;
 pub mod evictor;
+pub mod ext;
 mod field_expiry;
 mod group_commit;
 pub mod indexes;
@@ -60,12 +61,12 @@ use pontoon_keyspace::Keyspace;
 use self::clock::{ClockAnchor, ClusterClock};
 use crate::command::acl::Users;
 use crate::command::batch::Event;
-use crate::limits::SETTLE_MAX;
+use crate::limits::COMMIT_WAIT_MAX;
 
 /// How often a thread that waits for the lock checks whether a slow script has taken it.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How long [`Engine::locked_soon`] waits for the lock.
+/// How long [`Engine::lock_with_timeout`] waits for the lock.
 const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Receives committed events, in order, for delivery to subscribers.
@@ -138,7 +139,7 @@ impl Wake for Unpark {
 
 /// Returns a waker that unparks the calling thread, so that it can wait for the same events as a
 /// task.
-pub fn unparks() -> Waker {
+pub fn thread_waker() -> Waker {
     Waker::from(Arc::new(Unpark(std::thread::current())))
 }
 
@@ -224,7 +225,7 @@ impl Engine {
     pub async fn locked(&self) -> Guard<'_> {
         loop {
             if self.long.active() {
-                self.long.over().await;
+                self.long.wait_for_end().await;
             } else if let Some(state) = self.state.try_lock_for(LOCK_POLL_INTERVAL) {
                 return Guard::new(self, state);
             } else {
@@ -235,7 +236,7 @@ impl Engine {
     }
 
     /// Like [`Engine::locked`], but returns `None` after a short timeout.
-    pub async fn locked_soon(&self) -> Option<Guard<'_>> {
+    pub(crate) async fn lock_with_timeout(&self) -> Option<Guard<'_>> {
         tokio::time::timeout(SHORT_LOCK_TIMEOUT, self.locked())
             .await
             .ok()
@@ -259,21 +260,32 @@ impl Engine {
 
     /// Whether sessions are paused for a switchover, a data reload or the start of a slow script.
     /// If so, `waker` is woken when the pause ends.
-    pub fn holds_up(&self, waker: &Waker) -> bool {
-        self.pause.holds(waker) || self.settling.holds(waker)
+    pub(crate) fn is_paused(&self, waker: &Waker) -> bool {
+        self.pause.register_if_active(waker) || self.settling.register_if_active(waker)
     }
 
-    /// Blocks until all executed commands have committed, for at most `SETTLE_MAX`. Sessions must
-    /// be paused.
-    pub fn settle(&self) {
-        let waker = unparks();
-        let deadline = Instant::now() + SETTLE_MAX;
+    /// Whether a slow script holds the lock. If so, `waker` is woken when the script ends.
+    pub(crate) fn is_locked_by_script(&self, waker: &Waker) -> bool {
+        self.long.register_if_active(waker)
+    }
+
+    /// Whether the pending batch is full because the log cannot keep up with writes. If so, `waker`
+    /// is woken when requests may run again.
+    pub(crate) fn is_log_behind(&self, waker: &Waker) -> bool {
+        self.crowded.register_if_active(waker)
+    }
+
+    /// Blocks until all executed commands have committed, for at most `COMMIT_WAIT_MAX`. Sessions
+    /// must be paused.
+    pub(crate) fn wait_for_commits(&self) {
+        let waker = thread_waker();
+        let deadline = Instant::now() + COMMIT_WAIT_MAX;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             let mut state = self.lock();
-            let Some(last) = state.unsettled() else {
+            let Some(last) = state.last_uncommitted_batch() else {
                 return;
             };
-            state.wait(last, &waker);
+            state.wake_on_commit(last, &waker);
             drop(state);
             std::thread::park_timeout(left);
         }
@@ -281,7 +293,7 @@ impl Engine {
 
     /// Aborts a slow script that is running or about to start, because this node has lost
     /// leadership and the script's writes will be rolled back.
-    pub fn end_script(&self) {
+    pub(crate) fn abort_script(&self) {
         let era = self.era();
         if self.leading() {
             self.ended_era.store(era, Ordering::SeqCst);
@@ -297,14 +309,14 @@ impl Engine {
     /// already lost, sets the flag instead.
     pub fn begin_script(&self, long: bool) {
         self.kill.store(false, Ordering::SeqCst);
-        if long && self.scripts_ended() {
+        if long && self.scripts_aborted() {
             self.kill.store(true, Ordering::SeqCst);
         }
     }
 
-    /// Whether [`Engine::end_script`] was called in the current epoch, so that scripts must abort
+    /// Whether [`Engine::abort_script`] was called in the current epoch, so that scripts must abort
     /// and roll back.
-    pub fn scripts_ended(&self) -> bool {
+    pub(crate) fn scripts_aborted(&self) -> bool {
         self.ended_era.load(Ordering::SeqCst) == self.era()
     }
 
@@ -326,7 +338,7 @@ impl Engine {
 
     /// Waits until the node's data is loaded.
     pub async fn loaded(&self) {
-        self.loading.over().await;
+        self.loading.wait_for_end().await;
     }
 
     /// Whether a batch is ready to propose or is being delayed for more writes. This reads an
@@ -337,7 +349,7 @@ impl Engine {
     }
 
     /// Subscribes to changes of [`Engine::leading`].
-    pub fn follow_role(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_role(&self) -> watch::Receiver<bool> {
         self.leading_sender.subscribe()
     }
 
@@ -412,61 +424,80 @@ fn store_if_changed(flag: &AtomicBool, value: bool) {
     }
 }
 
+impl Engine {
+    /// Publishes the era and its last committed batch, for [`Engine::outcome`].
+    #[inline]
+    fn publish_commits(&self, state: &EngineState) {
+        // Batch numbers restart in each era. Reset `committed` before publishing a new era, so that
+        // `outcome` never compares a new batch number with the old era's last commit.
+        if self.era.load(Ordering::Relaxed) != state.era {
+            self.committed.store(0, Ordering::Release);
+            self.era.store(state.era, Ordering::Release);
+        }
+        if self.committed.load(Ordering::Relaxed) != state.committed {
+            self.committed.store(state.committed, Ordering::Release);
+        }
+    }
+
+    /// Publishes whether the node is loading and whether it is the primary.
+    #[inline]
+    fn publish_role(&self, state: &EngineState) {
+        if state.role == Role::Loading {
+            self.loading.begin();
+        } else if self.loading.active() {
+            self.loading.end();
+        }
+
+        let is_leading = state.is_primary();
+        if self.leading.load(Ordering::Relaxed) != is_leading {
+            self.leading.store(is_leading, Ordering::Release);
+            self.leading_sender.send_replace(is_leading);
+        }
+    }
+
+    /// Publishes whether the pending batch is ready and whether it is full. Returns whether the
+    /// proposer must be woken.
+    #[inline]
+    fn publish_batch(&self, state: &mut EngineState) -> bool {
+        let wakes_proposer = state.take_needs_hold_timer() || state.wants_proposal();
+        store_if_changed(&self.proposable, wakes_proposer || state.is_held_back());
+
+        if state.is_batch_full() {
+            self.crowded.begin();
+        } else if self.crowded.active() {
+            // This must happen under the lock, or it could end a pause that another thread began.
+            self.crowded.end();
+        }
+        wakes_proposer
+    }
+}
+
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         let Some(mut guard) = self.state.take() else {
             return;
         };
 
+        // Bring everything that derives from the data up to date.
         let state = &mut *guard;
         state.update_indexes();
         state.ks.drop_unpacked();
         state.report_user_changes();
-        state.take_settings();
+        state.refresh_settings();
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 
-        // Batch numbers restart in each era. Reset `committed` before publishing a new era, so that
-        // `outcome` never compares a new batch number with the old era's last commit.
-        if self.engine.era.load(Ordering::Relaxed) != state.era {
-            self.engine.committed.store(0, Ordering::Release);
-            self.engine.era.store(state.era, Ordering::Release);
-        }
-        if self.engine.committed.load(Ordering::Relaxed) != state.committed {
-            self.engine
-                .committed
-                .store(state.committed, Ordering::Release);
-        }
-
-        if state.role == Role::Loading {
-            self.engine.loading.begin();
-        } else if self.engine.loading.active() {
-            self.engine.loading.end();
-        }
-        let is_leading = matches!(state.role, Role::Leading { .. });
-        if self.engine.leading.load(Ordering::Relaxed) != is_leading {
-            self.engine.leading.store(is_leading, Ordering::Release);
-            self.engine.leading_sender.send_replace(is_leading);
-        }
-
-        let propose = state.take_needs_hold_timer() || state.wants_proposal();
-        let proposable = propose || state.is_held_back();
-        store_if_changed(&self.engine.proposable, proposable);
-        let wake = std::mem::take(&mut state.wake);
-
-        if state.is_turn_full() {
-            self.engine.crowded.begin();
-        } else if self.engine.crowded.active() {
-            // This must happen under the lock, or it could end a pause that another thread began.
-            self.engine.crowded.end();
-        }
+        self.engine.publish_commits(state);
+        self.engine.publish_role(state);
+        let wakes_proposer = self.engine.publish_batch(state);
+        let wakers = std::mem::take(&mut state.wake);
 
         // Unlock first, because the woken tasks need the lock.
         drop(guard);
-        if propose {
+        if wakes_proposer {
             self.engine.propose.notify_one();
         }
-        for waker in wake {
+        for waker in wakers {
             waker.wake();
         }
     }

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use pontoon_common::data_dir;
 use pontoon_config as config;
+use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 use pontoon_raft::peers::Peers;
 use pontoon_server::Server;
@@ -56,7 +57,7 @@ impl Running {
                 error = self.storage_errors.recv() => {
                     error.unwrap_or_else(|| anyhow!("the log and the store are closed"))
                 }
-                reason = group.ended() => anyhow!("Raft stopped: {reason}"),
+                reason = group.wait_for_stop() => anyhow!("Raft stopped: {reason}"),
             }
         })
     }

@@ -20,6 +20,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::ctx::DataAccess;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
@@ -28,6 +29,22 @@ use pontoon_proto::ExtentReply;
 use super::extent::fetch_extent;
 use super::group::{Group, PURGE_INTERVAL};
 use super::types::NodeId;
+
+/// Why a node may not join at the cluster version in use.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MemberVersionError {
+    #[error("node {0} is loading its data and does not know the cluster version yet; try again")]
+    Loading(NodeId),
+    #[error(
+        "node {id} supports cluster version {supported}, but the cluster uses version {needed}; \
+         start it with the same release as the other nodes"
+    )]
+    TooOld {
+        id: NodeId,
+        supported: u32,
+        needed: u32,
+    },
+}
 
 /// The newest version that a node supports: 1 if it predates versioning, and 0 if it did not reply.
 fn supported_version(reply: Option<ExtentReply>) -> u32 {
@@ -76,7 +93,7 @@ impl Group {
     pub(super) async fn maintain_cluster_version(self: Arc<Self>) {
         let mut interval = tokio::time::interval(PURGE_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut role = self.engine.follow_role();
+        let mut role = self.engine.watch_role();
 
         loop {
             tokio::select! {
@@ -99,7 +116,7 @@ impl Group {
         let mut core = self.engine.locked().await;
         // Discard the poll if this node's epoch ended meanwhile: another leader may have added a
         // member.
-        if self.engine.era() != era || !core.serves() {
+        if self.engine.era() != era || !core.is_serving() {
             return;
         }
 
@@ -145,20 +162,18 @@ impl Group {
         &self,
         id: NodeId,
         reply: Option<ExtentReply>,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberVersionError> {
         if self.engine.loading() && !self.is_witness() {
-            return Err(format!(
-                "node {} is loading its data and does not know the cluster version yet; try again",
-                self.id
-            ));
+            return Err(MemberVersionError::Loading(self.id));
         }
 
         let needed = self.engine.locked().await.ks.system.cluster_version();
         match supported_version(reply) {
-            old if reply.is_some() && old < needed => Err(format!(
-                "node {id} supports cluster version {old}, but the cluster uses version {needed}; \
-                 start it with the same release as the other nodes"
-            )),
+            supported if reply.is_some() && supported < needed => Err(MemberVersionError::TooOld {
+                id,
+                supported,
+                needed,
+            }),
             _ => Ok(()),
         }
     }

@@ -1,8 +1,11 @@
-//! Dispatch: the checks that every request passes, in Redis's order. `execute` runs the requests
-//! that pass.
+//! Dispatch: the checks that every request passes, which `Request::check` lists in Redis's order.
+//! `execute` runs the requests that pass.
+//!
+//! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 
 mod execute;
 mod index_wait;
+mod standby;
 mod tally;
 
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-pub use execute::{execute, served, wall_us};
+pub use execute::{count_unblocked, execute, wall_us};
 pub(crate) use tally::Tally;
 
 use pontoon_common::disk_space::Space;
@@ -25,8 +28,9 @@ use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{self, CommandId, Flags, Properties, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
-use pontoon_engine::command::{self, Args, CommandError};
-use pontoon_engine::{EngineState, Role, durability, indexes};
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::{EngineState, Role, durability};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -135,73 +139,31 @@ pub fn run(
     let errors = out.error_count();
     let names_changed = session.names_changed;
     let mut result = check_and_execute(server, core, session, args, out);
+    debug_assert!(
+        is_accepted(&result) || out.len() == from,
+        "a request that will be retried leaves no reply"
+    );
+
     if session.names_changed != names_changed && session.last_command == "exec" {
         // Rolling back a transaction discards its events, but not its subscription changes.
         server.hub.repeat_marker(core);
     }
-
-    match result {
-        DispatchResult::Long => {
-            session.progress.again();
-            session.errors_counted = 0;
-        }
-        // The request will be retried, so keep the count of its commands that have already run.
-        DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
-        _ => session.progress = Progress::default(),
-    }
+    update_progress(session, &result);
+    update_caching(session, args, &result);
 
     let evicted_keys = std::mem::take(&mut session.told_ahead);
-    if session.tracking.caching
-        && matches!(
-            result,
-            DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
-        )
-    {
-        // CLIENT CACHING applies to the next command, even a rejected one, or to a whole
-        // transaction.
-        let spec = table::resolve(args);
-        let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
-        session.tracking.caching = session.multi.is_some() || is_client_command;
-    }
-
     if let DispatchResult::Replied { wait } = &mut result {
         // Every reply depends on the ACL rules, so it waits for uncommitted changes to them.
         *wait = (*wait).max(core.gate.system());
         session.memory.args = 0;
 
-        // Count every error in the reply, except those that a script has counted already.
-        let counted = std::mem::take(&mut session.errors_counted);
-        let uncounted = (out.error_count() - errors).saturating_sub(counted);
-        if uncounted > 0 {
-            server.counters.errors.fetch_add(uncounted, Relaxed);
-        }
-
-        // Subscription confirmations are pushed messages, which CLIENT REPLY does not suppress.
-        let is_push = || session.last_command.ends_with("subscribe");
-        match session.reply {
-            ReplyMode::On => {}
-            ReplyMode::Off | ReplyMode::Skip if is_push() && out.error_count() == errors => {
-                if session.reply == ReplyMode::Skip {
-                    session.reply = ReplyMode::On;
-                }
-            }
-            ReplyMode::Off => out.truncate(from),
-            ReplyMode::SkipNext => session.reply = ReplyMode::Skip,
-            ReplyMode::Skip => {
-                session.reply = ReplyMode::On;
-                out.truncate(from);
-            }
-        }
-
+        let errors = out.error_count() - errors;
+        count_errors(server, session, errors);
+        apply_reply_mode(session, out, from, errors > 0);
         if !evicted_keys.is_empty() {
-            let reply = out.as_slice()[from..].to_vec();
-            out.truncate(from);
-            evicted_keys
-                .iter()
-                .for_each(|key| out.raw(&invalidation::forget(key)));
-            out.raw(&reply);
+            prepend_invalidations(out, from, &evicted_keys);
             // An eviction must not be revealed before it is committed.
-            *wait = (*wait).max(core.unsettled().unwrap_or(0));
+            *wait = (*wait).max(core.last_uncommitted_batch().unwrap_or(0));
         }
     } else if !evicted_keys.is_empty() {
         core.publish(Event::Invalidate(Invalidation {
@@ -210,6 +172,78 @@ pub fn run(
         }));
     }
     result
+}
+
+/// Whether a request was answered or has blocked, and so is not retried.
+fn is_accepted(result: &DispatchResult) -> bool {
+    matches!(
+        result,
+        DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
+    )
+}
+
+/// Resets the count of the request's commands that have run, unless the request will run again.
+#[inline]
+fn update_progress(session: &mut Session, result: &DispatchResult) {
+    match result {
+        DispatchResult::Long => {
+            session.progress.restart();
+            session.errors_counted = 0;
+        }
+        DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
+        _ => session.progress = Progress::default(),
+    }
+}
+
+/// Ends the effect of CLIENT CACHING, which applies to the next command, even a rejected one, or to
+/// a whole transaction.
+#[inline]
+fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult) {
+    if session.tracking.caching && is_accepted(result) {
+        let spec = table::resolve(args);
+        let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
+        session.tracking.caching = session.multi.is_some() || is_client_command;
+    }
+}
+
+/// Counts the `errors` in a reply, except those that a script has counted already.
+#[inline]
+fn count_errors(server: &Server, session: &mut Session, errors: u64) {
+    let uncounted = errors.saturating_sub(std::mem::take(&mut session.errors_counted));
+    if uncounted > 0 {
+        server.counters.errors.fetch_add(uncounted, Relaxed);
+    }
+}
+
+/// Applies CLIENT REPLY to the reply that starts at offset `from`.
+#[inline]
+fn apply_reply_mode(session: &mut Session, out: &mut ReplyBuffer, from: usize, has_error: bool) {
+    match session.reply {
+        ReplyMode::On => return,
+        ReplyMode::SkipNext => {
+            session.reply = ReplyMode::Skip;
+            return;
+        }
+        ReplyMode::Skip => session.reply = ReplyMode::On,
+        ReplyMode::Off => {}
+    }
+
+    // Subscription confirmations are pushed messages, which CLIENT REPLY does not suppress.
+    let is_push = session.last_command.ends_with("subscribe") && !has_error;
+    if !is_push {
+        out.truncate(from);
+    }
+}
+
+/// Inserts a cache invalidation for each key before the reply that starts at offset `from`.
+#[cold]
+fn prepend_invalidations(out: &mut ReplyBuffer, from: usize, keys: &[Bytes]) {
+    let reply = out.as_slice()[from..].to_vec();
+    out.truncate(from);
+    for key in keys {
+        out.raw(&invalidation::key_message(key));
+    }
+    out.raw(&reply);
 }
 
 const NO_AUTH: CommandError = CommandError::new("NOAUTH Authentication required.");
@@ -250,12 +284,12 @@ pub fn refuse(
         let reason = error.as_str();
         let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
         let text = format!("EXECABORT Transaction discarded because of: {reason}");
-        server.stats.error(text.as_bytes());
+        server.stats.count_error(text.as_bytes());
         out.error(&text);
         return REPLIED;
     }
 
-    server.stats.error(error.as_str().as_bytes());
+    server.stats.count_error(error.as_str().as_bytes());
     if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
@@ -287,138 +321,236 @@ fn check_and_execute(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    let needs_auth = !session.authenticated && !core.users.open();
     let spec = match table::resolve(args) {
         Ok(spec) => spec,
         Err(unknown) => return refuse_unknown(server, session, out, unknown, args),
     };
-    if !spec.accepts(args.len()) {
-        return refuse(
-            server,
-            session,
-            Some(spec),
-            out,
-            &CommandError::text(table::wrong_arity(spec)),
-        );
-    }
 
-    if needs_auth && !spec.has(Flags::NO_AUTH) {
-        return refuse(server, session, Some(spec), out, &NO_AUTH);
-    }
-    if session.multi.is_some() && spec.has(Flags::NO_MULTI) {
-        return refuse(server, session, Some(spec), out, &NOT_IN_MULTI);
-    }
-    if let Some(error) = restricted(server, core, session, spec, args) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-
-    // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
-    // rules.
-    let leading = core.leading_role();
-    if leading && let Err(denied) = authorize::check(server, core, session, spec, args) {
-        let error = authorize::fail(denied, session, spec);
-        return refuse(server, session, Some(spec), out, &error);
-    }
-
-    if core.role == Role::Loading && !spec.has(Flags::LOADING) {
-        return refuse(server, session, Some(spec), out, &CommandError::LOADING);
-    }
-    if server.live.redirects()
-        && let Some(error) = check_cross_slot(spec, args)
-    {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-
-    if !leading {
-        if let Some(result) = route_at_standby(server, core, session, spec, args, out) {
-            return result;
-        }
-        if let Err(denied) = authorize::check(server, core, session, spec, args) {
-            let error = authorize::fail(denied, session, spec);
-            return refuse(server, session, Some(spec), out, &error);
-        }
-    }
-
-    let controls_transaction = spec.has_property(Properties::NEVER_QUEUED);
-    let flags = effective_flags(server, core, session, spec, args);
-    if let Some(until) = server.live.asleep() {
-        return DispatchResult::Held { until };
-    }
-
-    // Evict before every command, because the previous one may have exceeded maxmemory. Queuing a
-    // command takes memory too.
-    let queues = session.multi.is_some() && !controls_transaction;
-    let grows = queues && !budget::frees_memory(spec) || flags.intersects(Flags::DENYOOM);
-    let mut fits = !leading || core.make_room();
-    if leading && fits && pressure::is_exhausted() {
-        if grows && pressure::may_recover() {
-            let until = Instant::now() + MEMORY_RETRY_INTERVAL;
-            return DispatchResult::Held { until };
-        }
-        fits = false;
-    }
-    session.full = !fits;
-
-    if session.tracking.on && out.proto() == Proto::Resp3 {
-        session.told_ahead = core.tracking.take_own(session.client.id);
-    }
-    if !fits && grows {
-        return refuse(server, session, Some(spec), out, &CommandError::OOM);
-    }
-
-    if let Some(error) = no_room(server.disk.for_commands(), flags) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-    if let Some(error) = no_replicas(server, core, flags) {
-        return refuse(server, session, Some(spec), out, &error);
-    }
-    let missing_flags = match &session.multi {
-        Some(multi) if spec.full_name == "exec" => multi.lacks,
-        _ => flags.missing(),
+    let mut request = Request {
+        server,
+        core,
+        session,
+        spec,
+        args,
+        proto: out.proto(),
     };
-    if let Some(error) = replicaof::refusal(server, core, spec, flags, missing_flags) {
-        return refuse(server, session, Some(spec), out, &error);
+    match request.check() {
+        Ok(Action::Execute) => execute(server, core, session, spec, args, out),
+        Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
+        Err(Stop::Refuse(error)) => refuse(server, session, Some(spec), out, &error),
+        Err(Stop::Retry(result)) => result,
+    }
+}
+
+/// A request for a known command, with the state that it is checked against.
+struct Request<'a> {
+    server: &'a Server,
+    core: &'a mut EngineState,
+    session: &'a mut Session,
+    spec: &'static Spec,
+    args: Args<'a>,
+    proto: Proto,
+}
+
+/// What to do with a request that has passed all checks.
+enum Action {
+    Execute,
+    /// Add the command, which has these effective flags, to the open transaction.
+    Queue(Flags),
+}
+
+/// Why a request does not run now.
+enum Stop {
+    Refuse(CommandError),
+    /// The connection tries the request again, later or at another node.
+    Retry(DispatchResult),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Refuse(error)
+    }
+}
+
+#[inline]
+fn refuse_with(error: Option<CommandError>) -> Result<(), Stop> {
+    error.map_or(Ok(()), |error| Err(error.into()))
+}
+
+#[inline]
+fn postpone_until(time: Option<Instant>) -> Result<(), Stop> {
+    time.map_or(Ok(()), |until| {
+        Err(Stop::Retry(DispatchResult::Held { until }))
+    })
+}
+
+impl Request<'_> {
+    /// Runs the checks. Their order decides which error a client sees, so it follows Redis's.
+    #[inline]
+    fn check(&mut self) -> Result<Action, Stop> {
+        self.check_arity()?;
+        self.check_command_allowed()?;
+
+        // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
+        // rules.
+        let is_primary = self.core.is_primary();
+        if is_primary {
+            self.check_acl()?;
+        }
+        self.check_loaded()?;
+        self.check_slots()?;
+        if !is_primary {
+            self.route_at_standby()?;
+            self.check_acl()?;
+        }
+
+        let flags = effective_flags(self.server, self.core, self.session, self.spec, self.args);
+        let queues =
+            self.session.multi.is_some() && !self.spec.has_property(Properties::NEVER_QUEUED);
+        postpone_until(self.server.live.sleep_deadline())?;
+        self.check_memory(flags, queues)?;
+        self.check_writable(flags)?;
+        self.check_subscriber()?;
+        self.check_stream_client(flags)?;
+        // This check is last, so that a rejected command does not wait for the pause to end.
+        postpone_until(paused_until(self.core, flags))?;
+
+        if queues {
+            return Ok(Action::Queue(flags));
+        }
+        self.check_ready()?;
+        Ok(Action::Execute)
     }
 
-    if session.subscriptions() > 0
-        && out.proto() == Proto::Resp2
-        && !is_allowed_while_subscribed(spec.full_name)
-    {
-        let text = format!(
-            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            spec.full_name
-        );
-        return refuse(server, session, Some(spec), out, &CommandError::text(text));
+    #[inline]
+    fn check_arity(&self) -> Result<(), Stop> {
+        if !self.spec.accepts(self.args.len()) {
+            return Err(CommandError::text(table::wrong_arity(self.spec)).into());
+        }
+        Ok(())
     }
 
-    let data_flags = Flags::READONLY
-        .union(Flags::WRITE)
-        .union(Flags::MAY_REPLICATE);
-    if (session.replica || session.monitor) && flags.intersects(data_flags) {
-        return refuse(server, session, Some(spec), out, &STREAM_ONLY);
+    /// Refuses a command that needs a login, may not be part of a transaction, or is restricted.
+    #[inline]
+    fn check_command_allowed(&mut self) -> Result<(), Stop> {
+        let needs_auth = !self.session.authenticated && !self.core.users.open();
+        if needs_auth && !self.spec.has(Flags::NO_AUTH) {
+            return Err(NO_AUTH.into());
+        }
+        if self.session.multi.is_some() && self.spec.has(Flags::NO_MULTI) {
+            return Err(NOT_IN_MULTI.into());
+        }
+
+        let error = check_restricted(self.server, self.core, self.session, self.spec, self.args);
+        refuse_with(error)
     }
 
-    // This check is last, so that a rejected command does not wait for the pause to end.
-    if let Some(until) = held_back(core, flags) {
-        return DispatchResult::Held { until };
+    #[inline]
+    fn check_acl(&mut self) -> Result<(), Stop> {
+        authorize::check(self.server, self.core, self.session, self.spec, self.args)
+            .map_err(|denied| authorize::denial_error(denied, self.session, self.spec).into())
     }
 
-    if queues {
-        return queue(server, session, spec, flags, args, out);
+    #[inline]
+    fn check_loaded(&self) -> Result<(), Stop> {
+        if self.core.role == Role::Loading && !self.spec.has(Flags::LOADING) {
+            return Err(CommandError::LOADING.into());
+        }
+        Ok(())
     }
-    if let Some(until) = commands::debug::falls_asleep(server, session, spec, args) {
-        return DispatchResult::Held { until };
+
+    #[inline]
+    fn check_slots(&self) -> Result<(), Stop> {
+        if !self.server.live.redirects() {
+            return Ok(());
+        }
+        refuse_with(check_cross_slot(self.spec, self.args))
     }
-    match index_wait::retry_at(core, session, spec, args) {
-        Ok(None) => execute(server, core, session, spec, args, out),
-        Ok(Some(until)) => DispatchResult::Held { until },
-        Err(error) => refuse(server, session, Some(spec), out, &error),
+
+    /// Evicts keys if necessary, and stops a request that needs memory while there is none. This
+    /// precedes every command, because the previous one may have exceeded maxmemory.
+    #[inline]
+    fn check_memory(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
+        // Queuing a command takes memory too.
+        let grows = queues && !budget::frees_memory(self.spec) || flags.intersects(Flags::DENYOOM);
+        let is_primary = self.core.is_primary();
+        let mut fits = !is_primary || self.core.make_room();
+        if is_primary && fits && pressure::is_exhausted() {
+            if grows && pressure::may_recover() {
+                return postpone_until(Some(Instant::now() + MEMORY_RETRY_INTERVAL));
+            }
+            fits = false;
+        }
+        self.session.full = !fits;
+
+        if self.session.tracking.on && self.proto == Proto::Resp3 {
+            self.session.told_ahead = self.core.tracking.take_own(self.session.client.id);
+        }
+        if !fits && grows {
+            return Err(CommandError::OOM.into());
+        }
+        Ok(())
+    }
+
+    /// Refuses what a full disk, min-replicas-to-write or REPLICAOF does not allow.
+    #[inline]
+    fn check_writable(&self, flags: Flags) -> Result<(), Stop> {
+        refuse_with(check_disk_space(self.server.disk.for_commands(), flags))?;
+        refuse_with(check_min_replicas(self.server, self.core, flags))?;
+
+        let missing_flags = match &self.session.multi {
+            Some(multi) if self.spec.full_name == "exec" => multi.lacks,
+            _ => flags.missing(),
+        };
+        let error = replicaof::refusal(self.server, self.core, self.spec, flags, missing_flags);
+        refuse_with(error)
+    }
+
+    /// Refuses ordinary commands from a RESP2 client that has subscriptions.
+    #[inline]
+    fn check_subscriber(&self) -> Result<(), Stop> {
+        if self.session.subscriptions() > 0
+            && self.proto == Proto::Resp2
+            && !is_allowed_while_subscribed(self.spec.full_name)
+        {
+            let text = format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                self.spec.full_name
+            );
+            return Err(CommandError::text(text).into());
+        }
+        Ok(())
+    }
+
+    /// Refuses data commands from a replica or a monitor.
+    #[inline]
+    fn check_stream_client(&self, flags: Flags) -> Result<(), Stop> {
+        let data_flags = Flags::READONLY
+            .union(Flags::WRITE)
+            .union(Flags::MAY_REPLICATE);
+        if (self.session.replica || self.session.monitor) && flags.intersects(data_flags) {
+            return Err(STREAM_ONLY.into());
+        }
+        Ok(())
+    }
+
+    /// Postpones DEBUG SLEEP until its time has passed, and a search until its index is built.
+    #[inline]
+    fn check_ready(&mut self) -> Result<(), Stop> {
+        let Request { spec, args, .. } = *self;
+        let sleep_end = commands::debug::falls_asleep(self.server, self.session, spec, args);
+        postpone_until(sleep_end)?;
+        postpone_until(index_wait::retry_at(self.core, self.session, spec, args)?)
     }
 }
 
 /// Returns the error for a write while fewer standbys are reachable than min-replicas-to-write
 /// requires.
-pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<CommandError> {
+pub fn check_min_replicas(
+    server: &Server,
+    core: &EngineState,
+    flags: Flags,
+) -> Option<CommandError> {
     let required = core.settings.replicas_wanted();
     let applies = required > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
     let too_few = applies && server.followers_reachable() < required;
@@ -426,7 +558,7 @@ pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<
 }
 
 /// Returns the error for a command that cannot run for lack of disk space.
-pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
+pub fn check_disk_space(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
         Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
             "MISCONF the disk is nearly full; commands that add data are refused: delete keys to free space",
@@ -437,7 +569,7 @@ pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
 }
 
 /// Returns the end of the current CLIENT PAUSE, if the pause applies to a command with these flags.
-pub fn held_back(core: &EngineState, flags: Flags) -> Option<Instant> {
+pub fn paused_until(core: &EngineState, flags: Flags) -> Option<Instant> {
     let remaining_ms = core.settings.paused_until.saturating_sub(core.now_ms());
     if remaining_ms == 0 {
         return None;
@@ -533,103 +665,9 @@ fn queue(
     REPLIED
 }
 
-/// Whether a standby should forward a command that it could run itself, so that the session appears
-/// among the primary's clients and gets its notifications from there. This is false for READONLY
-/// and admin sessions, in redirect mode, for handshake commands such as AUTH, and while no other
-/// node is known to be the primary.
-fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
-    let stays_here = session.readonly || session.operator || server.live.redirects();
-    let view = server.view.borrow();
-    let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
-    !stays_here && has_other_primary && !spec.has_property(Properties::HANDSHAKE)
-}
-
-/// Decides whether a command at a node that is not the primary must be forwarded, be redirected, or
-/// wait for a read index. Returns `None` if the command can run on this node now.
-fn route_at_standby(
-    server: &Server,
-    core: &mut EngineState,
-    session: &mut Session,
-    spec: &Spec,
-    args: Args<'_>,
-    out: &mut ReplyBuffer,
-) -> Option<DispatchResult> {
-    if core.role == Role::Loading {
-        return None;
-    }
-
-    if spec.has_property(Properties::LOCAL) {
-        let primary_unreachable = std::mem::take(&mut session.alone);
-        if !primary_unreachable && should_forward(server, session, spec) {
-            return Some(DispatchResult::WantsPrimary);
-        }
-
-        // Before rejecting a login, catch up with the primary: a new user or password may not have
-        // been replicated to this node yet.
-        core.refresh_users();
-        let stale = session.read_index.is_none_or(|i| core.applied.0 < i);
-        let login_fails = commands::connection::credentials(spec.full_name, args)
-            .is_some_and(|(user, password)| core.users.login(user, password).is_none());
-        return (login_fails && stale).then_some(DispatchResult::NeedsReadIndex);
-    }
-
-    // A session with CLIENT TRACKING REDIRECT must read at the primary, because the client that
-    // receives its invalidations is served there.
-    let redirects = session.tracking.redirects;
-    let reads = !redirects
-        && spec.has(Flags::READONLY)
-        && !spec.has(Flags::BLOCKING)
-        && (command::handler_of(spec).is_some() || indexes::handles(spec));
-    if session.readonly && reads && session.multi.is_none() {
-        if server.options.linearizable {
-            // Compare the read index with the applied index again: the data may have been reloaded
-            // from an earlier point since the read index was applied.
-            if session.read_index.is_none_or(|i| core.applied.0 < i) {
-                return Some(DispatchResult::NeedsReadIndex);
-            }
-            core.tick();
-            return None;
-        }
-
-        let age = server.freshness.age_ms(core.applied.0);
-        let allowed = server.options.staleness_ms;
-        if age > allowed && session.read_index.is_none_or(|i| core.applied.0 < i) {
-            return Some(DispatchResult::NeedsReadIndex);
-        }
-        if age > allowed / 2 {
-            server.freshness.want();
-        }
-        core.tick();
-        return None;
-    }
-
-    if !server.live.redirects() {
-        return Some(DispatchResult::NeedsPrimary);
-    }
-    let view = server.view.borrow();
-    match &view.leader {
-        Some(leader) if leader.id != view.node_id => {
-            let slot = table::routed_keys(spec, args)
-                .first()
-                .map_or(0, |key| slot::of(args[key.at]));
-            // Redis writes an IPv6 address without brackets.
-            let text = format!("MOVED {slot} {}", leader.announced.replace(['[', ']'], ""));
-            drop(view);
-            Some(refuse(
-                server,
-                session,
-                Some(spec),
-                out,
-                &CommandError::text(text),
-            ))
-        }
-        _ => Some(DispatchResult::NeedsPrimary),
-    }
-}
-
 /// Returns a NOPERM error, and records it in ACL LOG, if the configuration denies the command to
 /// all users. Admin sessions are exempt.
-pub fn restricted(
+pub fn check_restricted(
     server: &Server,
     core: &EngineState,
     session: &mut Session,
@@ -640,8 +678,8 @@ pub fn restricted(
         return None;
     }
     session.last_command = spec.full_name;
-    authorize::note_denied(server, core, session, spec, args, Denied::COMMAND);
-    Some(authorize::fail(Denied::COMMAND, session, spec))
+    authorize::log_denied_command(server, core, session, spec, args, Denied::COMMAND);
+    Some(authorize::denial_error(Denied::COMMAND, session, spec))
 }
 
 /// Whether the configuration denies a command to all users. Redirect mode always allows COMMAND and
@@ -701,7 +739,7 @@ fn refuse_unknown(
     }
 
     let text = unknown.message(args);
-    server.stats.error(&text);
+    server.stats.count_error(&text);
     if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
@@ -710,6 +748,6 @@ fn refuse_unknown(
 }
 
 /// Begins a transaction.
-pub fn multi(session: &mut Session) {
+pub fn begin_transaction(session: &mut Session) {
     session.multi = Some(Multi::default());
 }

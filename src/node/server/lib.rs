@@ -8,8 +8,9 @@
 //! never before their batch is committed. If a batch's outcome is unknown, the connection is
 //! closed.
 //!
-//! Reading order: `listener`, `conn` (one connection), `dispatch` (the checks before a command),
-//! `session`, `pending_replies`, `commands`; then `forward` (clients of a standby) and `scripts`.
+//! Start with `conn/execute.rs`, which lists the stages of a request. Then read `dispatch` (the
+//! checks before a command), `session`, `pending_replies` and `commands`; then `listener`,
+//! `forward` (clients of a standby) and `scripts`.
 
 pub mod acllog;
 pub mod allowlist;
@@ -23,6 +24,7 @@ pub mod conn;
 pub mod dispatch;
 pub mod durability;
 mod engine_events;
+pub mod ext;
 pub mod forward;
 pub mod handoff;
 pub mod invalidation;
@@ -293,7 +295,7 @@ impl CommandCounters {
 
 impl Counters {
     /// Returns the counters from which rates are computed: commands, bytes in and bytes out.
-    pub fn rated(&self) -> [u64; 3] {
+    pub(crate) fn throughput_totals(&self) -> [u64; 3] {
         [&self.commands, &self.bytes_in, &self.bytes_out].map(|n| n.load(Relaxed))
     }
 

@@ -10,7 +10,7 @@
 //! changes of primary. The age is measured from when the read index was requested, not from when
 //! the response arrived.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
@@ -23,7 +23,7 @@ use super::Server;
 
 /// The time at which a read index was requested.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked {
+pub struct RequestTime {
     at: Instant,
     boot_us: u64,
 }
@@ -34,19 +34,19 @@ pub struct Freshness {
     clock: Clock,
     /// The last read index and when it was requested. It covers every write acknowledged before
     /// then.
-    last: Mutex<Option<(u64, Asked)>>,
+    last: Mutex<Option<(u64, RequestTime)>>,
     renewal: Notify,
 }
 
 impl Default for Freshness {
     fn default() -> Self {
-        Freshness::by(Clock::system())
+        Freshness::with_clock(Clock::system())
     }
 }
 
 impl Freshness {
     /// Creates a tracker that measures time with `clock`. The data's age is unknown at first.
-    pub fn by(clock: Clock) -> Freshness {
+    pub(crate) fn with_clock(clock: Clock) -> Freshness {
         Freshness {
             clock,
             last: Mutex::default(),
@@ -55,8 +55,8 @@ impl Freshness {
     }
 
     /// Returns the timestamp for a read index request that is about to be sent.
-    pub fn now(&self) -> Asked {
-        Asked {
+    pub fn now(&self) -> RequestTime {
+        RequestTime {
             at: Instant::now(),
             boot_us: self.clock.boottime_us(),
         }
@@ -64,7 +64,7 @@ impl Freshness {
 
     /// Records that the primary answered the request sent at `requested` with the read index
     /// `index`, and that this node has applied the log up to that index.
-    pub fn confirm(&self, index: u64, requested: Asked) {
+    pub fn confirm(&self, index: u64, requested: RequestTime) {
         let mut last = self.last.lock();
         if last.is_none_or(|(_, before)| before.at < requested.at) {
             *last = Some((index, requested));
@@ -95,12 +95,13 @@ impl Freshness {
     }
 
     /// Requests a new read index in the background, before a read has to wait for one.
-    pub fn want(&self) {
+    pub(crate) fn request_renewal(&self) {
         self.renewal.notify_one();
     }
 }
 
-/// Fetches a read index after each call of [`Freshness::want`], for as long as the server exists.
+/// Fetches a read index after each call of [`Freshness::request_renewal`], for as long as the
+/// server exists.
 pub async fn renew(server: Weak<Server>) {
     let Some(freshness) = server.upgrade().map(|s| s.freshness.clone()) else {
         return;
@@ -117,7 +118,7 @@ pub async fn renew(server: Weak<Server>) {
         // Retry after a failure, because a login during loading requests a read index only once, at
         // a time when there may be no primary yet.
         if renewal.is_ok() || failed {
-            failed = ask(&server).await.is_err();
+            failed = fetch_read_index(&server).await.is_err();
             // Discard the `want` calls that arrived during the request, so that they do not trigger
             // another one at once.
             freshness.renewal.notified().now_or_never();
@@ -128,13 +129,21 @@ pub async fn renew(server: Weak<Server>) {
 /// How often `renew` checks that the server still exists, and retries a failed request.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// No primary confirmed a read index. Clients see the message after the code `STALE`.
+#[derive(Debug, thiserror::Error)]
+#[error("this standby cannot confirm with the primary that its data is recent enough: {reason}")]
+pub(crate) struct Unconfirmed {
+    pub(crate) reason: String,
+}
+
 /// Requests a read index from the primary, and waits until it is applied here.
 ///
 /// # Errors
 /// Fails if no primary confirms a read index.
-pub async fn ask(server: &Arc<Server>) -> Result<u64, String> {
+pub(crate) async fn fetch_read_index(server: &Server) -> Result<u64, Unconfirmed> {
     let requested = server.freshness.now();
-    let index = server.relay.read_index().await?;
+    let index = server.relay.read_index().await;
+    let index = index.map_err(|reason| Unconfirmed { reason })?;
     server.freshness.confirm(index, requested);
     Ok(index)
 }
@@ -148,7 +157,7 @@ mod tests {
     #[test]
     fn the_age_counts_from_the_request_and_includes_a_suspend() {
         let time = Manual::new(10_000, 0);
-        let freshness = Freshness::by(Clock::new(time.clone()));
+        let freshness = Freshness::with_clock(Clock::new(time.clone()));
         assert_eq!(freshness.age_ms(10), u64::MAX, "nothing is known");
 
         let long_ago = freshness.now();

@@ -20,6 +20,22 @@ use super::segment::{self, FIRST_RECORD, Header};
 use super::state::State;
 use super::{Id, Segment};
 
+/// Why a record with a valid checksum does not fit the records before it.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("a segment must have exactly one state record, at its start")]
+    MisplacedState,
+    #[error("the segment's state record is invalid")]
+    InvalidState,
+    #[error("the segment starts from {found:?}, but the previous segments end with {expected:?}")]
+    StateMismatch {
+        found: Box<State>,
+        expected: Box<State>,
+    },
+    #[error("found entry {found} where entry {expected} was expected")]
+    UnexpectedEntry { found: u64, expected: u64 },
+}
+
 /// The result of recovery.
 pub(super) struct Recovered {
     pub index: LogIndex,
@@ -82,8 +98,9 @@ pub(super) fn recover(
         let (file, header) = segment::load_into(dir, *seq, &mut data)?;
         // A spare segment has zeros in place of its state record. A segment with a corrupt state
         // record counts as used, so that the replay below reports the corruption.
-        let is_used = record::head(&data[FIRST_RECORD as usize..], header.salt, FIRST_RECORD)
-            != Found::Nothing;
+        let is_used =
+            record::decode_head(&data[FIRST_RECORD as usize..], header.salt, FIRST_RECORD)
+                != Found::Nothing;
         if is_used || has_head_after(&data, &header, FIRST_RECORD, |_| true) || *seq == seqs[0] {
             active = Some((file, header));
             break;
@@ -248,7 +265,7 @@ pub(super) fn has_head_after(
                 if at < from {
                     continue;
                 }
-                if let Found::Head(h) = record::head(&data[at as usize..], header.salt, at)
+                if let Found::Head(h) = record::decode_head(&data[at as usize..], header.salt, at)
                     && pred(&h)
                 {
                     return true;
@@ -294,7 +311,7 @@ impl Replay {
         let mut pos = FIRST_RECORD;
 
         loop {
-            let at = record::place(pos);
+            let at = record::header_offset(pos);
             if !record::is_zero(&data[pos as usize..(at as usize).min(data.len())]) {
                 return Err(Error::damage(
                     path,
@@ -310,7 +327,7 @@ impl Replay {
                 });
             }
 
-            let head = match record::head(&data[pos as usize..], header.salt, pos) {
+            let head = match record::decode_head(&data[pos as usize..], header.salt, pos) {
                 Found::Nothing => return Ok(RecordsEnd { pos, torn: false }),
                 Found::Damage => {
                     return Err(Error::damage(
@@ -331,9 +348,9 @@ impl Replay {
                 ));
             }
 
-            let end = pos + record::total(head.len);
+            let end = pos + record::stored_len(head.len);
             let stored = &data[(pos + HEAD) as usize..end as usize];
-            if !record::is_whole(&head, stored) {
+            if !record::has_valid_checksum(&head, stored) {
                 if record::is_torn(pos, stored) {
                     return Ok(RecordsEnd { pos, torn: true });
                 }
@@ -349,15 +366,21 @@ impl Replay {
                 record::apply_mask(body.to_mut(), head.mask);
             }
             self.apply_record(header.seq, pos, &head, &body[..head.len as usize])
-                .map_err(|what| Error::damage(path, pos, what))?;
+                .map_err(|error| Error::damage(path, pos, error.to_string()))?;
             self.batch = head.batch;
             pos = end;
         }
     }
 
-    fn apply_record(&mut self, seq: u32, pos: u32, head: &Head, body: &[u8]) -> Result<(), String> {
+    fn apply_record(
+        &mut self,
+        seq: u32,
+        pos: u32,
+        head: &Head,
+        body: &[u8],
+    ) -> Result<(), ReplayError> {
         if (head.kind == Kind::State) != (pos == FIRST_RECORD) {
-            return Err("a segment must have exactly one state record, at its start".into());
+            return Err(ReplayError::MisplacedState);
         }
 
         let id = Id {
@@ -366,7 +389,7 @@ impl Replay {
         };
         match head.kind {
             Kind::State => {
-                let state = State::decode(body).ok_or("the segment's state record is invalid")?;
+                let state = State::decode(body).ok_or(ReplayError::InvalidState)?;
                 self.apply_state(state)?;
             }
             Kind::Entry => self.apply_entry(
@@ -391,7 +414,7 @@ impl Replay {
         Ok(())
     }
 
-    fn apply_state(&mut self, state: State) -> Result<(), String> {
+    fn apply_state(&mut self, state: State) -> Result<(), ReplayError> {
         if !self.has_state {
             self.has_state = true;
             let lo = state.purged.map_or(0, |p| p.index + 1);
@@ -418,23 +441,21 @@ impl Replay {
         if replayed == state {
             Ok(())
         } else {
-            Err(format!(
-                "the segment starts from {state:?}, but the previous segments end with {replayed:?}"
-            ))
+            Err(ReplayError::StateMismatch {
+                found: Box::new(state),
+                expected: Box::new(replayed),
+            })
         }
     }
 
-    fn apply_entry(&mut self, id: Id, slot: Slot) -> Result<(), String> {
+    fn apply_entry(&mut self, id: Id, slot: Slot) -> Result<(), ReplayError> {
         let next = match (self.index.first(), self.missing) {
             (None, Some((_, hi))) => Some(hi + 1),
             _ => self.index.next(),
         };
-        if next.is_some_and(|n| n != id.index) {
-            return Err(format!(
-                "found entry {} where entry {} was expected",
-                id.index,
-                next.unwrap()
-            ));
+        if let Some(expected) = next.filter(|next| *next != id.index) {
+            let found = id.index;
+            return Err(ReplayError::UnexpectedEntry { found, expected });
         }
 
         self.index.push_stored(id, slot);

@@ -120,6 +120,7 @@ impl Writer {
 
         let result = self.write_and_sync(&ops, pending_committed);
         if result.is_ok() {
+            self.assert_synced();
             self.publish(len);
             self.shrink_if_idle(len);
         }
@@ -210,9 +211,7 @@ impl Writer {
     /// Encodes a record and returns its offset. Switches to the next segment if the record does not
     /// fit.
     fn append_record(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> io::Result<u32> {
-        let len = record::total(body.len() as u32);
-        let at = record::place(self.pos);
-        if u64::from(at) + u64::from(len) > u64::from(self.header.len) {
+        if !self.has_room_for(body) {
             // Sync this segment before starting the next, so that only the last segment can be
             // torn.
             self.write()?;
@@ -231,8 +230,20 @@ impl Writer {
         Ok(at)
     }
 
+    /// Whether a record with this body fits in the active segment, after the state record with
+    /// which an empty segment must start.
+    fn has_room_for(&self, body: &[u8]) -> bool {
+        let mut pos = self.pos;
+        if pos == FIRST_RECORD {
+            pos += record::stored_len(self.state.encode().len() as u32);
+        }
+        let end = u64::from(record::header_offset(pos))
+            + u64::from(record::stored_len(body.len() as u32));
+        end <= u64::from(self.header.len)
+    }
+
     fn encode(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> u32 {
-        let at = record::place(self.pos);
+        let at = record::header_offset(self.pos);
         if self.buf.is_empty() {
             self.buf_offset = at;
         } else {
@@ -260,6 +271,10 @@ impl Writer {
             return Ok(());
         }
 
+        debug_assert!(
+            self.pos <= self.header.len,
+            "records end within their segment"
+        );
         // Before it changes part of a page that is not cached, the kernel reads that page from
         // disk. The rest of the segment is zeros, so filling the last page with zeros changes
         // nothing.
@@ -281,7 +296,7 @@ impl Writer {
         // Check the free space here too: the store will soon write about as many bytes as the log
         // did, and the segment manager may be too busy to check in time.
         self.unchecked_bytes += len;
-        if self.unchecked_bytes >= limits::LOG_LOOK_LEN {
+        if self.unchecked_bytes >= limits::LOG_SPACE_CHECK_LEN {
             self.unchecked_bytes = 0;
             space::check(&self.shared);
         }
@@ -320,7 +335,18 @@ impl Writer {
         Ok(())
     }
 
+    /// Stops the log if a record is not on disk. Continuing would acknowledge a write that a crash
+    /// can lose, or leave a torn write in a segment that is not the last.
+    fn assert_synced(&self) {
+        let is_synced = self.buf.is_empty() && !self.dirty;
+        assert!(
+            is_synced || fault_injection::reply_before_sync(),
+            "every record is synced"
+        );
+    }
+
     fn switch_segment(&mut self) -> io::Result<()> {
+        self.assert_synced();
         let (file, header) = self.shared.segment_manager.take(&self.shared)?;
 
         let mut inner = self.shared.inner.lock();

@@ -1,36 +1,38 @@
 //! Decides when the pending batch is proposed, and encodes it for the log.
 //!
 //! Invariant: a batch is never delayed indefinitely. While it waits for more writes,
-//! [`EngineState::gathers`] returns a timeout for the proposer task.
+//! [`EngineState::proposal_delay`] returns a timeout for the proposer task.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use pontoon_common::memory;
-use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece};
+use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece, Writer};
 use pontoon_keyspace::mutation::entry::{Header, encode_batch};
 use pontoon_keyspace::undo::retained::retained_bytes;
 
 use super::{EngineState, InFlight, Proposal, Role};
-use crate::limits::DEFERRED_BYTES_MAX;
+use crate::limits::{DEFERRED_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
 use crate::pipeline::BatchSize;
 
 impl EngineState {
     /// The number of mutations in the pending batch.
-    pub fn turn_count(&self) -> u64 {
+    pub(crate) fn pending_changes(&self) -> u64 {
         self.pending.count
     }
 
     /// The size of the pending batch in bytes, including its rows, its undo records with the old
     /// values, and messages that may be waiting for a commit.
-    pub fn turn_len(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.pending.bytes() + retained_bytes(&self.pending.effects) + self.published
     }
 
     /// Whether the pending batch has exceeded its size limit, and so must be proposed before more
     /// commands execute.
     #[inline]
-    pub fn is_turn_full(&self) -> bool {
-        self.turn_len() > memory::turn_len_max()
+    pub(crate) fn is_batch_full(&self) -> bool {
+        self.pending_bytes() > memory::pending_bytes_max()
     }
 
     pub(crate) fn wants_proposal(&self) -> bool {
@@ -54,7 +56,7 @@ impl EngineState {
         self.async_writes.may_defer(self.pending.batch)
             && !self.waiters.contains_key(&self.pending.batch)
             && self.pending.events.is_empty()
-            && self.turn_len() < DEFERRED_BYTES_MAX
+            && self.pending_bytes() < DEFERRED_BYTES_MAX
     }
 
     fn has_room_in_flight(&self) -> bool {
@@ -89,20 +91,21 @@ impl EngineState {
     }
 
     /// Enables group commit, which pays off only when the log is replicated.
-    pub fn gather(&mut self, on: bool) {
+    pub(crate) fn set_group_commit(&mut self, on: bool) {
         self.group_commit.set_enabled(on);
     }
 
     /// How long the pending batch may wait for more writes, or `None` if it is not held back.
-    pub fn gathers(&self) -> Option<Duration> {
+    pub(crate) fn proposal_delay(&self) -> Option<Duration> {
         if self.is_deferred() {
             return Some(self.async_writes.deferral_left(self.boottime_us()));
         }
         self.group_commit.hold_time(self.pending.count)
     }
 
-    /// Stops holding back the pending batch, after the time from [`Self::gathers`] has passed.
-    pub fn gather_no_more(&mut self) {
+    /// Stops holding back the pending batch, after the time from [`Self::proposal_delay`] has
+    /// passed.
+    pub(crate) fn end_proposal_delay(&mut self) {
         self.end_deferral();
         self.group_commit
             .finish_hold(self.time.boottime_us(), self.pending.count);
@@ -150,6 +153,28 @@ impl EngineState {
         let proposed_us = self.time.boottime_us();
         self.group_commit.finish_hold(proposed_us, size.changes);
 
+        let payloads = self.encode_entries(epoch, batch, pending.mutations);
+        let next_gen_before = std::mem::replace(&mut self.pending_next_gen, self.ks.next_gen());
+        self.in_flight.push_back(InFlight {
+            batch,
+            effects: pending.effects,
+            events: pending.events,
+            later_events: Vec::new(),
+            next_gen_before,
+            size,
+            proposed_us,
+            started_us: self.async_writes.proposed().unwrap_or(proposed_us),
+        });
+        debug_assert!(self.in_flight.len() <= IN_FLIGHT_ENTRIES_MAX);
+        Some(Proposal {
+            era: self.era,
+            batch,
+            payloads,
+        })
+    }
+
+    /// Encodes a batch as one log entry, or as several if it is longer than `piece_len`.
+    fn encode_entries(&self, epoch: u64, batch: u64, mutations: Writer) -> Vec<Bytes> {
         let header = Header {
             epoch,
             sequence: batch,
@@ -168,23 +193,6 @@ impl EngineState {
             };
             encode_batch(&header, piece.bytes).into()
         };
-        let payloads = pending.mutations.into_pieces(self.piece_len, encode);
-
-        let next_gen_before = std::mem::replace(&mut self.pending_next_gen, self.ks.next_gen());
-        self.in_flight.push_back(InFlight {
-            batch,
-            effects: pending.effects,
-            events: pending.events,
-            later_events: Vec::new(),
-            next_gen_before,
-            size,
-            proposed_us,
-            started_us: self.async_writes.proposed().unwrap_or(proposed_us),
-        });
-        Some(Proposal {
-            era: self.era,
-            batch,
-            payloads,
-        })
+        mutations.into_pieces(self.piece_len, encode)
     }
 }

@@ -15,12 +15,11 @@ use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_keyspace::Keys;
-use pontoon_keyspace::SystemTables;
-use pontoon_keyspace::evict;
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Keys, SystemTables, evict};
 use pontoon_net::tls::ca::Authority;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
@@ -168,19 +167,19 @@ fn an_empty_node_joins_once_admitted_and_stays_admitted_after_a_restart() {
     let members = || BTreeMap::from([(1, member(1)), (2, member(2))]);
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
-        let left = tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.enter(members(), true, false));
-        assert!(left.await.is_err() && group.gate.is_shut());
+        let left = tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.join(members(), true, false));
+        assert!(left.await.is_err() && group.gate.awaits_admission());
 
         group.admitted.notify_one();
-        group.enter(members(), true, false).await.unwrap();
-        assert!(!group.gate.is_shut() && group.is_blank());
+        group.join(members(), true, false).await.unwrap();
+        assert!(!group.gate.awaits_admission() && group.is_blank());
         group.stop().await;
     });
 
     runtime().block_on(async {
         let started_at = Instant::now();
         let group = start_among(dir.path(), "one", &[]).await;
-        assert!(!group.gate.is_shut());
+        assert!(!group.gate.awaits_admission());
         // The node may have granted a lease to a leader whose first entry never arrived.
         let left = group.gate.remaining();
         let started_quickly = started_at.elapsed() < ELECTION_TIMEOUT_MAX;
@@ -197,20 +196,20 @@ fn a_single_node_listens_for_former_peers_before_it_bootstraps() {
         let group = start_among(dir.path(), "one", &[]).await;
         group.gate.note_remembered_by(2);
         let reason = group
-            .enter(alone(), true, false)
+            .join(alone(), true, false)
             .await
             .unwrap_err()
             .to_string();
         assert!(reason.contains("node 2 knows it as a member"), "{reason}");
         assert!(reason.contains("pontoon admin replace --old 1"), "{reason}");
-        assert!(group.gate.is_shut() && group.log.last().is_none());
+        assert!(group.gate.awaits_admission() && group.log.last().is_none());
         group.stop().await;
     });
 
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
-        group.enter(alone(), true, false).await.unwrap();
+        group.join(alone(), true, false).await.unwrap();
         // Any other member would have requested a vote by now: even a restarted former leader
         // campaigns after three timeouts.
         assert!(group.started.elapsed() >= ELECTION_TIMEOUT_MAX * 4);
@@ -221,7 +220,7 @@ fn a_single_node_listens_for_former_peers_before_it_bootstraps() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
-        let entered = group.enter(alone(), true, true);
+        let entered = group.join(alone(), true, true);
         let entered = tokio::time::timeout(ELECTION_TIMEOUT_MAX * 2, entered).await;
         entered.expect("it is known to be new").unwrap();
         group.stop().await;
@@ -338,10 +337,10 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
         let last = set(&group, "k0", "last");
         let epoch = group.engine.lock().sequence.epoch;
 
-        group.reload().unwrap();
+        group.start_reload();
         assert!(group.engine.pause.active());
         // A second request joins the running reload.
-        group.reload().unwrap();
+        group.start_reload();
         wait_until("the end of the pause", || !group.engine.pause.active()).await;
 
         assert_eq!(group.engine.outcome(last.0, last.1), Outcome::Committed);
@@ -361,7 +360,7 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
             group.engine.outcome(era, batch) == Outcome::Committed
         })
         .await;
-        let index = group.read_index().await.unwrap();
+        let index = group.apply_read_index().await.unwrap();
         assert!(index >= group.engine.lock().applied.0);
         group.stop().await;
     });
@@ -387,7 +386,10 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             value: b"allkeys-lfu",
         };
         group.engine.lock().ctx(0).mutate(policy).unwrap();
-        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || {
+            group.engine.lock().last_uncommitted_batch().is_none()
+        })
+        .await;
         group.store.flush().await.unwrap();
         group.stop().await;
     });
@@ -435,7 +437,7 @@ fn a_node_that_was_elected_while_it_loaded_its_data_opens_an_epoch() {
         let group = start(dir.path(), "c-1").await;
         // The node is Raft's leader, but has no open epoch when the reload starts.
         group.engine.lock().end_epoch();
-        group.reload().unwrap();
+        group.start_reload();
         wait_until("an epoch", || group.engine.leading()).await;
         group.stop().await;
     });
@@ -571,7 +573,7 @@ fn a_node_that_is_elected_before_it_has_loaded_a_snapshot_serves_once_it_has() {
         held.await.unwrap();
 
         group.raft.trigger().elect(false).await.unwrap();
-        wait_until("the election", || group.leads()).await;
+        wait_until("the election", || group.is_leader()).await;
         // Give the `follow_raft_role` task time to react. There is no signal to wait for.
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert_eq!(group.engine.lock().role, Role::Loading);
@@ -619,7 +621,7 @@ fn the_engine_lock_never_blocks_the_raft_thread() {
         let operator = admin::Service(group.clone());
         tokio::spawn(async move { operator.status(Request::new(Empty {})).await });
         let settling = group.clone();
-        tokio::spawn(async move { settling.settle().await });
+        tokio::spawn(async move { settling.wait_for_commits().await });
 
         // Run for longer than one round of the purge task.
         let deadline = Instant::now() + PURGE_INTERVAL * 3 / 2;
@@ -727,7 +729,7 @@ fn raft_stops_with_a_reason_if_an_entry_cannot_be_applied() {
     let runtime = runtime();
     runtime.block_on(async {
         let group = start(dir.path(), "one").await;
-        let ended = group.ended();
+        let ended = group.wait_for_stop();
         tokio::pin!(ended);
         let early = tokio::time::timeout(Duration::from_millis(100), &mut ended).await;
         assert!(early.is_err(), "Raft stopped early: {early:?}");
@@ -801,7 +803,10 @@ fn a_survivor_continues_from_its_store_if_that_is_ahead_of_its_log() {
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         set(&group, "k", "v");
-        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || {
+            group.engine.lock().last_uncommitted_batch().is_none()
+        })
+        .await;
         group.stop().await;
     });
 
@@ -878,7 +883,10 @@ fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
         .await;
 
         set_version(&group, b"9 2.0.0");
-        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || {
+            group.engine.lock().last_uncommitted_batch().is_none()
+        })
+        .await;
         group.store.flush().await.unwrap();
         group.stop().await;
     });

@@ -96,7 +96,7 @@ pub fn served(
     command: CommandId,
     delivery: &BlockedReply,
 ) {
-    dispatch::served(server, core, session, current(command.spec()).id, delivery);
+    dispatch::count_unblocked(server, core, session, current(command.spec()).id, delivery);
 }
 
 pub fn restricted(
@@ -106,7 +106,7 @@ pub fn restricted(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Option<CommandError> {
-    dispatch::restricted(server, core, session, current(spec), args)
+    dispatch::check_restricted(server, core, session, current(spec), args)
 }
 
 pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
@@ -131,11 +131,11 @@ pub fn note_denied(
     args: Args<'_>,
     denied: Denied,
 ) {
-    authorize::note_denied(server, core, session, current(spec), args, denied);
+    authorize::log_denied_command(server, core, session, current(spec), args, denied);
 }
 
 pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
-    authorize::fail(denied, session, current(spec))
+    authorize::denial_error(denied, session, current(spec))
 }
 
 pub fn falls_asleep(

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::Conn;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
+use pontoon_engine::ext::EngineExt;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Takes the session and the reply back from the slow-script worker, if the worker has finished
@@ -46,12 +47,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Answers requests while a slow script holds the engine lock. Returns whether it answered any.
     pub(super) fn execute_busy(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.server.engine.long.holds(cx.waker()) {
+        if !self.server.engine.is_locked_by_script(cx.waker()) {
             cx.waker().wake_by_ref();
             return false;
         }
 
-        match busy::since(&self.server) {
+        match busy::starts_at(&self.server) {
             Some(at) if at <= Instant::now() => {}
             until => {
                 self.paused_until = until;
@@ -92,7 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         self.consume(consumed);
-        self.session.show();
+        self.session.publish_info();
         ran > 0
     }
 }

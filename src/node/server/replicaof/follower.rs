@@ -19,6 +19,7 @@ use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -360,7 +361,7 @@ impl Follower {
             }
         }
 
-        let start = core.mark();
+        let start = core.savepoint();
         transactions::begin(&mut core);
         self.session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
         // The number of completed steps, and the savepoint at the start of the current transaction.
@@ -368,7 +369,7 @@ impl Follower {
         let mut unit_start = start;
         for (at, (event, _)) in steps.iter().enumerate() {
             let before = core.bytes_since(&start);
-            let change_start = core.mark();
+            let change_start = core.savepoint();
             let (applied, ends_unit) = match event {
                 ReplEvent::Change(change) => (self.apply_change(&mut core, change), !change.within),
                 ReplEvent::Exec => (Ok(()), true),
@@ -393,12 +394,12 @@ impl Follower {
                 break;
             }
 
-            core.end_unit(true);
+            core.propagate_recorded(true);
             // Serve blocked clients only after the size check above. Otherwise they could read
             // changes that are then rolled back.
             core.serve_blocked();
             count = at + 1;
-            unit_start = core.mark();
+            unit_start = core.savepoint();
         }
 
         let position_after = match steps[..count].last() {
@@ -411,7 +412,7 @@ impl Follower {
         };
 
         save_offset(&mut core, &position_after)?;
-        core.settle_events();
+        core.schedule_events();
         Ok((core.batch(), count))
     }
 
@@ -448,7 +449,7 @@ impl Follower {
             None => Some("not a write command that Pontoon supports".into()),
         };
 
-        self.session.show();
+        self.session.publish_info();
         if let Some(reason) = reason {
             ensure!(
                 !CommandError::text(reason.clone()).is_vocabulary()

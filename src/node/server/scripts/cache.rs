@@ -16,12 +16,13 @@ use pontoon_engine::command::CommandError;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp as resp;
+use pontoon_script::ext::VmExt;
 use pontoon_script::{
     BAD_NAME, Registered, Script, ScriptFlags, Vm, collect_garbage, compiled_bytes, is_name,
 };
 
 use super::Scripts;
-use crate::limits::{LIBRARY_AGAIN_MAX, SCRIPTS_MAX, script_share};
+use crate::limits::{LIBRARY_RELOAD_TIMEOUT, SCRIPTS_MAX, script_share};
 
 /// A library of functions.
 pub struct Library {
@@ -58,7 +59,7 @@ impl Scripts {
     ///
     /// # Errors
     /// Fails if there is not enough memory to create the VM.
-    pub fn machine<R>(
+    pub(crate) fn with_vm<R>(
         &self,
         kill: &Arc<AtomicBool>,
         system: &System,
@@ -83,14 +84,14 @@ impl Scripts {
         if let Some(cached_vm) = &mut *self.machine.lock()
             && cached_vm.script_bytes > 2 * STEP
         {
-            cached_vm.forget_scripts();
+            cached_vm.clear_scripts();
             collect_garbage(&cached_vm.vm);
             self.memory.store(cached_vm.vm.memory(), Relaxed);
         }
     }
 
     /// Drops the VM. The next use creates a new one.
-    pub fn forget_machine(&self) {
+    pub(crate) fn drop_vm(&self) {
         *self.machine.lock() = None;
     }
 }
@@ -98,7 +99,7 @@ impl Scripts {
 impl CachedVm {
     fn new(kill: Arc<AtomicBool>) -> Result<CachedVm, CommandError> {
         Ok(CachedVm {
-            vm: Vm::new(kill).map_err(CommandError::text)?,
+            vm: Vm::start(kill).map_err(|e| CommandError::text(e.to_string()))?,
             scripts: HashMap::new(),
             script_bytes: 0,
             lookups: 0,
@@ -125,7 +126,7 @@ impl CachedVm {
         }
 
         let (declared, code_start) = shebang(body)?;
-        let script = self.vm.compile(&body[code_start..]).map_err(|e| {
+        let script = self.vm.compile_script(&body[code_start..]).map_err(|e| {
             CommandError::text(format!("ERR Error compiling script (new function): {e}"))
         })?;
 
@@ -167,7 +168,7 @@ impl CachedVm {
     }
 
     /// Drops all compiled scripts.
-    pub fn forget_scripts(&mut self) {
+    pub(crate) fn clear_scripts(&mut self) {
         self.scripts.clear();
         self.script_bytes = 0;
         self.vm.release();
@@ -202,8 +203,8 @@ impl CachedVm {
         let fail = |text: &str| CommandError::text(format!("ERR {text}"));
         let functions = self
             .vm
-            .load_library(&code[code_start..], timeout)
-            .map_err(|e| fail(&e))?;
+            .register_library(&code[code_start..], timeout)
+            .map_err(|e| fail(&e.to_string()))?;
         if functions.is_empty() {
             return Err(fail("No functions registered"));
         }
@@ -239,7 +240,7 @@ impl CachedVm {
             let same = |l: &Library| l.code.as_ptr() == code.as_ptr() && l.code.len() == code.len();
             let library = match previous.remove(name).filter(same) {
                 Some(library) => library,
-                None => match self.load(code, LIBRARY_AGAIN_MAX, |_| Ok(())) {
+                None => match self.load(code, LIBRARY_RELOAD_TIMEOUT, |_| Ok(())) {
                     Ok((_, library)) => Library {
                         code: code.clone(),
                         ..library

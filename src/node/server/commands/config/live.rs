@@ -303,8 +303,8 @@ pub(super) static ROWS: &[Row] = &[
             ctx.server
                 .live
                 .allow
-                .store(Arc::new(Allow::parse(value).unwrap_or_default()));
-            ctx.server.cut_off();
+                .store(Arc::new(value.parse::<Allow>().unwrap_or_default()));
+            ctx.server.disconnect_disallowed();
         },
     ),
     row(
