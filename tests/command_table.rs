@@ -151,7 +151,9 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
     );
 
     check_arguments(name, &spec.arguments(), &expected["arguments"]);
-    let subcommands = set(spec.subcommands().iter().map(|spec| spec.full_name));
+    let subcommands = spec.subcommands().iter();
+    let shared = subcommands.filter(|spec| spec.origin() != Origin::Pontoon);
+    let subcommands = set(shared.map(|spec| spec.full_name));
     let expected_subcommands = expected
         .get("subcommands")
         .map_or_else(BTreeSet::new, |names| strings(names));
