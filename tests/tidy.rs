@@ -140,8 +140,9 @@ fn each_kind_of_violation_is_found() {
     assert!(violations("src/a.rs", clean).is_empty());
 }
 
-/// Every package that `package` depends on, directly or not, according to `Cargo.lock`.
-fn dependencies(package: &str) -> BTreeSet<String> {
+/// Every package that `package` depends on, directly or not, according to `Cargo.lock`. The
+/// dependencies of the `skipped` packages are not followed.
+fn dependencies(package: &str, skipped: &[&str]) -> BTreeSet<String> {
     let lock = fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     let lock: toml::Table = lock.parse().unwrap();
     let mut found = BTreeSet::new();
@@ -154,7 +155,7 @@ fn dependencies(package: &str) -> BTreeSet<String> {
             .flatten()
         {
             let name = dependency.as_str().unwrap().split(' ').next().unwrap();
-            if found.insert(name.to_string()) {
+            if found.insert(name.to_string()) && !skipped.contains(&name) {
                 pending.push(name.to_string());
             }
         }
@@ -165,18 +166,37 @@ fn dependencies(package: &str) -> BTreeSet<String> {
 #[test]
 fn only_the_data_path_links_rocksdb_and_openraft() {
     for heavy in ["librocksdb-sys", "openraft"] {
-        assert!(dependencies("pontoon-node").contains(heavy));
+        assert!(dependencies("pontoon-node", &[]).contains(heavy));
         for package in [
-            "console",
+            "console-compat",
             "supervisor",
             "gateway",
             "server",
             "bench",
             "operator",
         ] {
-            let found = dependencies(&format!("pontoon-{package}"));
+            let found = dependencies(&format!("pontoon-{package}"), &[]);
             assert!(found.contains("tokio"), "{package} is not in Cargo.lock");
             assert!(!found.contains(heavy), "{package} depends on {heavy}");
         }
+    }
+}
+
+#[test]
+fn only_the_console_integrations_link_their_libraries() {
+    // Through this crate, the tests of every crate depend on every library.
+    let build_dependencies = |package: &str| dependencies(package, &["pontoon-test-features"]);
+    let console = build_dependencies("pontoon-console-web");
+    assert!(console.contains("pontoon-console-core"));
+
+    for (integration, library) in [
+        ("kubernetes", "k8s-openapi"),
+        ("sso", "openidconnect"),
+        ("dns", "hickory-server"),
+        ("acme", "instant-acme"),
+    ] {
+        let own = build_dependencies(&format!("pontoon-console-{integration}"));
+        assert!(own.contains(library), "{integration} lacks {library}");
+        assert!(!console.contains(library), "the console needs {library}");
     }
 }

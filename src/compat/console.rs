@@ -1,65 +1,88 @@
 //! The released names under `pontoon::console`.
 
-pub use pontoon_console::{CATALOG, Console, Error, ProviderConfig as Ground, ProviderConfig};
+pub use pontoon_console_base::Error;
+pub use pontoon_console_base::catalog::CATALOG;
+pub use pontoon_console_base::provider::{ProviderConfig as Ground, ProviderConfig};
+pub use pontoon_console_compat::console::Console;
 pub mod acme {
-    pub use pontoon_console::acme::{Challenges, Challenges as Proofs, Options, keep};
+    pub use pontoon_console_compat::console::{
+        Challenges, Challenges as Proofs, keep_certificate as keep,
+    };
+    pub use pontoon_console_core::acme::Options;
 }
 pub mod alerts {
-    pub use pontoon_console::alerts::{
+    pub use pontoon_console_monitoring::alerts::{
         Kind, LAG_MAX, Record, SERVICE, archive, hosts, silent, standby, troubles,
     };
 }
 pub mod auth {
-    pub use pontoon_console::auth::{
-        LoginThrottle as Guard, LoginThrottle, MAIN, OPERATOR, PASSWORD, PASSWORD_MIN, Refused,
-        TOKEN, begin, check, fits, hash, hashed, network, new_token_id, prepare,
+    pub use pontoon_console_base::names::{MAIN, hashed};
+    pub use pontoon_console_compat::console::{
+        begin_session as begin, check_sign_in as check, prepare_accounts as prepare,
+    };
+    pub use pontoon_console_core::auth::{
+        LoginThrottle as Guard, LoginThrottle, OPERATOR, PASSWORD, PASSWORD_MIN, Refused, TOKEN,
+        fits, hash, network, new_token_id,
     };
 }
 pub mod backups {
-    pub use pontoon_console::backups::{
-        Archives, Backup, Base, ForkRequest, ForkRequest as Wish, Forked, FullBackup, GRACE_DAYS,
-        GRACE_MS, MASTER_KEY, PointInTime as Moment, PointInTime, Read, RecoveryWindow,
-        RestoreTarget as Aim, RestoreTarget, Turns, Verification, adopt, keep, schedule,
+    pub use pontoon_backup::schedule::Base;
+    pub use pontoon_console_backups::turns::Turns;
+    pub use pontoon_console_backups::{
+        Archives, FullBackup, GRACE_DAYS, GRACE_MS, MASTER_KEY, Read, RecoveryWindow, Verification,
     };
+    pub use pontoon_console_base::backup::{Backup, Forked};
+    pub use pontoon_console_base::restore_target::{
+        PointInTime as Moment, PointInTime, RestoreTarget as Aim, RestoreTarget,
+    };
+    pub use pontoon_console_compat::console::{
+        adopt_backups as adopt, keep_backups as keep, schedule_backups as schedule,
+    };
+    pub use pontoon_console_compat::operations::{ForkRequest, ForkRequest as Wish};
 }
 pub mod catalog {
-    pub use pontoon_console::catalog::{
+    pub use pontoon_console_base::catalog::{
         Catalog, Cloud, OWN, Plan, Region, Release, Runtime, mib_text,
     };
 }
 pub mod db {
-    pub use pontoon_console::db::{ARCHIVED, Denied, NewEvent, SIGN_IN, Store};
+    pub use pontoon_console_compat::store::Store;
+    pub use pontoon_console_db::{ARCHIVED, Denied, NewEvent, SIGN_IN};
 }
 pub mod deleted {
-    pub use pontoon_console::deleted::{DeletedService, Undelete};
+    pub use pontoon_console_core::deleted::DeletedService;
+    pub use pontoon_console_core::forks::Undelete;
 }
 pub mod desk {
-    pub use pontoon_console::operations::{Operations as Desk, Operations, PlanChange};
+    pub use pontoon_console_compat::operations::{Operations as Desk, Operations};
+    pub use pontoon_console_core::operations::PlanChange;
 }
 pub mod diagnosis {
-    pub use pontoon_console::alerts::{
+    pub use pontoon_console_monitoring::alerts::{
         Kind, LAG_MAX, Record, SERVICE, archive, hosts, silent, standby, troubles,
     };
 }
 pub mod dns {
-    pub use pontoon_console::dns::{Dns, GATEWAY, Options, TTL, name_of, zone};
+    pub use pontoon_console_compat::console::{Dns, zone};
+    pub use pontoon_console_core::dns::{GATEWAY, Options, TTL, name_of};
 }
 pub mod forks {
-    pub use pontoon_console::forks::Forks;
+    pub use pontoon_console_compat::console::Forks;
 }
 pub mod hooks {
-    pub use pontoon_console::webhooks::{Format, Hooks, KINDS, Options, TestResult, Webhook};
+    pub use pontoon_console_state::webhooks::{Format, Hooks, KINDS, Options, TestResult, Webhook};
 }
 pub mod imports {
-    pub use pontoon_console::imports::{Import, Imports};
+    pub use pontoon_console_service_admin::imports::{Import, Imports};
 }
 pub mod inside {
-    pub use pontoon_console::service_admin::{
-        Key, Keys, Preset, SETTINGS, Set, Setting, Slow, User,
-    };
+    pub use pontoon_console_compat::settings::{SETTINGS, Setting};
+    pub use pontoon_console_service_admin::browser::{Key, Keys, Slow};
+    pub use pontoon_console_service_admin::settings::Set;
+    pub use pontoon_console_service_admin::users::{Preset, User};
 }
 pub mod limits {
-    pub use pontoon_console::limits::{
+    pub use pontoon_console_base::limits::{
         ARCHIVES_KNOWN_MAX, BASES_TAKEN_MAX, BROWSED_LEN, BROWSED_MAX, CACHE_EVENTS_MAX,
         CACHES_MIRRORED_MAX, CONSOLE_BODY_LEN, CONSOLE_CONNECTIONS_MAX,
         CONSOLE_CONNECTIONS_OF_ONE_MAX, CONSOLE_MEMBERS_MAX, DELETED_LISTED_MAX, EVENT_LEN_MAX,
@@ -72,8 +95,9 @@ pub mod limits {
     };
 }
 pub mod metrics_history {
-    pub use pontoon_console::compat::{Metric, Metrics, Series};
-    pub use pontoon_console::metrics_history::{Marker, Range, Sample, Sampler, Unit};
+    pub use pontoon_console_compat::metrics::{Metric, Metrics, Series};
+    pub use pontoon_console_db::Marker;
+    pub use pontoon_console_monitoring::metrics_history::{Range, Sample, Sampler, Unit};
 }
 pub mod model {
     pub use pontoon_control::model::{
@@ -84,7 +108,8 @@ pub mod model {
     };
 }
 pub mod operations {
-    pub use pontoon_console::operations::{Operations, PlanChange};
+    pub use pontoon_console_compat::operations::Operations;
+    pub use pontoon_console_core::operations::PlanChange;
 }
 pub mod planner {
     pub use pontoon_control::planner::{
@@ -93,22 +118,25 @@ pub mod planner {
     };
 }
 pub mod provider {
-    pub use pontoon_console::provider::{
+    pub use pontoon_console_base::provider::{
         DeployedNode, DeployedNode as Placed, Deployment, Deployment as Place, DiscoveredService,
         DiscoveredService as Found, ForkOptions, Local, NodeTemplate as Birth, NodeTemplate,
         Provider, RestorePoint as Fork, RestorePoint, RestoreRequest, RestoreTo, local,
     };
 }
 pub mod samples {
-    pub use pontoon_console::compat::{Metric, Metrics, Series};
-    pub use pontoon_console::metrics_history::{Marker, Range, Sample, Sampler, Unit};
+    pub use pontoon_console_compat::metrics::{Metric, Metrics, Series};
+    pub use pontoon_console_db::Marker;
+    pub use pontoon_console_monitoring::metrics_history::{Range, Sample, Sampler, Unit};
 }
 pub mod store {
-    pub use pontoon_console::db::{ARCHIVED, Denied, NewEvent, NewEvent as Note, SIGN_IN, Store};
+    pub use pontoon_console_compat::store::Store;
+    pub use pontoon_console_db::{ARCHIVED, Denied, NewEvent, NewEvent as Note, SIGN_IN};
 }
 pub mod web {
-    pub use pontoon_console::web::{openapi, serve};
+    pub use pontoon_console_compat::console::serve;
+    pub use pontoon_console_web::openapi;
 }
 pub mod webhooks {
-    pub use pontoon_console::webhooks::{Format, Hooks, KINDS, Options, TestResult, Webhook};
+    pub use pontoon_console_state::webhooks::{Format, Hooks, KINDS, Options, TestResult, Webhook};
 }

@@ -12,18 +12,21 @@ use utoipa::ToSchema;
 
 use pontoon_backup::history::{self, History};
 use pontoon_backup::manifest::{Coverage, coverage_of};
+use pontoon_backup::target::Target;
 use pontoon_common::time::stamp;
+use pontoon_console_base::backup::Backup;
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_base::{Error, now_ms};
 use pontoon_control::model::Service;
 
-use super::{Backup, GRACE_MS, PointInTime, RestoreChoice};
-use crate::{Console, Error, now_ms};
+use crate::backups::{Backups, GRACE_MS, end_of};
 
 /// Maximum number of timelines listed as restore options. A request can still name an older one.
 const TIMELINES_LISTED_MAX: usize = 10;
 
 /// A state that can be restored or forked on every plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub(crate) struct RestoreOption {
+pub struct RestoreOption {
     /// The timeline that holds the state. Pass it as `timeline` in a request.
     pub timeline: String,
     /// True for the timeline's newest full backup, false for its last state. Pass it as
@@ -40,7 +43,7 @@ pub(crate) struct RestoreOption {
 }
 
 /// A restore or fork request that has been checked against the service's plan and backups.
-pub(crate) struct Resolved {
+pub struct Resolved {
     pub choice: RestoreChoice,
     /// Describes the state, to complete the phrase "restore to ...".
     pub description: String,
@@ -147,12 +150,12 @@ impl Timeline<'_> {
     }
 }
 
-impl Console {
+impl Backups {
     /// The timelines among `files` that have a full backup, newest first.
     fn timelines_in<'a>(&self, id: &str, files: &'a [Backup]) -> Result<Vec<Timeline<'a>>, Error> {
-        let current = match self.kubernetes.of(id) {
+        let current = match self.services.remotes.of(id) {
             Some(remote) => Some(remote.cluster_id()?),
-            None => self.cluster_of(id),
+            None => self.services.cluster_of(id),
         };
         // If the service's directory is lost, nothing has replaced its newest timeline.
         let newest = self.store.timelines(id)?.into_iter().next();
@@ -163,7 +166,7 @@ impl Console {
             let mut files: Vec<&Backup> = files.iter().collect();
             files.sort_by_key(|file| file.last);
             let newest_full = files.iter().rfind(|file| file.kind == "base");
-            let coverage = coverage_of(files.iter().map(|file| file.end()));
+            let coverage = coverage_of(files.iter().copied().map(end_of));
             let (Some(newest_full), Some(coverage), Some(end)) =
                 (newest_full, coverage, files.last())
             else {
@@ -184,7 +187,7 @@ impl Console {
 
     /// Lists the states that can be restored from the backup `files`, newest first. `latest_ms` is
     /// the end of the service's recovery window.
-    pub(crate) fn restore_options(
+    pub fn restore_options(
         &self,
         id: &str,
         files: &[Backup],
@@ -204,7 +207,7 @@ impl Console {
 
     /// Checks that the service's plan allows restoring the chosen state. If the state must come
     /// from a particular timeline, the returned choice names that timeline.
-    pub(crate) async fn resolve(
+    pub async fn resolve(
         &self,
         service: &Service,
         choice: &RestoreChoice,
@@ -224,7 +227,7 @@ impl Console {
         if is_plain && (is_offered || self.is_before_damage(&service.id, moment).await) {
             return Ok(Resolved {
                 choice: choice.clone(),
-                description: moment.text(),
+                description: moment.to_string(),
             });
         }
 
@@ -255,7 +258,7 @@ impl Console {
                     timelines: timelines.iter().rev().map(Timeline::to_shared).collect(),
                     ..History::default()
                 };
-                let chosen = history.choose(moment.to_target());
+                let chosen = history.choose(Target::from(&*moment));
                 chosen.and_then(|(at, _)| timelines.iter().rev().nth(at))
             }
         };
@@ -277,16 +280,16 @@ impl Console {
             timeline.full_backup().description
         } else if is_current {
             self.check_offered(service, moment)?;
-            moment.text()
+            moment.to_string()
         } else if *moment == PointInTime::Newest {
             timeline.last_state(timeline.end.time_ms).description
         } else {
-            format!("{} of timeline {}", moment.text(), timeline.name())
+            format!("{moment} of timeline {}", timeline.name())
         };
 
         let is_latest = is_current && *moment == PointInTime::Newest;
         choice.timeline = (!is_latest).then(|| timeline.name().into());
-        if self.kubernetes.of(&service.id).is_some() {
+        if self.services.remotes.of(&service.id).is_some() {
             choice = timeline.for_operator(choice)?;
         }
         Ok(Resolved {
@@ -296,12 +299,8 @@ impl Console {
     }
 
     /// Returns a warning if `choice` would restore the state that the service already has.
-    pub(crate) async fn unchanged_warning(
-        &self,
-        id: &str,
-        choice: &RestoreChoice,
-    ) -> Option<String> {
-        if !choice.is_latest() || self.primary(id).is_err() {
+    pub async fn unchanged_warning(&self, id: &str, choice: &RestoreChoice) -> Option<String> {
+        if !choice.is_latest() || self.services.primary(id).is_err() {
             return None;
         }
 
@@ -327,7 +326,7 @@ impl Console {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::console_with_one;
+    use crate::testing::backups_with_one;
 
     /// Returns the backup files of two timelines whose log indexes overlap.
     fn files() -> [Backup; 4] {
@@ -351,13 +350,13 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_plan_without_history_offers_a_replaced_timeline_for_the_grace_period() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
-        console.store.archived("s-1", "new", 1).unwrap();
-        let service = console.service("s-1").unwrap();
-        let listed = || console.restore_options("s-1", &files(), None).unwrap();
+        let backups = backups_with_one(dir.path());
+        backups.store.archived("s-1", "new", 1).unwrap();
+        let service = backups.services.service("s-1").unwrap();
+        let listed = || backups.restore_options("s-1", &files(), None).unwrap();
         let resolve = |name| {
             let choice = RestoreChoice::named(name).unwrap();
-            let resolved = console.resolve_in(&service, choice, &files());
+            let resolved = backups.resolve_in(&service, choice, &files());
             resolved.map_or("refused".into(), |resolved| resolved.choice.name())
         };
 
@@ -367,7 +366,7 @@ mod tests {
         assert_eq!(resolve("newest timeline=old"), "refused");
         assert_eq!(resolve("index=20"), "refused");
 
-        console.record_replacement("s-1", "old").unwrap();
+        backups.record_replacement("s-1", "old").unwrap();
         assert_eq!(listed().len(), 4);
         for (request, expected) in [
             ("newest full-backup", "index=15 timeline=new"),
@@ -389,9 +388,9 @@ mod tests {
     async fn the_operator_gets_a_time_for_a_replaced_timeline() {
         let dir = tempfile::tempdir().unwrap();
         let files = files();
-        let console = console_with_one(dir.path());
-        console.store.archived("s-1", "new", 1).unwrap();
-        let timelines = console.timelines_in("s-1", &files).unwrap();
+        let backups = backups_with_one(dir.path());
+        backups.store.archived("s-1", "new", 1).unwrap();
+        let timelines = backups.timelines_in("s-1", &files).unwrap();
         let rewrite = |age: usize, name| {
             let choice = timelines[age].for_operator(RestoreChoice::named(name).unwrap());
             choice.map_or("refused".into(), |choice| choice.name())

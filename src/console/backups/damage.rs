@@ -10,27 +10,27 @@ use pontoon_backup::chain::{self, Unreachable};
 use pontoon_backup::events;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::target::Target;
+use pontoon_console_base::restore_target::{PointInTime, RestoreTarget};
 
-use super::{PointInTime, RestoreTarget};
-use crate::Console;
+use crate::backups::Backups;
 
 /// The name of the setting that lists the damaged files of `timeline` that pruning has reported.
-pub(super) fn setting(id: &str, timeline: &str) -> String {
+pub(crate) fn setting(id: &str, timeline: &str) -> String {
     format!("damage/{timeline}/{id}")
 }
 
-impl Console {
+impl Backups {
     /// Reads what a restore, fork or verification has found out about a timeline, and makes a full
     /// backup due if the service needs one. Returns the text of an event if there is damage.
-    pub(crate) async fn review_damage(&self, id: &str, cluster: &str) -> Option<String> {
+    pub async fn review_damage(&self, id: &str, cluster: &str) -> Option<String> {
         let seen = self.seen(id, cluster)?;
         // The operation that came before has reported an archive that cannot be read.
         let inventory = self.remains(id, cluster, seen).await.ok()?;
         self.respond_to_damage(id, cluster, &inventory)
     }
 
-    /// Like [`Console::review_damage`], but raises the event itself, once for the same damage.
-    pub(super) fn report_damage(
+    /// Like [`Backups::review_damage`], but raises the event itself, once for the same damage.
+    pub(crate) fn report_damage(
         &self,
         id: &str,
         cluster: &str,
@@ -44,7 +44,7 @@ impl Console {
         let numbers: Vec<u64> = numbers.copied().collect();
         let reported: Vec<u64> = self.store.json(&setting(id, cluster))?.unwrap_or_default();
         if numbers.iter().any(|number| !reported.contains(number)) {
-            self.note(Some(id), "problem", &text);
+            self.events.note(Some(id), "problem", &text);
             self.store.set_json(&setting(id, cluster), &numbers)?;
         }
         Ok(())
@@ -52,7 +52,7 @@ impl Console {
 
     fn respond_to_damage(&self, id: &str, cluster: &str, inventory: &Inventory) -> Option<String> {
         if inventory.needs_full_backup()
-            && self.cluster_of(id).as_deref() == Some(cluster)
+            && self.services.cluster_of(id).as_deref() == Some(cluster)
             && let Err(error) = self.store.set(&format!("base/{id}"), "0")
         {
             // The next job that archives the log takes the full backup anyway.
@@ -71,6 +71,7 @@ impl Console {
     async fn current_inventory(&self, id: &str) -> Option<Arc<Inventory>> {
         let (cluster, seen) = self.store.timelines(id).ok()?.into_iter().next()?;
         if self
+            .services
             .cluster_of(id)
             .is_some_and(|current| current != cluster)
         {
@@ -89,7 +90,7 @@ impl Console {
     }
 
     /// Whether `moment` is the last point before damage, which every plan may restore.
-    pub(super) async fn is_before_damage(&self, id: &str, moment: &PointInTime) -> bool {
+    pub(crate) async fn is_before_damage(&self, id: &str, moment: &PointInTime) -> bool {
         let PointInTime::Index(index) = moment else {
             return false;
         };
@@ -98,8 +99,8 @@ impl Console {
     }
 
     /// The target for a confirmed recovery from the archive, which was offered up to index `last`.
-    pub(crate) fn recovery_target(&self, id: &str, last: u64) -> RestoreTarget {
-        let cluster = self.cluster_of(id).unwrap_or_default();
+    pub fn recovery_target(&self, id: &str, last: u64) -> RestoreTarget {
+        let cluster = self.services.cluster_of(id).unwrap_or_default();
         let is_whole = self.seen(id, &cluster).is_none_or(|seen| {
             let cached = self.cached_inventory(&cluster, seen);
             cached.is_some_and(|inventory| chain::choose(&inventory, Target::Newest).is_ok())
@@ -115,7 +116,7 @@ impl Console {
     }
 
     /// Why the full backup `number` of a timeline is unusable, if it is known to be.
-    pub(super) fn known_damage(&self, timeline: &str, number: u64) -> Option<String> {
+    pub(crate) fn known_damage(&self, timeline: &str, number: u64) -> Option<String> {
         let inventory = self.cached_inventory(timeline, 0)?;
         inventory.damaged.get(&number).cloned()
     }

@@ -5,29 +5,22 @@
 
 use std::sync::atomic::Ordering;
 
-use pontoon_backup::{self as backup, Repository};
+use pontoon_backup as backup;
+use pontoon_backup::Repository;
+use pontoon_console_base::{Error, now_ms};
 
-use crate::{Console, Error, now_ms};
+use crate::backups::Backups;
 
 /// The time between two backups, without and with a change of access.
 const INTERVAL_MS: i64 = 600_000;
 const EARLY_INTERVAL_MS: i64 = 15_000;
-/// The kinds of events that change who has access to what.
-const ACCESS_EVENTS: [&str; 3] = ["members", "webhook", "create"];
 /// The setting with the time of the last backup.
 const LAST_BACKUP: &str = "database-kept";
 
-impl Console {
-    /// Brings the next backup forward if an event of this kind needs that.
-    pub(crate) fn schedule_database_backup(&self, kind: &str) {
-        if ACCESS_EVENTS.contains(&kind) {
-            self.access_changed.store(true, Ordering::SeqCst);
-        }
-    }
-
+impl Backups {
     /// Backs up the database if that is due.
-    pub(super) async fn back_up_database(&self) -> Result<(), Error> {
-        let interval = if self.access_changed.load(Ordering::SeqCst) {
+    pub(crate) async fn back_up_database(&self) -> Result<(), Error> {
+        let interval = if self.events.access_changed.load(Ordering::SeqCst) {
             EARLY_INTERVAL_MS
         } else {
             INTERVAL_MS
@@ -40,10 +33,12 @@ impl Console {
         }
 
         // A change during the upload sets the flag again.
-        let had_changed = self.access_changed.swap(false, Ordering::SeqCst);
+        let had_changed = self.events.access_changed.swap(false, Ordering::SeqCst);
         let result = self.upload_database(now).await;
         if result.is_err() {
-            self.access_changed.fetch_or(had_changed, Ordering::SeqCst);
+            self.events
+                .access_changed
+                .fetch_or(had_changed, Ordering::SeqCst);
         }
         result
     }

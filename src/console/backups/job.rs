@@ -6,37 +6,39 @@ use async_trait::async_trait;
 
 use pontoon_backup::job::{Job, Owner, connect_sources};
 use pontoon_backup::manifest::{Kind, Manifest};
-use pontoon_backup::schedule::ranked_sources;
+use pontoon_backup::schedule::{Base, ranked_sources};
 use pontoon_backup::{Client, events, writer};
+use pontoon_console_base::backup::Backup;
+use pontoon_console_base::provider::Deployment;
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_db::ARCHIVED;
+use pontoon_console_state::admin_client;
 use pontoon_control::model::Node;
 
-use super::{Backup, Base, UNVERIFIED, ensure_on};
-use crate::db::ARCHIVED;
-use crate::provider::Deployment;
-use crate::{Console, Error, now_ms, reconciler};
+use crate::backups::{Backups, UNVERIFIED, ensure_on};
 
 /// How long a job waits for a data node to become reachable.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Console {
+impl Backups {
     /// Archives the log of a service, and takes a full backup as `base` specifies. Returns the new
     /// files, newest first.
-    pub(crate) async fn back_up(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
-        if let Some(remote) = self.kubernetes.of(id) {
-            ensure_on(&self.service(id)?)?;
+    pub async fn back_up(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
+        if let Some(remote) = self.services.remotes.of(id) {
+            ensure_on(&self.services.service(id)?)?;
             return remote.back_up(base == Base::Now).await;
         }
 
-        let _guard = self.backup_locks.of(id).await;
-        ensure_on(&self.service(id)?)?;
+        let _guard = self.locks.of(id).await;
+        ensure_on(&self.services.service(id)?)?;
         self.archive(id, base).await
     }
 
-    /// Like [`Console::back_up`], for a caller that already holds the service's backup lock.
+    /// Like [`Backups::back_up`], for a caller that already holds the service's backup lock.
     pub(crate) async fn archive(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
         let deployment = self.started_deployment(id)?;
         let cluster = &deployment.cluster;
-        let log_permit = self.backup_locks.logs.acquire().await.ok();
+        let log_permit = self.locks.logs.acquire().await.ok();
         // The archiving interval is measured from the job's start, so that a slow full backup does
         // not postpone the next archiving of the log.
         let started_ms = now_ms().to_string();
@@ -50,11 +52,11 @@ impl Console {
             repository: &repository,
             seen: timeline.map_or(0, |(_, seen)| *seen),
             base,
-            bases: &self.backup_locks.bases,
+            bases: &self.locks.bases,
             catch_up: false,
         };
         let mut recorder = Recorder {
-            console: self,
+            backups: self,
             id,
             deployment: &deployment,
             added: Vec::new(),
@@ -79,7 +81,7 @@ impl Console {
 
 /// Collects the files that a job adds to a service's archive.
 struct Recorder<'a> {
-    console: &'a Console,
+    backups: &'a Backups,
     id: &'a str,
     deployment: &'a Deployment,
     added: Vec<Manifest>,
@@ -92,7 +94,7 @@ impl Recorder<'_> {
     /// Writes the added files to the database, with an event for each.
     fn commit(&self, started_ms: &str) -> anyhow::Result<()> {
         let id = self.id;
-        let store = &self.console.store;
+        let store = &self.backups.store;
         let cluster = &self.deployment.cluster;
 
         for Manifest { number, part, .. } in &self.added {
@@ -117,7 +119,7 @@ impl Recorder<'_> {
                 }
                 Kind::Log => (ARCHIVED, format!("archived log entries {first} to {last}")),
             };
-            self.console.note(Some(id), kind, &text);
+            self.backups.events.note(Some(id), kind, &text);
         }
         store.set(&format!("archived/{id}"), started_ms)
     }
@@ -129,13 +131,16 @@ impl Owner for Recorder<'_> {
 
     async fn sources(&self) -> Result<Vec<Client>, Error> {
         let deployment = self.deployment;
-        let mut changes = self.console.changes();
+        let services = &self.backups.services;
+        let mut changes = services.changes.subscribe();
         let attempts = async {
             loop {
-                let attempts: Vec<_> = rank_nodes(&self.console.overview(self.id)?.nodes)
+                // Stop waiting if the service was deleted.
+                services.service(self.id)?;
+                let attempts: Vec<_> = rank_nodes(&services.nodes(self.id))
                     .into_iter()
                     .filter_map(|id| deployment.nodes.iter().find(|node| node.id == id))
-                    .map(|node| reconciler::connect(deployment, &node.address.peer, node.id))
+                    .map(|node| admin_client::connect(deployment, &node.address.peer, node.id))
                     .collect();
                 if !attempts.is_empty() {
                     return Ok(attempts);
@@ -164,16 +169,16 @@ impl Owner for Recorder<'_> {
     }
 
     async fn warn(&self, text: String) {
-        self.console.note(Some(self.id), "problem", &text);
+        self.backups.events.note(Some(self.id), "problem", &text);
     }
 
     fn confirm_due(&mut self) -> Result<bool, Error> {
         // If the service was deleted while the job ran, do not record the job's files in the
         // database.
-        let service = self.console.service(self.id);
+        let service = self.backups.services.service(self.id);
         let service = service.inspect_err(|_| self.added.clear())?;
 
-        self.was_due = self.console.is_base_due(&service)?;
+        self.was_due = self.backups.is_base_due(&service)?;
         Ok(self.was_due)
     }
 }
@@ -186,6 +191,8 @@ fn rank_nodes(nodes: &[Node]) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_monitoring::alerts::LAG_MAX;
+
     use super::*;
 
     #[test]
@@ -199,7 +206,7 @@ mod tests {
         };
         let mut nodes = vec![
             node(1, "primary", true, 0),
-            node(2, "standby", true, crate::alerts::LAG_MAX + 1),
+            node(2, "standby", true, LAG_MAX + 1),
             node(3, "standby", true, 7),
             node(4, "witness", true, 0),
             node(5, "standby", false, 0),

@@ -14,48 +14,50 @@ use anyhow::Context;
 
 use pontoon_backup::schedule::verify_retry_delay;
 use pontoon_backup::stall::stalled;
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_base::task_failures::TaskFailures;
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_db::ARCHIVED;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_supervisor::replaced::{self, ReplacedCluster};
 use pontoon_supervisor::self_exec::watched;
 
-use super::schedule::POLL_INTERVAL;
-use super::{PointInTime, RestoreChoice, TaskFailures};
-use crate::db::ARCHIVED;
-use crate::{Console, Error, now_ms};
+use crate::backups::Backups;
+use crate::schedule::POLL_INTERVAL;
 
 const FAILURE: &str = "cannot archive the last writes of the nodes that a restore replaced";
 
 /// Returns the name of the database setting that stores when a restore replaced `timeline`.
-pub(super) fn setting(id: &str, timeline: &str) -> String {
+pub(crate) fn setting(id: &str, timeline: &str) -> String {
     format!("replaced/{timeline}/{id}")
 }
 
 /// The name of the lock for archiving replaced nodes. The service's own backups use another lock.
-pub(super) fn lock_name(id: &str) -> String {
+pub(crate) fn lock_name(id: &str) -> String {
     format!("{id}/replaced")
 }
 
-impl Console {
+impl Backups {
     /// Records that a restore is replacing `timeline`, which starts its grace period. The record
     /// has no effect for as long as the timeline remains the current one.
-    pub(super) fn record_replacement(&self, id: &str, timeline: &str) -> anyhow::Result<()> {
+    pub(crate) fn record_replacement(&self, id: &str, timeline: &str) -> anyhow::Result<()> {
         self.store.set_json(&setting(id, timeline), &now_ms())
     }
 
     /// Returns when a restore replaced `timeline`. Restores performed by earlier releases or by the
     /// Kubernetes operator are not recorded, and give `None`.
-    pub(super) fn replaced_ms(&self, id: &str, timeline: &str) -> anyhow::Result<Option<u64>> {
+    pub(crate) fn replaced_ms(&self, id: &str, timeline: &str) -> anyhow::Result<Option<u64>> {
         self.store.json(&setting(id, timeline))
     }
 
-    pub(super) fn cluster_dir(&self, id: &str) -> anyhow::Result<PathBuf> {
-        let rules = self.provider.rules_file(id);
+    pub(crate) fn cluster_dir(&self, id: &str) -> anyhow::Result<PathBuf> {
+        let rules = self.services.provider.rules_file(id);
         let dir = rules.as_deref().and_then(|file| file.parent());
         Ok(dir.context("the service has no directory")?.into())
     }
 
     /// Returns the IDs of the nodes that restores replaced, newest first. Their text logs are kept.
-    pub(crate) fn replaced_nodes(&self, id: &str) -> anyhow::Result<Vec<u64>> {
+    pub fn replaced_nodes(&self, id: &str) -> anyhow::Result<Vec<u64>> {
         let clusters = replaced::list(&self.cluster_dir(id)?)?;
         let nodes = clusters.iter().flat_map(|cluster| &cluster.spec.nodes);
 
@@ -66,7 +68,7 @@ impl Console {
 
     /// Archives the last writes on the disks of nodes that an earlier restore replaced. `choice`
     /// may need these writes before the background task has archived them.
-    pub(super) async fn complete_timelines(
+    pub(crate) async fn complete_timelines(
         &self,
         service: &Service,
         choice: &RestoreChoice,
@@ -84,7 +86,7 @@ impl Console {
 
     /// Archives the last writes on the disks of replaced nodes, for the timeline `only` or else for
     /// all timelines.
-    pub(super) async fn archive_replaced(
+    pub(crate) async fn archive_replaced(
         &self,
         service: &Service,
         only: Option<&str>,
@@ -97,7 +99,7 @@ impl Console {
             if only.is_some_and(|timeline| timeline != cluster.spec.cluster_id) {
                 continue;
             }
-            let _guard = self.backup_locks.of(&lock_name(id)).await;
+            let _guard = self.locks.of(&lock_name(id)).await;
             if !cluster.unarchived_nodes().is_empty() {
                 result = result.and(self.archive_disks(id, cluster).await);
             }
@@ -126,14 +128,14 @@ impl Console {
                 later.push(other);
             }
         }
-        later.extend(self.cluster_of(id));
+        later.extend(self.services.cluster_of(id));
 
         let chain = self.inventory(id, &timeline, 0).await?.manifests;
         let newest = chain.last().context("the disks hold no data")?;
         self.store.insert_timeline(id, &timeline, &later)?;
         self.store.archived(id, &timeline, newest.number)?;
         let text = format!("archived the last writes of the replaced timeline {timeline}");
-        self.note(Some(id), ARCHIVED, &text);
+        self.events.note(Some(id), ARCHIVED, &text);
 
         let deleted = tokio::task::spawn_blocking(move || cluster.delete_data()).await;
         Ok(deleted.map_err(anyhow::Error::from)??)
@@ -142,11 +144,11 @@ impl Console {
 
 /// Periodically archives the last writes of nodes that a restore replaced, until the service is
 /// deleted.
-pub(super) async fn keep_archived(console: &Console, id: &str) {
+pub(crate) async fn keep_archived(backups: &Backups, id: &str) {
     let mut failures = TaskFailures::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let service = match console.store.service(id) {
+        let service = match backups.store.service(id) {
             Ok(Some(service)) => service,
             Ok(None) => return,
             Err(_) => continue,
@@ -158,10 +160,10 @@ pub(super) async fn keep_archived(console: &Console, id: &str) {
         }
 
         let started = std::time::Instant::now();
-        let result = console.archive_replaced(&service, None).await;
+        let result = backups.archive_replaced(&service, None).await;
         let has_failed = result.is_err();
         if let Some(text) = failures.record(FAILURE, result) {
-            console.note(Some(id), "problem", &text);
+            backups.events.note(Some(id), "problem", &text);
         }
         if has_failed {
             tokio::time::sleep(verify_retry_delay(started.elapsed())).await;

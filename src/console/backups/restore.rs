@@ -2,20 +2,21 @@
 //!
 //! Invariant: a restore that fails leaves the service with its data and its timeline.
 
+use pontoon_backup::schedule::Base;
 use pontoon_common::time::stamp;
+use pontoon_console_base::provider::{RestoreRequest, RestoreTo};
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_service_admin::users::STALE_PASSWORDS;
 use pontoon_control::model::{RecoveryOption, Service};
 
-use super::timelines::RESTORED;
-use super::{
-    Base, GRACE_DAYS, PointInTime, Resolved, RestoreChoice, RestoreTarget, STALE_PASSWORDS,
-    ensure_on,
-};
-use crate::provider::{RestoreRequest, RestoreTo};
-use crate::{Console, Error, now_ms};
+use crate::backups::{Backups, GRACE_DAYS, ensure_on};
+use crate::choice::Resolved;
+use crate::timelines::RESTORED;
 
-impl Console {
+impl Backups {
     /// Builds the request that restores `target` from one timeline of a service's archive.
-    pub(crate) fn restore_request(
+    pub fn restore_request(
         &self,
         id: &str,
         (cluster, seen): &(String, u64),
@@ -41,7 +42,7 @@ impl Console {
     ///
     /// # Errors
     /// Fails if the service is not powered on, or if no backup covers the chosen state.
-    pub(crate) async fn restore(
+    pub async fn restore(
         &self,
         service: &Service,
         Resolved { choice, .. }: &Resolved,
@@ -50,23 +51,23 @@ impl Console {
         ensure_on(service)?;
         let mut warning = self.unchanged_warning(id, choice).await;
 
-        if let Some(remote) = self.kubernetes.of(id) {
+        if let Some(remote) = self.services.remotes.of(id) {
             remote.check_reach(&choice.target.moment).await?;
-            remote.confirm_restore(self)?;
+            remote.confirm_restore()?;
         } else {
             if let Err(error) = self.back_up(id, Base::No).await {
                 let text = format!(
                     "cannot archive the latest log before the restore, so the last writes remain \
                      only on the old nodes' disks for now: {error}"
                 );
-                self.note(Some(id), "problem", &text);
+                self.events.note(Some(id), "problem", &text);
                 warning = Some(pontoon_common::secret::redact(&text));
             }
             self.timeline(id, choice).await?;
         }
 
         self.store.set_restore(id, &choice.name())?;
-        self.status_cache.wake(id);
+        self.services.status_cache.wake(id);
         Ok(warning)
     }
 
@@ -74,9 +75,9 @@ impl Console {
     ///
     /// # Errors
     /// If the restore fails, the service keeps its current data.
-    pub(crate) async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
+    pub async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
         let id = service.id.as_str();
-        let cluster = self.cluster_of(id);
+        let cluster = self.services.cluster_of(id);
         if let Some(timeline) = &cluster {
             self.record_replacement(id, timeline)?;
         }
@@ -90,11 +91,12 @@ impl Console {
         // A restore can read the current users and settings from the nodes' disks, but for a
         // container it would have to copy the whole volume. Pass the console's copy instead.
         if self
+            .services
             .provider
             .place(id)?
             .is_some_and(|p| p.is_of_containers())
         {
-            request.rules = self.rules_path(id);
+            request.rules = self.rules.path(id);
         }
 
         // The restored data may contain passwords that have expired since. This is recorded first,
@@ -106,8 +108,8 @@ impl Console {
         let before = self.store.setting(&restored_key)?.unwrap_or_default();
         self.store.set(&restored_key, &now_ms().to_string())?;
 
-        let result = self.provider.restore_backup(id, &request).await;
-        if result.is_err() && self.cluster_of(id) == cluster {
+        let result = self.services.provider.restore_backup(id, &request).await;
+        if result.is_err() && self.services.cluster_of(id) == cluster {
             // No new timeline was started, so the previous start time still applies.
             self.store.set(&restored_key, &before)?;
         }
@@ -120,10 +122,10 @@ impl Console {
         // The error of a failed restore names the damage itself.
         let result = result?;
         if let Some(text) = damage {
-            self.note(Some(id), "problem", &text);
+            self.events.note(Some(id), "problem", &text);
         }
 
-        let report = self.rules_report(id);
+        let report = self.rules.report(id);
         if report.as_ref().is_some_and(|report| report.current) {
             self.store.set(&stale_key, &was_stale)?;
         }

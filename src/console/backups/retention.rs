@@ -5,18 +5,21 @@
 
 use serde::{Deserialize, Serialize};
 
+use pontoon_backup as backup;
 use pontoon_backup::history::{Fate, History, Timeline};
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::retention::{self, Period};
-use pontoon_backup::{self as backup, Repository, events, findings, writer};
+use pontoon_backup::{Repository, events, findings, writer};
 use pontoon_common::time::stamp;
+use pontoon_console_base::catalog::Plan;
+use pontoon_console_base::limits::HISTORY_DAYS_MAX;
+use pontoon_console_base::restore_target::PointInTime;
+use pontoon_console_base::{Error, now_ms};
 use pontoon_control::model::Service;
 
-use super::timelines::RESTORED;
-use super::{DAY_MS, GRACE_DAYS, GRACE_MS, PointInTime, damage, replaced};
-use crate::catalog::Plan;
-use crate::limits::HISTORY_DAYS_MAX;
-use crate::{Console, Error, now_ms};
+use crate::backups::{Backups, DAY_MS, GRACE_DAYS, GRACE_MS};
+use crate::timelines::RESTORED;
+use crate::{damage, replaced};
 
 /// The per-service setting that stores the [`Hold`].
 const HOLD: &str = "history-hold";
@@ -35,7 +38,7 @@ struct OwnArchive {
     inventory: Inventory,
 }
 
-impl Console {
+impl Backups {
     /// Returns the retention hold from the service's last downgrade, unless it has expired.
     pub(crate) fn hold(&self, id: &str) -> anyhow::Result<Option<Hold>> {
         let hold = self.store.json::<Hold>(&format!("{HOLD}/{id}"))?;
@@ -45,7 +48,7 @@ impl Console {
     /// Returns the number of days of backups to keep because of a recent downgrade, or 0. The
     /// number includes the grace period, because the oldest backup ages by that much before the
     /// hold expires.
-    pub(crate) fn held_days(&self, id: &str) -> anyhow::Result<u32> {
+    pub fn held_days(&self, id: &str) -> anyhow::Result<u32> {
         Ok(self.hold(id)?.map_or(0, |hold| hold.days + GRACE_DAYS))
     }
 
@@ -53,23 +56,23 @@ impl Console {
     /// `None` if its plan was removed from the catalog, in which case nothing is deleted.
     fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
         let held = self.held_days(&service.id)?;
-        let plan = self.catalog.plan(&service.plan);
+        let plan = self.services.catalog.plan(&service.plan);
         Ok(plan.map(|plan| plan.history_days.max(held)))
     }
 
     /// Returns the backup retention of the service's plan, in days. If the plan is no longer in the
     /// catalog, returns the service's age, up to `HISTORY_DAYS_MAX`.
-    pub(crate) fn history_days(&self, service: &Service) -> u32 {
+    pub fn history_days(&self, service: &Service) -> u32 {
         let age = u32::try_from((now_ms() - service.created_ms) / DAY_MS + 1);
         let everything = age.unwrap_or(0).min(HISTORY_DAYS_MAX);
-        let plan = self.catalog.plan(&service.plan);
+        let plan = self.services.catalog.plan(&service.plan);
         plan.map_or(everything, |plan| plan.history_days)
     }
 
     /// If the plan `new` has a shorter backup retention, keeps the current retention for the grace
     /// period and returns true. Call this before storing the new plan, so that pruning never
     /// applies the shorter retention early.
-    pub(crate) fn hold_history(&self, service: &Service, new: &Plan) -> anyhow::Result<bool> {
+    pub fn hold_history(&self, service: &Service, new: &Plan) -> anyhow::Result<bool> {
         let days = self.history_days(service);
         if new.history_days >= days {
             return Ok(false);
@@ -93,16 +96,16 @@ impl Console {
     }
 
     /// Deletes the backups and timelines that the retention period no longer needs.
-    pub(super) async fn prune(&self, id: &str) -> Result<(), Error> {
+    pub(crate) async fn prune(&self, id: &str) -> Result<(), Error> {
         // The lock is not held while full backups are read, because that would delay the log.
         drop(self.lock_for_pruning(id).await?);
-        let Some(days) = self.retention_days(&self.service(id)?)? else {
+        let Some(days) = self.retention_days(&self.services.service(id)?)? else {
             return Ok(());
         };
         let period = Period::of_days(days, backup::now_ms());
 
         let mut history = History {
-            current: self.cluster_of(id).unwrap_or_default(),
+            current: self.services.cluster_of(id).unwrap_or_default(),
             ..History::default()
         };
         let mut archives = Vec::new();
@@ -218,7 +221,7 @@ impl Console {
             .ok()
             .flatten();
         if restored_ms >= Some(period.now_ms)
-            || self.retention_days(&self.service(id)?)? != Some(days)
+            || self.retention_days(&self.services.service(id)?)? != Some(days)
         {
             return Ok(());
         }
@@ -231,7 +234,7 @@ impl Console {
             self.store.unset(&damage::setting(id, cluster))?;
             let end = inventory.coverage().map_or(0, |range| range.to_ms);
             let text = format!("deleted the expired backups up to {}", stamp(end));
-            self.note(Some(id), "backup", &text);
+            self.events.note(Some(id), "backup", &text);
             return Ok(());
         }
 
@@ -240,14 +243,15 @@ impl Console {
         // Bring the cached inventory up to date, because the lists of backups come from it.
         Inventory::read(&repository, current.newest).await?;
         if deleted > 0 {
-            self.note(Some(id), "backup", &events::pruned(period.from_ms));
+            self.events
+                .note(Some(id), "backup", &events::pruned(period.from_ms));
         }
         Ok(())
     }
 
     /// Whether the service offers point-in-time restore.
-    pub(crate) fn has_history(&self, service: &Service) -> anyhow::Result<bool> {
-        let plan = self.catalog.plan(&service.plan);
+    pub fn has_history(&self, service: &Service) -> anyhow::Result<bool> {
+        let plan = self.services.catalog.plan(&service.plan);
         Ok(plan.is_some_and(|plan| plan.history_days > 0) || self.hold(&service.id)?.is_some())
     }
 
@@ -266,6 +270,7 @@ impl Console {
             Some(format!("{} ({})", plan.name, plan.history))
         };
         let plans: Vec<String> = self
+            .services
             .catalog
             .tiers()
             .into_iter()
@@ -282,21 +287,21 @@ impl Console {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::console_with_one;
+    use crate::testing::backups_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn history_survives_downgrades_until_the_grace_period_ends() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
-        let service = || console.service("s-1").unwrap();
+        let backups = backups_with_one(dir.path());
+        let service = || backups.services.service("s-1").unwrap();
         let change = |id: &str| {
-            let plan = console.catalog.plan(id).unwrap();
-            console.hold_history(&service(), plan).unwrap();
-            console.store.set_plan("s-1", id, plan.memory_mib).unwrap();
-            console.retention_days(&service()).unwrap()
+            let plan = backups.services.catalog.plan(id).unwrap();
+            backups.hold_history(&service(), plan).unwrap();
+            backups.store.set_plan("s-1", id, plan.memory_mib).unwrap();
+            backups.retention_days(&service()).unwrap()
         };
         let is_offered = || {
-            console
+            backups
                 .check_offered(&service(), &PointInTime::Index(1))
                 .is_ok()
         };
@@ -312,11 +317,11 @@ mod tests {
             days: 13,
             until_ms: now_ms(),
         };
-        console
+        backups
             .store
             .set_json("history-hold/s-1", &expired)
             .unwrap();
-        assert_eq!(console.retention_days(&service()).unwrap(), Some(0));
+        assert_eq!(backups.retention_days(&service()).unwrap(), Some(0));
         assert!(!is_offered());
     }
 }

@@ -4,63 +4,30 @@
 //! Each service runs one backup at a time, and the total across all services is also limited. A
 //! slow full backup never blocks the log archiving of another service.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::OwnedMutexGuard;
 
 use pontoon_backup::Repository;
 use pontoon_backup::events::{self, LastFailure};
-use pontoon_backup::job::base_permit;
 use pontoon_backup::schedule::{
-    Base, LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
+    LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
 };
+use pontoon_console_base::task_failures::TaskFailures;
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_service_admin::users::Users;
 use pontoon_control::model::{DesiredState, Overview, Service};
 
-use super::{UNVERIFIED, replaced};
-use crate::limits;
-use crate::{Console, Error, now_ms};
+use crate::backups::{Backups, UNVERIFIED};
+use crate::replaced;
 
 /// How often the schedule is checked.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Limits concurrent backups: a lock for each service, and permits that all services share.
-pub struct Turns {
-    services: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Limits the number of services whose log is archived at once.
-    pub logs: Semaphore,
-    pub(super) bases: Semaphore,
-}
-
-impl Default for Turns {
-    fn default() -> Turns {
-        Turns {
-            services: Mutex::default(),
-            logs: Semaphore::new(limits::LOGS_ARCHIVED_MAX),
-            bases: Semaphore::new(limits::BASES_TAKEN_MAX),
-        }
-    }
-}
-
-impl Turns {
-    /// Locks a service's archive. No other task changes it until the guard is dropped.
-    pub async fn of(&self, id: &str) -> OwnedMutexGuard<()> {
-        let lock = self.services.lock().entry(id.into()).or_default().clone();
-        lock.lock_owned().await
-    }
-
-    /// Acquires one of the permits that limit concurrent full backups. Returns `None` if no full
-    /// backup is wanted, or if a scheduled one would have to wait for a permit.
-    pub async fn base(&self, wanted: Base) -> Option<SemaphorePermit<'_>> {
-        base_permit(&self.bases, wanted).await
-    }
-}
-
-impl Console {
+impl Backups {
     /// Whether the service's daily full backup is due.
-    pub(super) fn is_base_due(&self, service: &Service) -> anyhow::Result<bool> {
+    pub(crate) fn is_base_due(&self, service: &Service) -> anyhow::Result<bool> {
         let last_ms = self.stored_time_ms("base", &service.id)?;
         let now_ms = now_ms().cast_unsigned();
         Ok(is_base_due(service.backup_hour, last_ms, now_ms))
@@ -73,10 +40,10 @@ impl Console {
     }
 
     /// Locks a service's archive once no restore or fork is reading it.
-    pub(super) async fn lock_for_pruning(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
+    pub(crate) async fn lock_for_pruning(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
         loop {
-            let guard = self.backup_locks.of(id).await;
-            if self.service(id)?.restore.is_empty() && self.forks_of(id).is_empty() {
+            let guard = self.locks.of(id).await;
+            if self.services.service(id)?.restore.is_empty() && !self.pending_forks.has_source(id) {
                 return Ok(guard);
             }
             drop(guard);
@@ -86,13 +53,13 @@ impl Console {
 }
 
 /// Runs the console's periodic maintenance, which belongs to no single service. Never returns.
-pub async fn schedule(console: Arc<Console>) {
+pub async fn schedule(backups: Arc<Backups>, users: Arc<Users>) {
     let mut failures = TaskFailures::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let removed = remove_expired_archives(&console).await;
-        let expired = console.revoke_expired_passwords().await;
-        let backed_up = console.back_up_database().await;
+        let removed = remove_expired_archives(&backups).await;
+        let expired = users.revoke_expired_passwords().await;
+        let backed_up = backups.back_up_database().await;
 
         for (context, result) in [
             ("cannot remove the archives of deleted services", removed),
@@ -100,39 +67,19 @@ pub async fn schedule(console: Arc<Console>) {
             ("cannot back up the console database", backed_up),
         ] {
             if let Some(text) = failures.record(context, result) {
-                console.note(None, "problem", &text);
+                backups.events.note(None, "problem", &text);
             }
         }
     }
 }
 
-/// The last failure of each periodic task, kept so that a recurring failure is reported only once.
-#[derive(Default)]
-pub(crate) struct TaskFailures(HashMap<&'static str, LastFailure>);
-
-impl TaskFailures {
-    /// Records a task's result, and returns the text to report if it is a new failure.
-    pub(crate) fn record(
-        &mut self,
-        context: &'static str,
-        result: Result<(), Error>,
-    ) -> Option<String> {
-        let Err(error) = result else {
-            self.0.remove(context);
-            return None;
-        };
-        let last = self.0.entry(context).or_default();
-        last.record(format!("{context}: {error}"))
-    }
-}
-
 /// Takes and verifies the scheduled backups of a service, until the service is deleted.
-pub async fn keep(console: Arc<Console>, id: String) {
-    let copier = console.clone();
+pub async fn keep(backups: Arc<Backups>, id: String) {
+    let rules = backups.rules.clone();
     let service_id = id.clone();
-    tokio::spawn(async move { super::rules::keep_copied(&copier, &service_id).await });
+    tokio::spawn(async move { rules.keep_copied(&service_id).await });
 
-    if let Err(error) = console.remove_unfinished(&id).await {
+    if let Err(error) = backups.remove_unfinished(&id).await {
         // A warning is enough: pruning removes unfinished files once they are a day old, and the
         // next backup reports a broken archive.
         tracing::warn!(service = id, %error, "cannot remove unfinished backup files yet");
@@ -140,23 +87,22 @@ pub async fn keep(console: Arc<Console>, id: String) {
 
     // These run concurrently, so that a slow verification does not delay archiving.
     tokio::join!(
-        keep_archived(&console, &id),
-        keep_verified(&console, &id),
-        replaced::keep_archived(&console, &id)
+        keep_archived(&backups, &id),
+        keep_verified(&backups, &id),
+        replaced::keep_archived(&backups, &id)
     );
 
-    let mut locks = console.backup_locks.services.lock();
-    locks.remove(&id);
-    locks.remove(&replaced::lock_name(&id));
+    backups.locks.forget(&id);
+    backups.locks.forget(&replaced::lock_name(&id));
 }
 
-async fn keep_archived(console: &Arc<Console>, id: &str) {
+async fn keep_archived(backups: &Backups, id: &str) {
     let mut backoff = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match console.store.service(id) {
+        match backups.store.service(id) {
             Ok(Some(service)) if service.wanted == DesiredState::On => {
-                poll_schedule(console, &service, &mut backoff).await;
+                poll_schedule(backups, &service, &mut backoff).await;
             }
             Ok(None) => return,
             _ => {}
@@ -164,14 +110,14 @@ async fn keep_archived(console: &Arc<Console>, id: &str) {
     }
 }
 
-async fn keep_verified(console: &Console, id: &str) {
+async fn keep_verified(backups: &Backups, id: &str) {
     let mut failure = None;
     loop {
-        match console.store.service(id) {
+        match backups.store.service(id) {
             // Skip a service that is being deleted: its nodes are about to be removed, and its
             // backups are not pruned during the grace period.
             Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
-            Ok(Some(service)) => verify_and_prune(console, &service, &mut failure).await,
+            Ok(Some(service)) => verify_and_prune(backups, &service, &mut failure).await,
             Ok(None) => return,
             Err(_) => {}
         }
@@ -182,12 +128,13 @@ async fn keep_verified(console: &Console, id: &str) {
 /// Runs the backup job that is due, if any. `backoff` holds the last failure and the time of the
 /// next attempt.
 async fn poll_schedule(
-    console: &Console,
+    backups: &Backups,
     service: &Service,
     backoff: &mut Option<(LastFailure, Instant)>,
 ) {
     let has_primary = |overview: &Overview| overview.nodes.iter().any(|n| n.role == "primary");
-    let Some(overview) = console
+    let Some(overview) = backups
+        .services
         .status_cache
         .overview(&service.id)
         .filter(has_primary)
@@ -197,7 +144,7 @@ async fn poll_schedule(
 
     let started = Instant::now();
     let is_backing_off = backoff.as_ref().is_some_and(|(_, until)| started < *until);
-    match run_due_job(console, service, &overview, is_backing_off).await {
+    match run_due_job(backups, service, &overview, is_backing_off).await {
         // During a backoff, a job only archives the log, so its result does not show whether full
         // backups work again.
         _ if is_backing_off => {}
@@ -208,11 +155,11 @@ async fn poll_schedule(
             *backoff = Some((LastFailure::default(), started));
         }
         // The retry can lose its source node too, because a change of plan removes several nodes.
-        Err(Error::Conflict(_)) if has_lost_a_node(console, &service.id, &overview).await => {}
+        Err(Error::Conflict(_)) if has_lost_a_node(backups, &service.id, &overview).await => {}
         Err(error) => {
             let (last, until) = backoff.get_or_insert((LastFailure::default(), started));
             if let Some(text) = last.record(format!("{}: {error}", events::BACKUP_FAILED)) {
-                console.note(Some(&service.id), "problem", &text);
+                backups.events.note(Some(&service.id), "problem", &text);
             }
 
             // Every attempt at a full backup loads the nodes and the store, so retries are delayed.
@@ -225,7 +172,7 @@ async fn poll_schedule(
 }
 
 /// Whether any node listed in `earlier` has since been removed from the service.
-async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> bool {
+async fn has_lost_a_node(backups: &Backups, id: &str, earlier: &Overview) -> bool {
     /// How long to wait for the overview to show a removal, which happens only after the node has
     /// stopped.
     const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -235,9 +182,14 @@ async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> boo
         !earlier.nodes.iter().all(|node| remains(node.id))
     };
 
-    let mut changes = console.changes();
+    let mut changes = backups.services.changes.subscribe();
     let removed = async {
-        while !console.status_cache.overview(id).is_some_and(lacks_a_node) {
+        while !backups
+            .services
+            .status_cache
+            .overview(id)
+            .is_some_and(lacks_a_node)
+        {
             changes.changed().await.ok()?;
         }
         Some(())
@@ -262,15 +214,15 @@ impl VerifyFailure {
 }
 
 /// The timeline and number of the full backup that awaits verification, if any.
-fn unverified_backup(console: &Console, id: &str) -> Option<String> {
-    let base = console.store.setting(&format!("{UNVERIFIED}/{id}"));
+fn unverified_backup(backups: &Backups, id: &str) -> Option<String> {
+    let base = backups.store.setting(&format!("{UNVERIFIED}/{id}"));
     base.ok().flatten()
 }
 
 /// If the newest full backup is still unverified, verifies it and then deletes expired backups.
 /// Only one service is verified at a time.
 async fn verify_and_prune(
-    console: &Console,
+    backups: &Backups,
     service: &Service,
     failure: &mut Option<VerifyFailure>,
 ) {
@@ -280,17 +232,17 @@ async fn verify_and_prune(
         let failure = failure.as_ref();
         failure.is_some_and(|f| f.is_backing_off(&base, Instant::now()))
     };
-    if unverified_backup(console, id).is_none_or(is_backing_off) {
+    if unverified_backup(backups, id).is_none_or(is_backing_off) {
         return;
     }
 
     let guard = VERIFYING.lock().await;
     // Read the setting again: a newer full backup may have been taken while waiting for the lock.
-    let Some(base) = unverified_backup(console, id) else {
+    let Some(base) = unverified_backup(backups, id) else {
         return;
     };
     let started = Instant::now();
-    let verified = console.verify_newest_backup(id).await;
+    let verified = backups.verify_newest_backup(id).await;
     // Release the lock before pruning, which may have to wait for a restore and must not delay the
     // verifications of other services.
     drop(guard);
@@ -301,19 +253,19 @@ async fn verify_and_prune(
         .map(|()| now_ms())
         .map_err(Error::to_string);
     // If another full backup was taken meanwhile, it is unknown which one was verified.
-    if unverified_backup(console, id).as_ref() == Some(&base)
-        && let Err(error) = console.record_verification(id, &base, outcome)
+    if unverified_backup(backups, id).as_ref() == Some(&base)
+        && let Err(error) = backups.record_verification(id, &base, outcome)
     {
         tracing::error!(service = id, %error, "cannot record a backup verification");
     }
 
     // Pruning is safe after a failure too, because it relies only on verified backups. It also
     // reports the damage that the verification has found, and makes a new full backup due.
-    let pruned = console.prune(id).await;
+    let pruned = backups.prune(id).await;
 
     // A full backup that was taken meanwhile still needs its own verification.
-    if is_verified && unverified_backup(console, id).as_ref() == Some(&base) {
-        console.forget_task(&format!("{UNVERIFIED}/{id}"));
+    if is_verified && unverified_backup(backups, id).as_ref() == Some(&base) {
+        backups.store.forget_task(&format!("{UNVERIFIED}/{id}"));
     }
 
     // If verification and pruning both failed, they have the same cause, so only the verification
@@ -326,7 +278,7 @@ async fn verify_and_prune(
         return;
     };
     // The service was deleted meanwhile.
-    if matches!(console.store.service(id), Ok(None)) {
+    if matches!(backups.store.service(id), Ok(None)) {
         return;
     }
 
@@ -334,7 +286,7 @@ async fn verify_and_prune(
     let previous = failure.take().filter(|previous| previous.base == base);
     let mut last = previous.map(|previous| previous.last).unwrap_or_default();
     if let Some(text) = last.record(format!("{context}: {error}")) {
-        console.note(Some(id), "problem", &text);
+        backups.events.note(Some(id), "problem", &text);
     }
 
     let until = Instant::now() + verify_retry_delay(started.elapsed());
@@ -342,7 +294,7 @@ async fn verify_and_prune(
 }
 
 async fn run_due_job(
-    console: &Console,
+    backups: &Backups,
     service: &Service,
     overview: &Overview,
     is_backing_off: bool,
@@ -353,12 +305,12 @@ async fn run_due_job(
         now,
         hour: service.backup_hour,
         last: Some(LastBackups {
-            base_ms: console.stored_time_ms("base", id)?,
-            archived_ms: console.stored_time_ms("archived", id)?,
+            base_ms: backups.stored_time_ms("base", id)?,
+            archived_ms: backups.stored_time_ms("archived", id)?,
         }),
         archive_due: overview.archive_due,
         segment_due: overview.segment_due,
-        are_bases_busy: console.backup_locks.bases.available_permits() == 0,
+        are_bases_busy: backups.locks.bases.available_permits() == 0,
         is_backing_off,
         ..Situation::default()
     };
@@ -366,27 +318,27 @@ async fn run_due_job(
         return Ok(());
     };
 
-    let added = console.back_up(id, base).await?;
+    let added = backups.back_up(id, base).await?;
     if added.iter().any(|file| file.kind == "base") {
-        console.store.set(&format!("base/{id}"), &now.to_string())?;
+        backups.store.set(&format!("base/{id}"), &now.to_string())?;
     }
     Ok(())
 }
 
 /// Removes the archives of deleted services whose grace period has ended.
-async fn remove_expired_archives(console: &Console) -> Result<(), Error> {
+async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
     // The region of a deleted service is no longer known, so every store is tried.
-    let stores = console.region_stores().map(|(url, _)| url);
-    let mut stores: Vec<&String> = stores.chain([&console.archives.url]).collect();
+    let stores = backups.region_stores().map(|(url, _)| url);
+    let mut stores: Vec<&String> = stores.chain([&backups.archives.url]).collect();
     let mut result = Ok(());
 
-    for id in console.store.graves(now_ms())? {
-        if !console.forks_of(&id).is_empty() {
+    for id in backups.store.graves(now_ms())? {
+        if backups.pending_forks.has_source(&id) {
             // The service is being restored from these archives.
             continue;
         }
 
-        for (cluster, _) in console.store.timelines(&id)? {
+        for (cluster, _) in backups.store.timelines(&id)? {
             // A failing store is skipped for the rest of this pass. The timeline stays in the
             // database, so the next pass tries again.
             let mut working_stores = Vec::new();
@@ -399,15 +351,15 @@ async fn remove_expired_archives(console: &Console) -> Result<(), Error> {
             stores = working_stores;
 
             if result.is_ok() {
-                console.store.forget_timeline(&id, &cluster)?;
-                console.manifest_cache.forget(&cluster);
+                backups.store.forget_timeline(&id, &cluster)?;
+                backups.manifest_cache.forget(&cluster);
             }
         }
 
         if result.is_ok() {
-            console.store.forget_grave(&id)?;
+            backups.store.forget_grave(&id)?;
             let text = format!("deleted the expired backups of {id}");
-            console.note(None, "backup", &text);
+            backups.events.note(None, "backup", &text);
         }
     }
     result
@@ -417,20 +369,22 @@ async fn remove_expired_archives(console: &Console) -> Result<(), Error> {
 mod tests {
     use futures_util::FutureExt;
 
+    use pontoon_console_state::webhooks::KINDS;
+
     use super::*;
-    use crate::testing::console_with_one;
+    use crate::testing::backups_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_pending_verification_resumes_and_its_failure_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
-        let store = &console.store;
+        let backups = backups_with_one(dir.path());
+        let store = &backups.store;
         store.archived("s-1", "c-one", 1).unwrap();
         store.set("unproven/s-1", "c-one 1").unwrap();
 
-        let mut changes = console.changes();
+        let mut changes = backups.services.changes.subscribe();
         // The verification fails: there is no archive, and the test binary has no such command.
-        tokio::spawn(keep(console.clone(), "s-1".into()));
+        tokio::spawn(keep(backups.clone(), "s-1".into()));
         let message = async {
             loop {
                 let events = store.events("o-1", Some("s-1"), 9).unwrap();
@@ -444,19 +398,19 @@ mod tests {
         let message = message.unwrap();
 
         assert!(message.starts_with("cannot verify the newest full backup: "));
-        let base = unverified_backup(&console, "s-1");
+        let base = unverified_backup(&backups, "s-1");
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
-        assert!(crate::webhooks::KINDS.contains(&"problem"));
+        assert!(KINDS.contains(&"problem"));
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn pruning_waits_for_a_restore() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
-        let may_prune = || console.lock_for_pruning("s-1").now_or_never().is_some();
-        console.store.set_restore("s-1", "index=7").unwrap();
+        let backups = backups_with_one(dir.path());
+        let may_prune = || backups.lock_for_pruning("s-1").now_or_never().is_some();
+        backups.store.set_restore("s-1", "index=7").unwrap();
         assert!(!may_prune());
-        console.store.end_restore("s-1", "index=7").unwrap();
+        backups.store.end_restore("s-1", "index=7").unwrap();
         assert!(may_prune());
     }
 
@@ -471,39 +425,5 @@ mod tests {
         assert!(failure.is_backing_off("c-one 1", now));
         assert!(!failure.is_backing_off("c-one 1", now + verify_retry_delay(Duration::ZERO)));
         assert!(!failure.is_backing_off("c-one 5", now));
-    }
-
-    #[test]
-    fn a_recurring_failure_is_reported_once() {
-        let mut failures = TaskFailures::default();
-        let full = |at: u32| Err(Error::Conflict(format!("no room at {at}")));
-        let message = failures.record("it cannot be kept", full(7)).unwrap();
-        assert_eq!(message, "it cannot be kept: no room at 7");
-        assert_eq!(failures.record("it cannot be kept", full(8)), None);
-        assert!(failures.record("another cannot", full(8)).is_some());
-        assert_eq!(failures.record("it cannot be kept", Ok(())), None);
-        assert!(failures.record("it cannot be kept", full(9)).is_some());
-    }
-
-    #[tokio::test]
-    async fn backups_are_limited_per_service_and_full_backups_in_total() {
-        let locks = Turns::default();
-        let guard = locks.of("a").await;
-        assert!(locks.of("a").now_or_never().is_none());
-        assert!(locks.of("b").now_or_never().is_some());
-        drop(guard);
-        assert!(locks.of("a").now_or_never().is_some());
-
-        assert!(locks.base(Base::No).await.is_none());
-        let mut permits = Vec::new();
-        for _ in 0..limits::BASES_TAKEN_MAX {
-            permits.push(locks.base(Base::Due).await.unwrap());
-        }
-
-        assert!(locks.base(Base::Due).await.is_none());
-        assert!(locks.base(Base::Now).now_or_never().is_none());
-        assert!(locks.logs.try_acquire().is_ok(), "logs go on");
-        drop(permits.pop());
-        assert!(locks.base(Base::Now).now_or_never().flatten().is_some());
     }
 }

@@ -1,4 +1,5 @@
-//! Archives the last writes of a service that is being deleted, from the disks of its nodes.
+//! Archives the last writes of a service before it stops. For a service that is being deleted, also
+//! archives them from the disks of its nodes.
 //!
 //! The disks are read even if the primary's log was archived just before it stopped, because
 //! clients could write until then.
@@ -6,22 +7,48 @@
 //! Invariant: the nodes never run again afterwards, because the archive may then contain entries
 //! that they would discard as uncommitted.
 
+use pontoon_backup::schedule::Base;
 use pontoon_backup::stall::stalled;
+use pontoon_console_base::{Error, now_ms};
 use pontoon_control::model::Service;
 use pontoon_supervisor::self_exec::watched;
 
-use crate::{Console, Error, now_ms};
+use crate::backups::{Backups, FINAL_ARCHIVE_TIMEOUT};
 
 /// The per-service setting that is present once the disks are archived. An interrupted deletion may
 /// have left only a part of them, which must not be read again.
 const DISKS_ARCHIVED: &str = "disks-archived";
 
-impl Console {
+impl Backups {
+    /// Archives the last writes of a service that is about to be powered off or deleted. The
+    /// service stops even if archiving fails.
+    pub async fn archive_before_stop(&self, service: &Service) {
+        let id = service.id.as_str();
+        if self.services.primary(id).is_err() {
+            return;
+        }
+
+        let archive = async {
+            let _turn = self.locks.of(id).await;
+            self.archive(id, Base::No).await.map(drop)
+        };
+        let archived = tokio::time::timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
+
+        if !matches!(archived, Ok(Ok(()))) {
+            // The nodes keep the log. It is archived after the next power-on, or from their disks.
+            tracing::warn!(
+                service = id,
+                ?archived,
+                "cannot archive the log before the service stops"
+            );
+        }
+    }
+
     /// Stops the nodes, and archives their writes and those of nodes that a restore replaced.
-    pub(crate) async fn archive_stopped(&self, service: &Service) -> Result<(), Error> {
+    pub async fn archive_stopped(&self, service: &Service) -> Result<(), Error> {
         let id = service.id.as_str();
         let done = format!("{DISKS_ARCHIVED}/{id}");
-        let Some(timeline) = self.cluster_of(id) else {
+        let Some(timeline) = self.services.cluster_of(id) else {
             return Ok(());
         };
         if self.store.setting(&done)?.is_some() {
@@ -29,7 +56,7 @@ impl Console {
         }
 
         // Nodes outlive a supervisor that was killed.
-        self.provider.stop(id).await?;
+        self.services.provider.stop(id).await?;
         let current = self.archive_current(id, &timeline).await;
         current.and(self.archive_replaced(service, None).await)?;
         Ok(self.store.set(&done, "")?)
@@ -43,7 +70,7 @@ impl Console {
             return Ok(());
         }
 
-        let _guard = self.backup_locks.of(id).await;
+        let _guard = self.locks.of(id).await;
         // A store that is not mounted looks empty, and would be given a new archive.
         let timelines = self.store.timelines(id)?;
         if let Some((_, seen)) = timelines.iter().find(|(name, _)| name == timeline) {

@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 use pontoon_backup::chain;
 use pontoon_backup::history::{History, Timeline};
 use pontoon_backup::target::{Target, out_of_range};
+use pontoon_console_base::Error;
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
 
-use super::{PointInTime, RestoreChoice, RestoreTarget};
-use crate::{Console, Error};
+use crate::backups::Backups;
 
 /// The per-service setting that stores when a restore or recovery last started a new timeline.
-pub(super) const RESTORED: &str = "restored";
+pub(crate) const RESTORED: &str = "restored";
 /// The per-service setting that stores the [`Origin`].
 const ORIGIN: &str = "origin";
 
@@ -28,7 +29,7 @@ struct Origin {
 }
 
 /// The archive and the point that a restore or fork reads.
-pub(crate) struct Source {
+pub struct Source {
     /// The timeline's cluster ID, and the number of the newest manifest that it must have.
     pub timeline: (String, u64),
     pub target: RestoreTarget,
@@ -36,14 +37,17 @@ pub(crate) struct Source {
     pub end: u64,
 }
 
-impl Console {
+impl Backups {
     /// Finds the timeline that holds the chosen point, and checks that its manifests reach it.
-    pub(crate) async fn timeline(&self, id: &str, choice: &RestoreChoice) -> Result<Source, Error> {
+    pub async fn timeline(&self, id: &str, choice: &RestoreChoice) -> Result<Source, Error> {
         let mut recorded = self.store.timelines(id)?;
         recorded.retain(|(name, _)| choice.timeline.as_ref().is_none_or(|wanted| wanted == name));
 
         // If the service's directory is gone, nothing has replaced its newest timeline.
-        let current = choice.timeline.clone().or_else(|| self.cluster_of(id));
+        let current = choice
+            .timeline
+            .clone()
+            .or_else(|| self.services.cluster_of(id));
         let current = current.or_else(|| Some(recorded.first()?.0.clone()));
         let origin = self.store.json::<Origin>(&format!("{ORIGIN}/{id}"))?;
         let origin = origin.filter(|origin| Some(&origin.cluster) == current.as_ref());
@@ -57,7 +61,7 @@ impl Console {
             ..History::default()
         };
 
-        let wanted = choice.target.moment.to_target();
+        let wanted = Target::from(&choice.target.moment);
         for (cluster, seen) in recorded {
             let inventory = self.remains(id, &cluster, seen).await?;
             let coverage = inventory.coverage();
@@ -119,14 +123,14 @@ impl Console {
 
     /// Records that the service's cluster was restored from `source` up to the log index `index`.
     /// Until the cluster has a backup of its own, that is its latest restorable state.
-    pub(super) fn record_origin(
+    pub(crate) fn record_origin(
         &self,
         id: &str,
         source: &Source,
         index: u64,
     ) -> anyhow::Result<()> {
         let origin = Origin {
-            cluster: self.cluster_of(id).unwrap_or_default(),
+            cluster: self.services.cluster_of(id).unwrap_or_default(),
             from_timeline: source.timeline.0.clone(),
             index,
             shift_expiry: source.target.shift_expiry,

@@ -8,11 +8,12 @@ use utoipa::ToSchema;
 
 use pontoon_backup::history::{History, Timeline};
 use pontoon_backup::manifest::{Kind, coverage_of};
+use pontoon_console_base::backup::Backup;
+use pontoon_console_base::limits::VERIFICATIONS_MAX;
+use pontoon_console_base::now_ms;
 use pontoon_control::model::{DesiredState, Overview};
 
-use super::{Backup, UNVERIFIED};
-use crate::limits::VERIFICATIONS_MAX;
-use crate::{Console, now_ms};
+use crate::backups::{Backups, UNVERIFIED, end_of};
 
 /// The per-service setting that stores the results of backup verifications, oldest first.
 const OUTCOMES: &str = "verifications";
@@ -86,20 +87,20 @@ struct Outcome {
     result: Result<i64, String>,
 }
 
-impl Console {
+impl Backups {
     fn outcomes(&self, id: &str) -> anyhow::Result<Vec<Outcome>> {
         let stored = self.store.json(&format!("{OUTCOMES}/{id}"))?;
         Ok(stored.unwrap_or_default())
     }
 
     /// When a full backup of the service was last verified, in Unix milliseconds.
-    pub(crate) fn verified_ms(&self, id: &str) -> anyhow::Result<Option<i64>> {
+    pub fn verified_ms(&self, id: &str) -> anyhow::Result<Option<i64>> {
         let outcomes = self.outcomes(id)?.into_iter();
         Ok(outcomes.filter_map(|outcome| outcome.result.ok()).max())
     }
 
     /// Records when a full backup was verified, or why it could not be.
-    pub(crate) fn record_verification(
+    pub fn record_verification(
         &self,
         id: &str,
         base: &str,
@@ -123,7 +124,7 @@ impl Console {
     }
 
     /// The numbers of the full backups of `timeline` that have passed their verification.
-    pub(super) fn verified_backups(&self, id: &str, timeline: &str) -> anyhow::Result<Vec<u64>> {
+    pub(crate) fn verified_backups(&self, id: &str, timeline: &str) -> anyhow::Result<Vec<u64>> {
         let passed = self.outcomes(id)?.into_iter().filter(|o| o.result.is_ok());
         let number = |outcome: Outcome| {
             let (name, number) = outcome.base.split_once(' ')?;
@@ -135,7 +136,7 @@ impl Console {
     fn full_backups(&self, id: &str, files: &[Backup]) -> anyhow::Result<Vec<FullBackup>> {
         let outcomes = self.outcomes(id)?;
         let newest = files.iter().rfind(|file| file.kind == "base");
-        let is_due = self.kubernetes.of(id).is_some()
+        let is_due = self.services.remotes.of(id).is_some()
             || self.store.setting(&format!("{UNVERIFIED}/{id}"))?.is_some();
 
         let describe = |file: &Backup| {
@@ -166,7 +167,7 @@ impl Console {
     }
 
     /// Computes the recovery window from `files`, a service's backups from oldest to newest.
-    pub(crate) fn recovery_window(
+    pub fn recovery_window(
         &self,
         overview: &Overview,
         files: &[Backup],
@@ -175,20 +176,20 @@ impl Console {
         let id = &overview.service.id;
         let full_backups = self.full_backups(id, files)?;
 
-        let archived_ms = self.archived_ms(id)?.map(i64::cast_unsigned);
+        let archived_ms = self.services.archived_ms(id)?.map(i64::cast_unsigned);
         let is_serving = service.wanted == DesiredState::On
             && overview.nodes.iter().any(|n| n.role == "primary");
         let present = is_serving.then(|| now_ms().cast_unsigned());
         let point_in_time = self.has_history(service)?;
 
-        let end = |file: &Backup| match file.end() {
+        let end = |file: &Backup| match end_of(file) {
             // A backup from before the first write has no cluster time.
             (kind, index, 0) => (kind, index, service.created_ms.cast_unsigned()),
             end => end,
         };
         let timeline = |files: &[Backup]| {
             let is_usable = |file: &&Backup| {
-                file.end().0 == Kind::Log
+                end_of(file).0 == Kind::Log
                     || self.known_damage(&file.timeline, file.number).is_none()
             };
             Timeline {
@@ -231,10 +232,11 @@ impl Console {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_base::service::unobserved;
     use pontoon_control::model::Node;
 
     use super::*;
-    use crate::testing::console_with_one;
+    use crate::testing::backups_with_one;
 
     fn file(kind: &str, number: u64) -> Backup {
         Backup {
@@ -251,11 +253,11 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_window_reaches_the_present_only_while_a_primary_serves() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
-        let mut overview = console.overview("s-1").unwrap();
+        let backups = backups_with_one(dir.path());
+        let mut overview = unobserved(backups.services.service("s-1").unwrap());
         let files = [file("base", 1), file("log", 2)];
         let range = |overview: &Overview, files: &[Backup]| {
-            let window = console.recovery_window(overview, files).unwrap();
+            let window = backups.recovery_window(overview, files).unwrap();
             (window.from_ms, window.to_ms)
         };
 
@@ -276,17 +278,17 @@ mod tests {
     async fn each_full_backup_has_its_own_verification() {
         use Verification::{Failed, Pending, Unknown, Verified};
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
+        let backups = backups_with_one(dir.path());
         let files = [1, 2, 3, 4].map(|number| file("base", number));
         let states = || -> Vec<Verification> {
-            let backups = console.full_backups("s-1", &files).unwrap();
+            let backups = backups.full_backups("s-1", &files).unwrap();
             backups.iter().map(|backup| backup.verification).collect()
         };
 
         assert_eq!(states(), [Unknown; 4]);
-        console.store.set("unproven/s-1", "c 4").unwrap();
+        backups.store.set("unproven/s-1", "c 4").unwrap();
 
-        let record = |base, result| console.record_verification("s-1", base, result).unwrap();
+        let record = |base, result| backups.record_verification("s-1", base, result).unwrap();
         record("c 1", Err("no space".into()));
         record("c 1", Ok(7));
         record("c 2", Err("no space".into()));

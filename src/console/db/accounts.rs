@@ -6,32 +6,29 @@
 //! - An organization's administrators cannot set the password of an account that also belongs to
 //!   another organization.
 
-mod external;
-mod invitations;
+pub mod external;
+pub mod invitations;
 mod roles;
 mod sessions;
 #[cfg(test)]
 mod tests;
-mod tokens;
+pub mod tokens;
 
 use rusqlite::{Connection, OptionalExtension, Row, params};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use pontoon_console_base::limits;
 use pontoon_control::model::{Member, Organization, Principal, Role};
 
-use super::Store;
-use crate::limits;
-pub(crate) use external::{ExternalIdentity, MemberRestriction};
-pub(crate) use invitations::Invitation;
-pub(crate) use tokens::{Credential, DetailedToken, TokenOutcome, TokenPolicy};
+use crate::store::Store;
 
 /// Sorts an account's memberships so that the first is the one in which a new session starts.
 const PREFERRED_FIRST: &str = "ORDER BY chosen_ms DESC, created_ms, org";
 
 /// A member, and how they sign in.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct DetailedMember {
+pub struct DetailedMember {
     #[serde(flatten)]
     pub member: Member,
     /// Whether the member uses single sign-on, and so has no password.
@@ -42,23 +39,21 @@ pub(crate) struct DetailedMember {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied(pub String);
 
-impl Denied {
-    pub(crate) fn no_password(name: &str) -> Denied {
-        Denied(format!(
-            "{name} uses single sign-on and has no password in this console"
-        ))
-    }
+pub fn no_password(name: &str) -> Denied {
+    Denied(format!(
+        "{name} uses single sign-on and has no password in this console"
+    ))
+}
 
-    pub(crate) fn shared_account(name: &str) -> Denied {
-        Denied(format!(
-            "{name} also belongs to another organization, so the password can be reset only with \
-             the console's token file; ask the console's operator"
-        ))
-    }
+pub fn shared_account(name: &str) -> Denied {
+    Denied(format!(
+        "{name} also belongs to another organization, so the password can be reset only with \
+         the console's token file; ask the console's operator"
+    ))
 }
 
 /// The outer error is a database failure, and the inner one a refused change.
-type ChangeResult<T = ()> = anyhow::Result<Result<T, Denied>>;
+pub type ChangeResult<T = ()> = anyhow::Result<Result<T, Denied>>;
 
 fn denied<T>(why: impl Into<String>) -> ChangeResult<T> {
     Ok(Err(Denied(why.into())))
@@ -125,7 +120,7 @@ impl Store {
     }
 
     /// The organizations that an account belongs to, sorted by name.
-    pub(crate) fn organizations_of(&self, name: &str) -> anyhow::Result<Vec<Organization>> {
+    pub fn organizations_of(&self, name: &str) -> anyhow::Result<Vec<Organization>> {
         let db = self.reader.lock();
         let mut query = db.prepare(
             "SELECT o.id, o.name FROM organizations o JOIN memberships m ON m.org = o.id
@@ -136,7 +131,7 @@ impl Store {
     }
 
     /// Whether any account exists, which is false only in a new database.
-    pub(crate) fn has_accounts(&self) -> anyhow::Result<bool> {
+    pub fn has_accounts(&self) -> anyhow::Result<bool> {
         let db = self.reader.lock();
         let mut query = db.prepare("SELECT 1 FROM accounts")?;
         Ok(query.exists([])?)
@@ -149,7 +144,7 @@ impl Store {
     }
 
     /// Like [`Store::members`], with how each member signs in.
-    pub(crate) fn detailed_members(&self, org: &str) -> anyhow::Result<Vec<DetailedMember>> {
+    pub fn detailed_members(&self, org: &str) -> anyhow::Result<Vec<DetailedMember>> {
         let db = self.reader.lock();
         let mut query = db.prepare(
             "SELECT name, role, password IS NULL AS sso FROM memberships JOIN accounts USING (name)
@@ -203,14 +198,14 @@ impl Store {
             let sql = "SELECT 1 FROM memberships WHERE name = ? AND org <> ?";
             let is_shared = db.prepare(sql)?.exists([name, org])?;
             if is_shared && !has_session(db, name, keep)? {
-                return Ok(Err(Denied::shared_account(name)));
+                return Ok(Err(shared_account(name)));
             }
             replace_password(db, name, hash, keep)
         })
     }
 
     /// Sets an account's password hash, whichever organizations it belongs to, and signs it out.
-    pub(crate) fn recover_account(&self, name: &str, hash: &str) -> ChangeResult {
+    pub fn recover_account(&self, name: &str, hash: &str) -> ChangeResult {
         self.transact(|db| replace_password(db, name, hash, ""))
     }
 
@@ -250,7 +245,7 @@ fn is_taken(db: &Connection, name: &str) -> rusqlite::Result<bool> {
 
 fn replace_password(db: &Connection, name: &str, hash: &str, keep: &str) -> ChangeResult {
     if is_external(db, name)? {
-        return Ok(Err(Denied::no_password(name)));
+        return Ok(Err(no_password(name)));
     }
     db.execute(
         "UPDATE accounts SET password = ? WHERE name = ?",

@@ -6,12 +6,12 @@
 use rusqlite::{Connection, params};
 
 /// The kind of these events. The partial index `other_events_of_org` and its query spell it out.
-pub(crate) const COMMAND: &str = "command";
+pub const COMMAND: &str = "command";
 /// Maximum number of command events kept per organization. The oldest are deleted.
 const COMMAND_EVENTS_MAX: i64 = 10_000;
 
 /// Deletes an organization's oldest command events beyond the limit.
-pub(super) fn prune(db: &Connection, org: &str) -> rusqlite::Result<()> {
+pub(crate) fn prune(db: &Connection, org: &str) -> rusqlite::Result<()> {
     let sql = "DELETE FROM events WHERE org = ?1 AND kind = ?2 AND id <= (SELECT id FROM events
                WHERE org = ?1 AND kind = ?2 ORDER BY id DESC LIMIT 1 OFFSET ?3)";
     db.execute(sql, params![org, COMMAND, COMMAND_EVENTS_MAX])?;
@@ -20,11 +20,11 @@ pub(super) fn prune(db: &Connection, org: &str) -> rusqlite::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_base::limits::EVENTS_MAX;
+    use pontoon_console_base::names::MAIN;
+
     use super::*;
-    use crate::auth::MAIN;
-    use crate::db::Store;
-    use crate::events::automatic;
-    use crate::limits::EVENTS_MAX;
+    use crate::store::{Store, automatic};
 
     #[test]
     fn commands_and_other_events_do_not_displace_each_other() {

@@ -7,13 +7,13 @@ use serde::Serialize;
 use strum::{EnumString, IntoStaticStr};
 use utoipa::ToSchema;
 
-use super::{NewEvent, Store};
+use crate::store::{NewEvent, Store};
 
 /// The number of deliveries kept in each destination's history.
 const HISTORY_LEN_MAX: i64 = 100;
 
 /// A stored destination. It does not implement `Debug`, because `url` and `secret` are secrets.
-pub(crate) struct DestinationRow {
+pub struct DestinationRow {
     pub id: String,
     pub org: String,
     pub name: String,
@@ -28,7 +28,7 @@ pub(crate) struct DestinationRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, EnumString, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
-pub(crate) enum DeliveryStatus {
+pub enum DeliveryStatus {
     Pending,
     Delivered,
     Failed,
@@ -36,7 +36,7 @@ pub(crate) enum DeliveryStatus {
 
 /// The delivery of one event to a destination.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct DeliveryRecord {
+pub struct DeliveryRecord {
     /// The `id` in the request's body.
     pub id: String,
     /// The time of the event, in Unix milliseconds.
@@ -57,7 +57,7 @@ pub(crate) struct DeliveryRecord {
 
 impl Store {
     /// Returns the destinations of all organizations, oldest first.
-    pub(crate) fn destinations(&self) -> anyhow::Result<Vec<DestinationRow>> {
+    pub fn destinations(&self) -> anyhow::Result<Vec<DestinationRow>> {
         let db = self.reader.lock();
         let mut query = db.prepare("SELECT * FROM destinations ORDER BY created_ms, id")?;
         let rows = query.query_map([], |row| {
@@ -75,7 +75,7 @@ impl Store {
         Ok(rows.collect::<Result<_, _>>()?)
     }
 
-    pub(crate) fn add_destination(&self, row: &DestinationRow) -> anyhow::Result<()> {
+    pub fn add_destination(&self, row: &DestinationRow) -> anyhow::Result<()> {
         self.writer.lock().execute(
             "INSERT INTO destinations VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
             params![
@@ -93,7 +93,7 @@ impl Store {
     }
 
     /// Deletes a destination with its history and its pending deliveries.
-    pub(crate) fn remove_destination(&self, id: &str) -> anyhow::Result<()> {
+    pub fn remove_destination(&self, id: &str) -> anyhow::Result<()> {
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
         tx.execute("DELETE FROM destinations WHERE id = ?", [id])?;
@@ -103,7 +103,7 @@ impl Store {
     }
 
     /// Returns a destination's deliveries, newest first.
-    pub(crate) fn delivery_history(&self, id: &str) -> anyhow::Result<Vec<DeliveryRecord>> {
+    pub fn delivery_history(&self, id: &str) -> anyhow::Result<Vec<DeliveryRecord>> {
         let db = self.reader.lock();
         let sql = "SELECT * FROM delivery_history WHERE destination = ? ORDER BY position DESC";
         let mut query = db.prepare(sql)?;
@@ -123,7 +123,7 @@ impl Store {
     }
 
     /// Adds a delivery that bypassed the queue to the history.
-    pub(crate) fn add_finished_delivery(
+    pub fn add_finished_delivery(
         &self,
         destination: &str,
         record: &DeliveryRecord,
@@ -149,7 +149,7 @@ impl Store {
     }
 
     /// Sets the status of the delivery `id` in the history, and adds to its attempts.
-    pub(crate) fn update_delivery(
+    pub fn update_delivery(
         &self,
         destination: &str,
         id: &str,
@@ -168,7 +168,7 @@ impl Store {
 }
 
 /// Adds the pending delivery `id` to the history, if `webhook` is a destination's ID.
-pub(super) fn add_pending(
+pub(crate) fn add_pending(
     db: &Connection,
     webhook: &str,
     id: &str,
@@ -199,6 +199,7 @@ fn prune(db: &Connection, destination: &str) -> rusqlite::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::automatic;
 
     #[test]
     fn the_history_is_bounded_but_keeps_the_delivery_that_is_retried() {
@@ -208,7 +209,7 @@ mod tests {
                    INSERT INTO destinations VALUES ('d-1', 'main', 'ops', 'json', '', '', '', 0)";
         store.writer.lock().execute_batch(sql).unwrap();
         let add = |number: i64| {
-            let event = crate::events::automatic(None, "alert", "");
+            let event = automatic(None, "alert", "");
             add_pending(
                 &store.writer.lock(),
                 "d-1",

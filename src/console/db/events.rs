@@ -6,14 +6,16 @@
 //!   event's kind, requester and text.
 
 use rusqlite::{Connection, Row, params};
+use serde::Serialize;
+use utoipa::ToSchema;
 
+use pontoon_console_base::limits;
 use pontoon_control::events::Details;
 use pontoon_control::model::Event;
 
-use super::command_events::{self, COMMAND};
-use super::{ARCHIVED, NewEvent, SET, SIGN_IN, Store, destinations};
-use crate::events::DetailedEvent;
-use crate::limits;
+use crate::command_events::{self, COMMAND};
+use crate::destinations;
+use crate::store::{ARCHIVED, NewEvent, SET, SIGN_IN, Store};
 
 // These queries name their index, so that fetching a page of events reads only that page's rows.
 // SQLite has no statistics from which to choose the right index itself.
@@ -24,31 +26,24 @@ const EVENTS_OF_ORG: &str = "
     SELECT * FROM events INDEXED BY events_of_org
     WHERE org = ?2 AND id < ?3 ORDER BY id DESC LIMIT ?4";
 
+/// An entry in the event log, with its classification.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DetailedEvent {
+    #[serde(flatten)]
+    pub entry: Event,
+    #[serde(flatten)]
+    pub details: Details,
+}
+
 /// A pending HTTP request that delivers one event to one webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     /// A destination's ID, or a hash of the format and URL of one of the operator's webhooks.
     pub webhook: String,
     /// The event ID that is sent in the webhook's payload.
     pub id: String,
     pub queued_ms: i64,
     pub body: String,
-}
-
-/// Adds the `details` column and the `deliveries` table if they are missing. They were introduced
-/// without a new schema version, so no migration creates them.
-pub(super) fn extend_schema(db: &Connection) -> rusqlite::Result<()> {
-    let sql = "SELECT 1 FROM pragma_table_info('events') WHERE name = 'details'";
-    if !db.prepare(sql)?.exists([])? {
-        db.execute_batch("ALTER TABLE events ADD COLUMN details TEXT")?;
-    }
-
-    db.execute_batch(
-        "CREATE TABLE IF NOT EXISTS deliveries (
-            position INTEGER PRIMARY KEY, webhook TEXT NOT NULL, id TEXT NOT NULL,
-            queued_ms INTEGER NOT NULL, body TEXT NOT NULL, UNIQUE (webhook, id)
-        ) STRICT",
-    )
 }
 
 impl Store {
@@ -59,7 +54,7 @@ impl Store {
 
     /// Like [`Store::note`], but also stores the event's structured details and its webhook
     /// deliveries, and the name and value of a `setting` that changes with it.
-    pub(crate) fn add_event(
+    pub fn add_event(
         &self,
         at_ms: i64,
         event: NewEvent<'_>,
@@ -137,7 +132,7 @@ impl Store {
     }
 
     /// Like [`Store::events_before`], but includes each event's structured details.
-    pub(crate) fn detailed_events(
+    pub fn detailed_events(
         &self,
         org: &str,
         service: Option<&str>,
@@ -154,7 +149,7 @@ impl Store {
     }
 
     /// Returns the pending deliveries of all webhooks, oldest first.
-    pub(crate) fn deliveries(&self) -> anyhow::Result<Vec<Delivery>> {
+    pub fn deliveries(&self) -> anyhow::Result<Vec<Delivery>> {
         let db = self.reader.lock();
         let mut query = db.prepare("SELECT * FROM deliveries ORDER BY position")?;
         let deliveries = query.query_map([], |row| {
@@ -168,7 +163,7 @@ impl Store {
         Ok(deliveries.collect::<Result<_, _>>()?)
     }
 
-    pub(crate) fn remove_delivery(&self, delivery: &Delivery) -> anyhow::Result<()> {
+    pub fn remove_delivery(&self, delivery: &Delivery) -> anyhow::Result<()> {
         let sql = "DELETE FROM deliveries WHERE webhook = ? AND id = ?";
         self.writer
             .lock()
@@ -205,7 +200,7 @@ fn prune(db: &Connection, id: i64, event: NewEvent<'_>) -> rusqlite::Result<()> 
     Ok(())
 }
 
-pub(super) fn read_event(row: &Row<'_>) -> rusqlite::Result<DetailedEvent> {
+pub(crate) fn read_event(row: &Row<'_>) -> rusqlite::Result<DetailedEvent> {
     let entry = Event {
         id: row.get("id")?,
         at_ms: row.get("at_ms")?,

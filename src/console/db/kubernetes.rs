@@ -7,19 +7,19 @@
 use anyhow::ensure;
 use rusqlite::params;
 
+use pontoon_console_base::limits;
 use pontoon_control::model::Service;
 
-use super::Store;
-use crate::limits;
+use crate::store::Store;
 
 /// The per-service setting that records whether the service's `Cache` has been created.
-pub(super) const STATE: &str = "kubernetes";
+pub(crate) const STATE: &str = "kubernetes";
 const PENDING: &str = "pending";
 const CREATED: &str = "created";
 
 impl Store {
     /// Adds a service that runs in Kubernetes.
-    pub(crate) fn add_kubernetes(&self, service: &Service, has_cache: bool) -> anyhow::Result<()> {
+    pub fn add_kubernetes(&self, service: &Service, has_cache: bool) -> anyhow::Result<()> {
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
         let sql = "SELECT count(*), min(0, COALESCE(min(port), 0)) - 1 FROM services";
@@ -59,16 +59,16 @@ impl Store {
         Ok(tx.commit()?)
     }
 
-    pub(crate) fn is_in_kubernetes(&self, id: &str) -> anyhow::Result<bool> {
+    pub fn is_in_kubernetes(&self, id: &str) -> anyhow::Result<bool> {
         Ok(self.setting(&format!("{STATE}/{id}"))?.is_some())
     }
 
     /// Whether the service's `Cache` has ever existed.
-    pub(crate) fn has_cache(&self, id: &str) -> anyhow::Result<bool> {
+    pub fn has_cache(&self, id: &str) -> anyhow::Result<bool> {
         Ok(self.setting(&format!("{STATE}/{id}"))?.as_deref() == Some(CREATED))
     }
 
-    pub(crate) fn set_has_cache(&self, id: &str) -> anyhow::Result<()> {
+    pub fn set_has_cache(&self, id: &str) -> anyhow::Result<()> {
         self.set(&format!("{STATE}/{id}"), CREATED)
     }
 }

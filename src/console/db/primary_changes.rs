@@ -1,17 +1,29 @@
 //! Finds a service's failovers and switchovers in the event log, for the markers on its charts.
 
 use rusqlite::params;
+use serde::Serialize;
+use utoipa::ToSchema;
 
-use super::Store;
-use super::events::read_event;
-use crate::metrics_history::Marker;
+use crate::events::read_event;
+use crate::store::Store;
 
 /// The maximum number of markers returned. Older ones are left out.
 const MARKERS_MAX: usize = 100;
 
+/// A change of primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Marker {
+    /// The time of the change, in Unix milliseconds.
+    pub at_ms: i64,
+    /// `failover` or `switchover`.
+    pub event: String,
+    /// Description of the change and its cause.
+    pub text: String,
+}
+
 impl Store {
     /// A service's changes of primary from `since_ms` on, oldest first.
-    pub(crate) fn primary_changes(&self, id: &str, since_ms: i64) -> anyhow::Result<Vec<Marker>> {
+    pub fn primary_changes(&self, id: &str, since_ms: i64) -> anyhow::Result<Vec<Marker>> {
         let db = self.writer.lock();
         let mut query = db.prepare(
             "SELECT * FROM events
@@ -42,7 +54,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::NewEvent;
+    use crate::store::NewEvent;
 
     #[test]
     fn each_change_of_the_service_in_the_period_is_one_marker() {

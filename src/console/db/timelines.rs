@@ -2,14 +2,14 @@
 //!
 //! Invariant: a service's timelines are numbered in the order in which its clusters ran.
 
-use super::Store;
+use crate::store::Store;
 
 const NEXT_NUMBER: &str = "(SELECT 1 + COALESCE(max(number), 0) FROM timelines WHERE service = ?1)";
 
 impl Store {
     /// Inserts `timeline` into the service's history before the timelines in `later`, which must be
     /// sorted oldest first. Does nothing if `timeline` is already recorded.
-    pub(crate) fn insert_timeline(
+    pub fn insert_timeline(
         &self,
         id: &str,
         timeline: &str,

@@ -3,19 +3,22 @@
 //! Invariant: a tombstone is written in the transaction that removes its service, and is removed
 //! when the service has been restored or its backups have been deleted.
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 
-use pontoon_control::model::{Create, Service};
+use pontoon_console_base::now_ms;
+use pontoon_console_base::service::new_service;
+use pontoon_control::model::{Create, DesiredState, Service};
 
-use super::{SET, Store, kubernetes};
+use crate::kubernetes;
+use crate::store::{SET, Store, service};
 
 /// The per-service setting that stores a [`Tombstone`].
 const TOMBSTONE: &str = "deleted";
 
 /// The details needed to restore a deleted service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Tombstone {
+pub struct Tombstone {
     pub spec: Create,
     pub org: String,
     pub release: String,
@@ -28,7 +31,7 @@ pub(crate) struct Tombstone {
 impl Tombstone {
     /// Builds the tombstone of a service, or returns `None` if it has no backups. Call this before
     /// deleting the service's settings, which it reads.
-    pub(super) fn of(
+    pub fn of(
         db: &Connection,
         service: Service,
         until_ms: i64,
@@ -58,31 +61,68 @@ impl Tombstone {
             org: service.org,
             release: service.release,
             in_kubernetes,
-            deleted_ms: crate::now_ms(),
+            deleted_ms: now_ms(),
             until_ms,
             archived_ms,
         }))
     }
 
-    pub(super) fn insert(&self, db: &Connection, id: &str) -> anyhow::Result<()> {
+    pub fn insert(&self, db: &Connection, id: &str) -> anyhow::Result<()> {
         let name = format!("{TOMBSTONE}/{id}");
         db.execute(SET, [name, serde_json::to_string(self)?])?;
         Ok(())
     }
+
+    /// Reconstructs the deleted service's record, for use as the source of a fork.
+    pub fn service(&self, id: &str) -> Service {
+        // The memory size is left at 0, because a fork takes its size from its own plan.
+        let details = (&self.spec, 0, self.release.as_str());
+        Service {
+            wanted: DesiredState::Gone,
+            ..new_service(id, &self.org, details)
+        }
+    }
 }
 
 impl Store {
-    pub(crate) fn tombstone(&self, id: &str) -> anyhow::Result<Option<Tombstone>> {
+    /// Removes a deleted service. Its archives are retained until `until_ms`.
+    pub fn forget(&self, id: &str, until_ms: i64) -> anyhow::Result<()> {
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        let sql = "DELETE FROM services WHERE id = ? AND wanted = 'gone' RETURNING *";
+        let deleted = tx.query_row(sql, [id], service).optional()?;
+        if let Some(deleted) = deleted {
+            let tombstone = Tombstone::of(&tx, deleted, until_ms)?;
+            let sql = "INSERT OR REPLACE INTO graves VALUES (?, ?)";
+            tx.execute(sql, params![id, until_ms])?;
+            tx.execute("DELETE FROM settings WHERE name LIKE '%/' || ?", [id])?;
+            tx.execute("DELETE FROM old_passwords WHERE service = ?", [id])?;
+            if let Some(tombstone) = tombstone {
+                tombstone.insert(&tx, id)?;
+            }
+        }
+        Ok(tx.commit()?)
+    }
+
+    pub fn tombstone(&self, id: &str) -> anyhow::Result<Option<Tombstone>> {
         self.json(&format!("{TOMBSTONE}/{id}"))
     }
 
     /// All tombstones, with the IDs of their services.
-    pub(crate) fn tombstones(&self) -> anyhow::Result<Vec<(String, Tombstone)>> {
+    pub fn tombstones(&self) -> anyhow::Result<Vec<(String, Tombstone)>> {
         let parse = |(id, text): (String, String)| anyhow::Ok((id, serde_json::from_str(&text)?));
         self.settings(TOMBSTONE)?.into_iter().map(parse).collect()
     }
 
-    pub(crate) fn remove_tombstone(&self, id: &str) -> anyhow::Result<()> {
+    pub fn remove_tombstone(&self, id: &str) -> anyhow::Result<()> {
         self.unset(&format!("{TOMBSTONE}/{id}"))
+    }
+
+    /// Removes the last records of a deleted service, after its archives have been deleted.
+    pub fn forget_grave(&self, id: &str) -> anyhow::Result<()> {
+        self.remove_tombstone(id)?;
+        let sql = "DELETE FROM graves WHERE service = ?";
+        self.writer.lock().execute(sql, [id])?;
+        Ok(())
     }
 }

@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::Resolver;
+use crate::resolver::Resolver;
 
 /// Maximum number of open TCP connections.
 const CONNECTIONS_MAX: usize = 128;
@@ -31,7 +31,7 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves connections until the future is dropped.
-pub(super) async fn serve(listener: TcpListener, resolver: Resolver) {
+pub(crate) async fn serve(listener: TcpListener, resolver: Resolver) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {

@@ -20,12 +20,12 @@ use serde_json::{Value, json};
 use tokio::io::DuplexStream;
 use tokio::time::timeout;
 
+use pontoon_console_base::catalog::kubernetes::RegionConfig;
+use pontoon_console_base::limits::{POD_LOG_LEN_MAX, POD_LOG_LINES_MAX};
+use pontoon_console_base::{Error, install_crypto_provider};
 use pontoon_kube::Cache;
 
-use super::config::RegionConfig;
-use super::manifest::{LABEL, Resource};
-use crate::Error;
-use crate::limits::{POD_LOG_LEN_MAX, POD_LOG_LINES_MAX};
+use crate::manifest::{LABEL, Resource};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request, or one page of a list, may take.
@@ -89,7 +89,7 @@ impl From<ApiError> for Error {
 
 /// The kinds of objects that the console watches.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Watched {
+pub(crate) enum Watched {
     /// The caches that a console created.
     Caches,
     /// The events about any `Cache`.
@@ -97,7 +97,7 @@ pub(super) enum Watched {
 }
 
 /// A notification from a watch.
-pub(super) enum Change {
+pub(crate) enum Change {
     /// An object exists or has changed.
     Applied(Value),
     Deleted(Value),
@@ -107,7 +107,7 @@ pub(super) enum Change {
 }
 
 /// A connection to a port of a pod.
-pub(super) struct Forward {
+pub(crate) struct Forward {
     pub stream: DuplexStream,
     forwarder: Portforwarder,
 }
@@ -119,14 +119,14 @@ impl Drop for Forward {
 }
 
 /// A client for the Kubernetes API server of one region, scoped to the region's namespace.
-pub(super) struct Api {
+pub(crate) struct Api {
     pub config: RegionConfig,
     /// Built on first use, and again after a failure, so that a changed kubeconfig is read.
     client: tokio::sync::Mutex<Option<Client>>,
 }
 
 impl Api {
-    pub(super) fn new(config: RegionConfig) -> Api {
+    pub(crate) fn new(config: RegionConfig) -> Api {
         Api {
             config,
             client: tokio::sync::Mutex::default(),
@@ -144,7 +144,7 @@ impl Api {
         // Disable the client's automatic retries: callers do their own retrying, and must see when
         // a pod eviction is refused.
         config.default_retry = false;
-        crate::install_crypto_provider();
+        install_crypto_provider();
 
         // Building the client can block, because it runs the credential plugin, if there is one.
         let built = tokio::task::spawn_blocking(|| Client::try_from(config).map_err(Box::new));
@@ -227,13 +227,13 @@ impl Api {
         format!("/api/v1/namespaces/{}/{path}", self.config.namespace)
     }
 
-    pub(super) async fn cache(&self, name: &str) -> Result<Option<Resource>, ApiError> {
+    pub(crate) async fn cache(&self, name: &str) -> Result<Option<Resource>, ApiError> {
         let url = format!("{}/{name}", self.caches_url());
         let reply = self.send_optional(Method::GET, &url).await?;
         reply.as_deref().map(parse_cache).transpose()
     }
 
-    pub(super) async fn create_cache(&self, manifest: &Value) -> Result<Resource, ApiError> {
+    pub(crate) async fn create_cache(&self, manifest: &Value) -> Result<Resource, ApiError> {
         let url = format!("{}?{WRITE_QUERY}", self.caches_url());
         match self.send(Method::POST, &url, Some(manifest)).await {
             Err(ApiError::Refused { code: 404, message }) => Err(ApiError::Refused {
@@ -249,7 +249,7 @@ impl Api {
     }
 
     /// Applies a JSON merge patch.
-    pub(super) async fn patch_cache(
+    pub(crate) async fn patch_cache(
         &self,
         name: &str,
         patch: &Value,
@@ -259,13 +259,13 @@ impl Api {
     }
 
     /// Deletes a `Cache`. Kubernetes then deletes the objects that it owns.
-    pub(super) async fn delete_cache(&self, name: &str) -> Result<(), ApiError> {
+    pub(crate) async fn delete_cache(&self, name: &str) -> Result<(), ApiError> {
         let url = format!("{}/{name}", self.caches_url());
         self.send_optional(Method::DELETE, &url).await.map(drop)
     }
 
     /// Returns the entries of a Secret, or an empty map if the Secret does not exist.
-    pub(super) async fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, ApiError> {
+    pub(crate) async fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, ApiError> {
         #[derive(Deserialize)]
         struct Secret {
             #[serde(default)]
@@ -282,7 +282,7 @@ impl Api {
     }
 
     /// The last lines of a pod's log.
-    pub(super) async fn log(&self, pod: &str) -> Result<String, ApiError> {
+    pub(crate) async fn log(&self, pod: &str) -> Result<String, ApiError> {
         let url = self.core_url(format_args!(
             "pods/{pod}/log?container=pontoon&tailLines={POD_LOG_LINES_MAX}\
              &limitBytes={POD_LOG_LEN_MAX}"
@@ -291,7 +291,7 @@ impl Api {
     }
 
     /// Evicts a pod. Fails with status 429 while the disruption budget forbids that.
-    pub(super) async fn evict(&self, pod: &str) -> Result<(), ApiError> {
+    pub(crate) async fn evict(&self, pod: &str) -> Result<(), ApiError> {
         let url = self.core_url(format_args!("pods/{pod}/eviction"));
         let eviction =
             json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
@@ -299,7 +299,7 @@ impl Api {
         reply.map(drop)
     }
 
-    pub(super) async fn forward(&self, pod: &str, port: u16) -> Result<Forward, ApiError> {
+    pub(crate) async fn forward(&self, pod: &str, port: u16) -> Result<Forward, ApiError> {
         let opened = async {
             let pods = kube::Api::<Pod>::namespaced(self.client().await?, &self.config.namespace);
             let forwarder = pods.portforward(pod, &[port]).await;
@@ -313,7 +313,7 @@ impl Api {
 
     /// Lists and watches the objects of `kind`, calling `report` for each existing object and each
     /// change. Runs until an error occurs, and returns that error.
-    pub(super) async fn watch(
+    pub(crate) async fn watch(
         &self,
         kind: Watched,
         report: &mut (dyn FnMut(Change) + Send),

@@ -14,19 +14,19 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use pontoon_common::backoff::doubling;
+use pontoon_console_base::catalog::kubernetes::RegionConfig;
+use pontoon_console_base::limits::{CACHE_EVENTS_MAX, CACHES_MIRRORED_MAX};
+use pontoon_console_state::status_cache::StatusCache;
 
-use super::api::{Api, ApiError, Change, Watched};
-use super::config::RegionConfig;
-use super::events::{self, CacheEvent};
-use super::manifest::{self, Resource};
-use crate::limits::{CACHE_EVENTS_MAX, CACHES_MIRRORED_MAX};
-use crate::{Console, auth};
+use crate::api::{Api, ApiError, Change, Watched};
+use crate::events::{self, CacheEvent};
+use crate::manifest::Resource;
 
 /// The delay before a watch is restarted. It doubles while the watch keeps failing.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub cloud: String,
     pub region: String,
     pub api: Api,
@@ -59,7 +59,7 @@ impl<T> Mirror<T> {
 }
 
 impl Cluster {
-    pub(super) fn new(cloud: String, region: String, config: RegionConfig) -> Cluster {
+    pub(crate) fn new(cloud: String, region: String, config: RegionConfig) -> Cluster {
         Cluster {
             cloud,
             region,
@@ -70,18 +70,18 @@ impl Cluster {
         }
     }
 
-    pub(super) fn config(&self) -> &RegionConfig {
+    pub(crate) fn config(&self) -> &RegionConfig {
         &self.api.config
     }
 
     /// Returns the in-memory copy of a `Cache`, which may be slightly out of date.
-    pub(super) fn cache(&self, name: &str) -> Option<Arc<Resource>> {
+    pub(crate) fn cache(&self, name: &str) -> Option<Arc<Resource>> {
         self.caches.lock().items.get(name).cloned()
     }
 
     /// Reads a `Cache` from the in-memory mirror if that copy has at least this `generation`, and
     /// otherwise from the API server.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         name: &str,
         generation: i64,
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Returns all events about a `Cache`, oldest first, or `None` until the watch has listed them.
-    pub(super) fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
+    pub(crate) fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
         let mirror = self.events.lock();
         let cache_events = mirror.items.get(name).into_iter().flat_map(|e| e.values());
         let mut events: Vec<CacheEvent> = cache_events.cloned().collect();
@@ -101,16 +101,7 @@ impl Cluster {
         mirror.is_complete.then_some(events)
     }
 
-    /// Watches the region's caches and events, and adopts unknown caches. Never returns.
-    pub(super) async fn run(self: Arc<Self>, console: Arc<Console>) {
-        tokio::join!(
-            self.keep_watching(&console, Watched::Caches),
-            self.keep_watching(&console, Watched::Events),
-            self.keep_adopting(&console),
-        );
-    }
-
-    async fn keep_watching(&self, console: &Console, kind: Watched) {
+    pub(crate) async fn keep_watching(&self, status_cache: &StatusCache, kind: Watched) {
         let mut failures = 0;
         loop {
             let started = Instant::now();
@@ -120,7 +111,7 @@ impl Cluster {
                     Watched::Events => self.event_changed(change),
                 };
                 if let Some(name) = changed {
-                    console.status_cache.wake(&name);
+                    status_cache.wake(&name);
                 }
             };
 
@@ -207,40 +198,9 @@ impl Cluster {
         }
     }
 
-    async fn keep_adopting(&self, console: &Arc<Console>) {
-        loop {
-            self.listed.notified().await;
-            let caches: Vec<_> = self.caches.lock().items.values().cloned().collect();
-            let location = (self.cloud.as_str(), self.region.as_str());
-            for cache in caches.iter().filter(|cache| cache.place() == location) {
-                if let Err(error) = self.adopt(console, &cache.name).await {
-                    tracing::error!(service = cache.name, "cannot adopt the service: {error:#}");
-                }
-            }
-        }
-    }
-
-    async fn adopt(&self, console: &Arc<Console>, id: &str) -> anyhow::Result<()> {
-        // Check for a fork request, then for a service, then for the `Cache`. This order avoids
-        // races: a fork enters the database before its request is removed, and a `Cache` is deleted
-        // before its service or fork request is.
-        if console.is_being_forked(id)? || console.store.service(id)?.is_some() {
-            return Ok(());
-        }
-        let Some(cache) = self.api.cache(id).await? else {
-            return Ok(());
-        };
-
-        let mut service = manifest::service_of(&cache)?;
-        let organizations = console.store.organizations()?;
-        if organizations.iter().all(|org| org.id != service.org) {
-            service.org = auth::MAIN.into();
-        }
-
-        console.store.add_kubernetes(&service, true)?;
-        let text = format!("adopted the existing service {id}");
-        console.note(Some(id), "adopted", &text);
-        super::start_monitor(console, service);
-        Ok(())
+    /// Waits until the caches have been listed completely again, and returns them.
+    pub(crate) async fn next_listing(&self) -> Vec<Arc<Resource>> {
+        self.listed.notified().await;
+        self.caches.lock().items.values().cloned().collect()
     }
 }

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use pontoon_common::time::millis;
+use pontoon_console_base::now_ms;
+use pontoon_console_db::{Store, automatic};
+use pontoon_console_state::EventLog;
 use pontoon_control::events::{Cause, Details, OUTAGE, Outage, PROBLEM, RESOLVED, SWITCHOVER};
 use pontoon_kube::names::{ASYNC_LOSS, reason};
-
-use crate::events::automatic;
-use crate::{Console, now_ms};
 
 /// The per-service setting that lists the Kubernetes events already copied to the event log.
 const COPIED: &str = "kubernetes-events";
@@ -21,7 +21,7 @@ const OPEN_OUTAGE: &str = "kubernetes-outage";
 
 /// An event about a `Cache`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CacheEvent {
+pub(crate) struct CacheEvent {
     pub uid: String,
     /// The number of occurrences.
     count: u64,
@@ -34,7 +34,7 @@ pub(super) struct CacheEvent {
 }
 
 impl CacheEvent {
-    pub(super) fn order(&self) -> (i64, u64) {
+    pub(crate) fn order(&self) -> (i64, u64) {
         (self.at_ms, self.version)
     }
 
@@ -44,7 +44,7 @@ impl CacheEvent {
 }
 
 /// Parses a Kubernetes `Event`, and returns it with the name of the `Cache` that it is about.
-pub(super) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
+pub(crate) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
     let text = |pointer: &str| object.pointer(pointer)?.as_str();
     let times = [
         "/series/lastObservedTime",
@@ -116,9 +116,14 @@ fn kind_of(reason: &str, is_warning: bool) -> &'static str {
 
 /// Adds those of a service's Kubernetes `events` that have not been copied yet to the console's
 /// event log. Returns whether any were added.
-pub(super) fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow::Result<bool> {
+pub(crate) fn copy(
+    store: &Store,
+    log: &EventLog,
+    id: &str,
+    events: &[CacheEvent],
+) -> anyhow::Result<bool> {
     let setting = format!("{COPIED}/{id}");
-    let copied = console.store.setting(&setting)?.unwrap_or_default();
+    let copied = store.setting(&setting)?.unwrap_or_default();
     let copied: BTreeSet<&str> = copied.split(' ').collect();
     let is_copied = |event: &&CacheEvent| copied.contains(event.key().as_str());
     let (old, new): (Vec<_>, Vec<_>) = events.iter().partition(is_copied);
@@ -126,25 +131,25 @@ pub(super) fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow
     let mut keys: Vec<String> = old.into_iter().map(CacheEvent::key).collect();
     for event in &new {
         let note = automatic(Some(id), event.kind, &event.text);
-        console.record_event(event.at_ms, note, track_outage(console, id, event)?);
+        log.record_event(event.at_ms, note, track_outage(store, id, event)?);
         keys.push(event.key());
-        console.store.set(&setting, &keys.join(" "))?;
+        store.set(&setting, &keys.join(" "))?;
     }
     Ok(!new.is_empty())
 }
 
 /// Returns an event's details. The start time and cause of an outage are saved, and added to the
 /// event that reports its end.
-fn track_outage(console: &Console, id: &str, event: &CacheEvent) -> anyhow::Result<Details> {
+fn track_outage(store: &Store, id: &str, event: &CacheEvent) -> anyhow::Result<Details> {
     let mut details = event.details.clone();
     let setting = format!("{OPEN_OUTAGE}/{id}");
 
     if let Some(outage) = &details.outage {
-        console.store.set_json(&setting, outage)?;
+        store.set_json(&setting, outage)?;
     } else if event.kind == OUTAGE {
-        let open = console.store.json::<Outage>(&setting)?;
+        let open = store.json::<Outage>(&setting)?;
         details.outage = open.map(|outage| outage.until(event.at_ms));
-        console.store.unset(&setting)?;
+        store.unset(&setting)?;
     }
     Ok(details)
 }
@@ -153,13 +158,15 @@ fn track_outage(console: &Console, id: &str, event: &CacheEvent) -> anyhow::Resu
 mod tests {
     use serde_json::json;
 
+    use pontoon_console_state::testing::open_with_one;
+
     use super::*;
-    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn each_occurrence_is_copied_once_with_its_own_time() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
+        let (services, event_log) = open_with_one(dir.path());
+        let store = &services.store;
         let event = |uid: &str, reason: &str, series: Value| {
             let object = json!({
                 "metadata": { "uid": uid },
@@ -183,10 +190,10 @@ mod tests {
             (vec![failover, failed.clone()], false),
             (vec![failed, again], true),
         ] {
-            assert_eq!(copy(&console, "s-1", &events).unwrap(), has_news);
+            assert_eq!(copy(store, &event_log, "s-1", &events).unwrap(), has_news);
         }
 
-        let log = console.store.events("o-1", Some("s-1"), 9).unwrap();
+        let log = store.events("o-1", Some("s-1"), 9).unwrap();
         let log: Vec<_> = log.iter().map(|e| (e.kind.as_str(), e.at_ms)).collect();
         assert_eq!(
             log,
@@ -197,7 +204,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn reasons_become_fields() {
         let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
+        let (services, event_log) = open_with_one(dir.path());
+        let store = &services.store;
         let copied = |second: u32, reason: &str| {
             let object = json!({
                 "metadata": { "uid": reason },
@@ -207,8 +215,8 @@ mod tests {
                 "message": "any text",
                 "eventTime": format!("1970-01-01T00:00:0{second}.000000Z"),
             });
-            copy(&console, "s-1", &[parse(&object).unwrap().1]).unwrap();
-            let newest = console.store.detailed_events("o-1", None, None, 1);
+            copy(store, &event_log, "s-1", &[parse(&object).unwrap().1]).unwrap();
+            let newest = store.detailed_events("o-1", None, None, 1);
             newest.unwrap().remove(0).details
         };
 

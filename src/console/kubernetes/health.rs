@@ -10,13 +10,13 @@ use pontoon_control::planner::ServiceStatus;
 use pontoon_kube::CacheStatus;
 use pontoon_kube::status::condition;
 
-use super::manifest::Resource;
+use crate::manifest::Resource;
 
 /// How long a majority must be unreachable before recovery options are offered.
 const OUTAGE_MIN_MS: i64 = 30_000;
 
 /// The health of a service whose `Cache` exists.
-pub(super) fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Health {
+pub(crate) fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Health {
     let phase = cache.status.phase.as_str();
     let is_changing = !cache.is_observed() || !service.restore.is_empty();
     let answering = live.nodes.iter().filter(|node| node.answers).count();
@@ -43,7 +43,7 @@ pub(super) fn health(service: &Service, cache: &Resource, live: &ServiceStatus) 
 
 /// Returns the disks and the archive from which a cache can be recovered, if a majority of its
 /// voters is lost or has been unreachable for `OUTAGE_MIN_MS`.
-pub(super) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption> {
+pub(crate) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption> {
     let ready = status
         .conditions
         .iter()
@@ -75,7 +75,7 @@ pub(super) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<Recover
 }
 
 /// Returns notes for the user on where the service runs and which limitations apply there.
-pub(super) fn notes(cache: &Resource, namespace: &str) -> Vec<String> {
+pub(crate) fn notes(cache: &Resource, namespace: &str) -> Vec<String> {
     let mut notes = vec![format!(
         "Runs on Kubernetes as the Cache {} in the namespace {namespace}. The plan's memory and \
          CPU limits are enforced, and its disk is the size of each volume.",
@@ -95,11 +95,12 @@ pub(super) fn notes(cache: &Resource, namespace: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_control::planner::NodeStatus;
     use serde_json::json;
 
+    use pontoon_control::planner::NodeStatus;
+
     use super::*;
-    use crate::kubernetes::testing::service;
+    use crate::testing::service;
 
     #[test]
     fn a_stale_status_does_not_hide_a_failure() {

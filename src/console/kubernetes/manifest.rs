@@ -13,17 +13,17 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use pontoon_common::time::millis;
+use pontoon_console_base::catalog::kubernetes::{HOST, RETENTION_DAYS_MAX, RegionConfig};
+use pontoon_console_base::catalog::{self, Catalog};
+use pontoon_console_base::names::checked_name;
+use pontoon_console_base::service::new_service;
 use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_control::plan::Plan as Tier;
 use pontoon_kube::quantity::Quantity;
 use pontoon_kube::{Cache, CacheSpec, CacheStatus};
 
-use super::config::{HOST, RegionConfig};
-use crate::catalog::{self, Catalog, Plan};
-use crate::{Error, checked_name};
-
 /// The label of every `Cache` that a console created.
-pub(super) const LABEL: &str = "pontoon.dev/console";
+pub(crate) const LABEL: &str = "pontoon.dev/console";
 
 // These annotations hold the service's fields that the spec lacks, so that a console can rebuild
 // its database row from the `Cache` alone.
@@ -36,9 +36,6 @@ const NEXT_RELEASE: &str = "console.pontoon.dev/next-release";
 const WINDOW: &str = "console.pontoon.dev/window";
 /// The annotation for a plan ID with a size, such as `startup-4`. `spec.plan` holds only the tier.
 const PLAN: &str = "console.pontoon.dev/plan";
-
-/// The maximum `spec.backup.retentionDays` that the `Cache` CRD allows.
-const RETENTION_DAYS_MAX: u32 = 35;
 
 /// A `Cache` resource as read from the API server.
 #[derive(Debug, Clone, Default)]
@@ -109,26 +106,6 @@ impl Resource {
     }
 }
 
-/// Fails if the plan's resource limits or backup retention would not pass the `Cache` CRD's
-/// validation.
-pub(crate) fn check_plan(plan: &Plan) -> Result<(), Error> {
-    let need = if plan.memory_mib < 128 {
-        "memory_mib must be at least 128"
-    } else if (1..10).contains(&plan.cpu_percent) {
-        "cpu_percent must be 0 or at least 10"
-    } else if (1..1024).contains(&plan.disk_mib) {
-        "disk_mib must be 0 or at least 1024"
-    } else if plan.history_days > RETENTION_DAYS_MAX {
-        "history_days must be at most 35"
-    } else {
-        return Ok(());
-    };
-    Err(Error::Invalid(format!(
-        "plan {} is not available in a Kubernetes region: in the catalog, its {need}",
-        plan.id
-    )))
-}
-
 fn tier_of(plan: &str) -> &str {
     Tier::of_id(plan).map_or(plan, |tier| tier.name())
 }
@@ -152,7 +129,7 @@ fn differences(actual: &Value, wanted: Value) -> Map<String, Value> {
 
 /// Returns the JSON merge patch that makes `cache` match `service`, or `None` if it already does.
 /// `held_days` is the minimum backup retention that applies after a recent downgrade.
-pub(super) fn patch(
+pub(crate) fn patch(
     catalog: &Catalog,
     config: &RegionConfig,
     service: &Service,
@@ -214,7 +191,7 @@ pub(super) fn patch(
 }
 
 /// Builds the `Cache` manifest for a new service.
-pub(super) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
+pub(crate) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
     let mut cache = patch(catalog, config, service, 0, &Resource::default()).unwrap_or_default();
     cache["apiVersion"] = json!(Cache::api_version(&()));
     cache["kind"] = json!(Cache::kind(&()));
@@ -260,7 +237,7 @@ pub(super) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Serv
 ///
 /// # Errors
 /// Fails if `spec.plan` is not a known plan.
-pub(super) fn service_of(cache: &Resource) -> anyhow::Result<Service> {
+pub(crate) fn service_of(cache: &Resource) -> anyhow::Result<Service> {
     let spec = CacheSpec {
         plan: cache.tier(),
         memory: cache.memory(),
@@ -281,7 +258,7 @@ pub(super) fn service_of(cache: &Resource) -> anyhow::Result<Service> {
         u32::try_from(memory_mib)?,
         cache.annotation(RELEASE),
     );
-    let new = super::new_service(&cache.name, cache.annotation(ORGANIZATION), details);
+    let new = new_service(&cache.name, cache.annotation(ORGANIZATION), details);
 
     let window = cache.annotation(WINDOW).split_once(' ');
     let window = window.and_then(|(day, hour)| {
@@ -309,7 +286,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::kubernetes::testing::service;
+    use crate::testing::service;
 
     fn catalog() -> Catalog {
         Catalog::open(Path::new("no such file"), None).unwrap()

@@ -6,6 +6,7 @@
 //! not recreated, because the new one would have no data.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -17,25 +18,30 @@ use pontoon_admin_client::Topology;
 use pontoon_backup::schedule::gist;
 use pontoon_common::backoff::doubling;
 use pontoon_common::time::millis;
+use pontoon_console_backups::GRACE_MS;
+use pontoon_console_base::now_ms;
+use pontoon_console_base::provider::{DeployedNode, Deployment};
+use pontoon_console_base::service::unobserved;
+use pontoon_console_core::control_loop::{self, LoopContext};
+use pontoon_console_core::reconciler::observe::{
+    committed, node_conditions, node_of, observe, role_of,
+};
+use pontoon_console_core::reconciler::status::colocation_warnings;
+use pontoon_console_db::ARCHIVED;
+use pontoon_console_monitoring::alerts::{self, Kind};
+use pontoon_console_monitoring::availability::{self, Expectation, Scope};
+use pontoon_console_monitoring::metrics_history::{Sampler, clock_status};
+use pontoon_console_state::Report;
+use pontoon_console_state::status_cache::CachedStatus;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::planner::ServiceStatus;
 
-use super::cluster::Cluster;
-use super::manifest::{self, Resource};
-use super::nodes::Nodes;
-use super::{Observed, Remote, events, health, restore};
-use crate::alerts::{self, Kind};
-use crate::availability::{self, Expectation, Scope};
-use crate::backups::GRACE_MS;
-use crate::db::ARCHIVED;
-use crate::events::Report;
-use crate::metrics_history::Sampler;
-use crate::provider::{DeployedNode, Deployment};
-use crate::reconciler::observe::{committed, node_conditions, node_of, observe, role_of};
-use crate::reconciler::status::colocation_warnings;
-use crate::reconciler::{self, CachedStatus};
-use crate::{Console, now_ms};
+use crate::cluster::Cluster;
+use crate::manifest::{self, Resource};
+use crate::nodes::Nodes;
+use crate::remote::{Observed, Remote};
+use crate::{events, health, restore};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failed request. It doubles with each further failure.
@@ -62,8 +68,8 @@ struct Problem {
     reported: Option<String>,
 }
 
-pub(super) struct Monitor {
-    console: Arc<Console>,
+pub(crate) struct Monitor {
+    context: Arc<LoopContext>,
     remote: Arc<Remote>,
     service: Service,
     wakeup: Arc<Notify>,
@@ -85,16 +91,18 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(console: Arc<Console>, remote: Arc<Remote>, service: Service) -> Monitor {
+    /// `dir` receives the admin certificate of the service.
+    pub(crate) fn new(
+        context: Arc<LoopContext>,
+        remote: Arc<Remote>,
+        service: Service,
+        dir: PathBuf,
+    ) -> Monitor {
         Monitor {
-            wakeup: console.status_cache.register(&service.id),
-            nodes: Nodes::new(console.kubernetes.dir.join(&service.id)),
-            availability: availability::Monitor::start(
-                console.clone(),
-                service.id.clone(),
-                Scope::ClosedEpochs,
-            ),
-            console,
+            wakeup: context.services.status_cache.register(&service.id),
+            nodes: Nodes::new(dir),
+            availability: context.watch_availability(&service.id, Scope::ClosedEpochs),
+            context,
             remote,
             service,
             cache: None,
@@ -109,7 +117,7 @@ impl Monitor {
     }
 
     /// Runs until the service is deleted.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             let now = Instant::now();
             if self.problem.as_ref().is_none_or(|p| p.retry_at <= now) {
@@ -119,30 +127,30 @@ impl Monitor {
                 }
             }
             self.report().await;
-            reconciler::wait(&self.wakeup, self.nodes.watcher(), POLL_INTERVAL).await;
+            control_loop::wait(&self.wakeup, self.nodes.watcher(), POLL_INTERVAL).await;
         }
 
         self.nodes.clear();
         self.remote.observed.send_replace(Observed::default());
-        let console = &self.console;
+        let context = &self.context;
         let id = &self.service.id;
-        console.kubernetes.services.write().remove(id);
-        console.unpublish(id);
+        context.services.remotes.remove(id);
+        context.unpublish(id);
     }
 
     fn note(&self, kind: &str, text: &str) {
-        self.console.note(Some(&self.service.id), kind, text);
+        self.context.events.note(Some(&self.service.id), kind, text);
     }
 
     /// Runs one pass: writes the service's desired state to its `Cache`, and reads the status,
     /// events and Secrets. Returns true once the service is deleted.
     async fn synchronize(&mut self) -> anyhow::Result<bool> {
-        let console = self.console.clone();
+        let context = self.context.clone();
         let id = self.service.id.clone();
-        let stored = console.store.service(&id)?;
+        let stored = context.store.service(&id)?;
         let stored = stored.context("the service is no longer in the database")?;
         if stored.wanted != self.service.wanted && stored.wanted != DesiredState::On {
-            let _ = console.stop_import(&id);
+            let _ = context.admin.imports.stop(&id);
         }
         self.service = stored;
 
@@ -154,10 +162,10 @@ impl Monitor {
             return self.delete().await;
         }
 
-        console.start_scheduled_upgrade(&mut self.service)?;
+        context.start_scheduled_upgrade(&mut self.service)?;
         let cluster = self.remote.cluster()?.clone();
         let mut has_changed = match cluster.events(&id) {
-            Some(all) => events::copy(&console, &id, &all)?,
+            Some(all) => events::copy(&context.store, &context.events, &id, &all)?,
             None => false,
         };
 
@@ -165,7 +173,7 @@ impl Monitor {
         let summary = |c: &Resource| (c.status.cluster_id.clone(), c.status.phase.clone());
         has_changed |= self.cache.as_deref().map(summary) != Some(summary(&cache));
         self.note_archiving(&cache)?;
-        self.remote.record_verification(&console, &cache)?;
+        self.remote.record_verification(&context.backups, &cache)?;
         self.cache = Some(cache.clone());
         if has_changed {
             self.remote.secrets_are_stale.store(true, Ordering::Relaxed);
@@ -180,7 +188,7 @@ impl Monitor {
     }
 
     async fn read_or_create(&mut self, cluster: &Cluster) -> anyhow::Result<Arc<Resource>> {
-        let store = &self.console.store;
+        let store = &self.context.store;
         let id = &self.service.id;
         let generation = self.cache.as_ref().map_or(0, |cache| cache.generation);
         let found = cluster.read(id, generation).await?;
@@ -200,8 +208,11 @@ impl Monitor {
                 );
             }
             None => {
-                let new =
-                    manifest::new_cache(&self.console.catalog, cluster.config(), &self.service);
+                let new = manifest::new_cache(
+                    &self.context.services.catalog,
+                    cluster.config(),
+                    &self.service,
+                );
                 Arc::new(cluster.api.create_cache(&new).await?)
             }
         };
@@ -213,11 +224,11 @@ impl Monitor {
     }
 
     async fn write(&mut self, cluster: &Cluster, mut cache: Arc<Resource>) -> anyhow::Result<()> {
-        let console = &self.console;
+        let context = &self.context;
         let service = &self.service;
-        let held_days = console.held_days(&service.id)?;
+        let held_days = context.backups.held_days(&service.id)?;
         let patch = manifest::patch(
-            &console.catalog,
+            &context.services.catalog,
             cluster.config(),
             service,
             held_days,
@@ -228,7 +239,7 @@ impl Monitor {
             self.cache = Some(cache.clone());
         }
 
-        if let Some(cache) = restore::advance(console, cluster, service, &cache).await? {
+        if let Some(cache) = restore::advance(context, cluster, service, &cache).await? {
             self.cache = Some(Arc::new(cache));
         }
         Ok(())
@@ -276,9 +287,9 @@ impl Monitor {
         let backup = cache.status.backup.as_ref();
         let at_ms = backup.and_then(|b| millis(b.last_archived.as_ref()?).ok());
         if let Some(at_ms) = at_ms.map(u64::cast_signed)
-            && self.console.archived_ms(id)? != Some(at_ms)
+            && self.context.services.archived_ms(id)? != Some(at_ms)
         {
-            let store = &self.console.store;
+            let store = &self.context.store;
             store.set(&format!("archived/{id}"), &at_ms.to_string())?;
         }
 
@@ -303,8 +314,13 @@ impl Monitor {
         let name = &self.service.name;
         let text = match &self.remote.cluster {
             Some(cluster) => {
-                let archive = self.remote.archive_before_deletion(&self.console);
-                if !self.console.clear_for_deletion(id, archive).await? {
+                let archive = self.remote.archive_before_deletion();
+                if !self
+                    .context
+                    .deletions
+                    .clear_for_deletion(id, archive)
+                    .await?
+                {
                     return Ok(false);
                 }
                 cluster.api.delete_cache(id).await?;
@@ -320,9 +336,9 @@ impl Monitor {
             ),
         };
 
-        self.console.check_thresholds(id, None);
+        self.context.monitoring.thresholds.check(id, None);
         self.note("delete", &text);
-        self.console.store.forget(id, now_ms() + GRACE_MS)?;
+        self.context.store.forget(id, now_ms() + GRACE_MS)?;
         Ok(true)
     }
 
@@ -335,7 +351,9 @@ impl Monitor {
             if let Some(problem) = before.filter(|problem| problem.reported.is_some()) {
                 let text = format!("resolved: {}", problem.text);
                 let report = Report::new(text, Details::of(RESOLVED));
-                self.console.note_report(&self.service.id, PROBLEM, report);
+                self.context
+                    .events
+                    .note_report(&self.service.id, PROBLEM, report);
             }
             return;
         };
@@ -377,9 +395,8 @@ impl Monitor {
         // Skip alerts if the API server and all nodes are failing together: the nodes are reached
         // through the API server, so they may still be healthy.
         if self.problem.is_none() || live.nodes.iter().any(|node| node.answers) {
-            for report in self.alerts.take_reports(Instant::now(), &troubles) {
-                self.console.note_report(&self.service.id, PROBLEM, report);
-            }
+            let monitoring = &self.context.monitoring;
+            monitoring.report_conditions(&self.service.id, &mut self.alerts, &troubles);
         }
 
         let mut overview = self.overview_without_cache();
@@ -393,21 +410,22 @@ impl Monitor {
             overview,
             is_restoring: false,
         };
-        self.console.publish(status);
+        self.context.publish(status);
 
-        let console = &self.console;
+        let context = &self.context;
         let id = &self.service.id;
-        console
+        context
+            .monitoring
             .sample(id, &mut self.sampler, deployment.as_ref(), &live)
             .await;
 
         if live.primary.is_some()
-            && let Err(error) = console.apply_workload(id).await
+            && let Err(error) = context.admin.workloads.apply(id).await
         {
             tracing::debug!(service = id, %error, "cannot record the initial settings");
         }
         if !self.has_resumed_import && live.primary.is_some() {
-            self.has_resumed_import = console.resume_import(&self.service).await.is_ok();
+            self.has_resumed_import = context.admin.imports.resume(&self.service).await.is_ok();
         }
     }
 
@@ -418,11 +436,11 @@ impl Monitor {
             own.extend(alerts::hosts(sharing));
             own.extend(alerts::cluster_time(
                 &self.service.id,
-                self.sampler.clock.as_ref(),
+                clock_status(&self.sampler),
             ));
             if self.cache.as_ref().is_some_and(|cache| cache.has_backups())
-                && let Ok(last) = self.console.archived_ms(&self.service.id)
-                && let Ok(verified) = self.console.verified_ms(&self.service.id)
+                && let Ok(last) = self.context.services.archived_ms(&self.service.id)
+                && let Ok(verified) = self.context.backups.verified_ms(&self.service.id)
             {
                 own.extend(alerts::archive(last, self.service.created_ms, now_ms()));
                 let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
@@ -434,7 +452,7 @@ impl Monitor {
     }
 
     fn overview_without_cache(&self) -> Overview {
-        let was_created = || self.console.store.has_cache(&self.service.id);
+        let was_created = || self.context.store.has_cache(&self.service.id);
         let problem = self.problem.as_ref();
         let health = match self.service.wanted {
             DesiredState::Gone => Health::Deleting,
@@ -446,7 +464,7 @@ impl Monitor {
         Overview {
             health,
             doing: problem.map_or_else(String::new, |problem| problem.text.clone()),
-            ..crate::unobserved(self.service.clone())
+            ..unobserved(self.service.clone())
         }
     }
 

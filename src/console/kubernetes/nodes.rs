@@ -15,21 +15,21 @@ use anyhow::Context;
 
 use pontoon_admin_client::{Address, Topology, Watcher};
 use pontoon_common::fs;
+use pontoon_console_base::provider::{DeployedNode, Deployment};
 use pontoon_control::model::Connection;
 use pontoon_kube::names::{Names, PEER_PORT};
 use pontoon_kube::status::NodeReport;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 
-use super::cluster::Cluster;
-use super::manifest::Resource;
-use super::tunnel::Tunnel;
-use crate::provider::{DeployedNode, Deployment};
+use crate::cluster::Cluster;
+use crate::manifest::Resource;
+use crate::tunnel::Tunnel;
 
 /// How long new status streams may take to deliver their first reports.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     dir: PathBuf,
     /// The ID of the Pontoon cluster that the admin certificate is for; empty until the certificate
     /// has been read.
@@ -49,7 +49,7 @@ fn names<'a>(cluster: &'a Cluster, cache: &'a Resource) -> Names<'a> {
 
 impl Nodes {
     /// Starts without connections. The admin certificate will be stored in `dir`.
-    pub(super) fn new(dir: PathBuf) -> Nodes {
+    pub(crate) fn new(dir: PathBuf) -> Nodes {
         Nodes {
             dir,
             cluster_id: String::new(),
@@ -59,12 +59,12 @@ impl Nodes {
         }
     }
 
-    pub(super) fn watcher(&self) -> Option<&Watcher> {
+    pub(crate) fn watcher(&self) -> Option<&Watcher> {
         self.watcher.as_ref().map(|(_, watcher)| watcher)
     }
 
     /// The latest statuses that the nodes have reported.
-    pub(super) fn view(&self) -> Topology {
+    pub(crate) fn view(&self) -> Topology {
         let view = self
             .watcher()
             .map(|watcher| watcher.view().borrow().clone());
@@ -72,12 +72,12 @@ impl Nodes {
     }
 
     /// Returns the error of the first tunnel that cannot reach its node, if any.
-    pub(super) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         self.tunnels.values().find_map(Tunnel::failure)
     }
 
     /// Closes all connections and deletes the certificate.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         let _ = std::fs::remove_dir_all(&self.dir);
         *self = Nodes::new(self.dir.clone());
     }
@@ -94,7 +94,7 @@ impl Nodes {
 
     /// Reads the connection details and the admin certificate from their Secrets. A Secret that
     /// does not exist yet is not an error.
-    pub(super) async fn read_secrets(
+    pub(crate) async fn read_secrets(
         &mut self,
         cluster: &Cluster,
         cache: &Resource,
@@ -124,7 +124,7 @@ impl Nodes {
     }
 
     /// Opens and closes tunnels and status streams to match the nodes in the status of `cache`.
-    pub(super) async fn follow(
+    pub(crate) async fn follow(
         &mut self,
         cluster: &Arc<Cluster>,
         cache: &Resource,
@@ -192,7 +192,7 @@ impl Nodes {
 
     /// Describes the service as a [`Deployment`]. Fields that only the planner needs are left
     /// empty.
-    pub(super) fn deployment(&self, cluster: &Cluster, cache: &Resource) -> Deployment {
+    pub(crate) fn deployment(&self, cluster: &Cluster, cache: &Resource) -> Deployment {
         let names = names(cluster, cache);
         let node = |report: &NodeReport| DeployedNode {
             id: report.id,

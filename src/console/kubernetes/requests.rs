@@ -12,15 +12,18 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use pontoon_common::time::millis;
+use pontoon_console_backups::Backups;
+use pontoon_console_base::backup::Backup;
+use pontoon_console_base::limits::LOG_SHOWN_LEN;
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_state::remote::RemoteService;
 use pontoon_control::model::Connection;
 use pontoon_kube::names::{CLIENT_PORT, Names, request};
 use pontoon_kube::status::{BackupFile, RequestReport, condition};
 
-use super::manifest::Resource;
-use super::{Observed, Remote, Tunnel};
-use crate::backups::Backup;
-use crate::limits::LOG_SHOWN_LEN;
-use crate::{Console, Error, now_ms};
+use crate::manifest::Resource;
+use crate::remote::{Observed, Remote};
+use crate::tunnel::Tunnel;
 
 const FULL_BACKUP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -42,7 +45,7 @@ fn has_writes_to_archive(cache: &Resource) -> bool {
     cache.has_backups() && !is_new
 }
 
-pub(super) fn require_backups(cache: &Resource) -> Result<(), Error> {
+pub(crate) fn require_backups(cache: &Resource) -> Result<(), Error> {
     if cache.has_backups() {
         return Ok(());
     }
@@ -171,7 +174,7 @@ impl Remote {
     /// Archives the last writes of a service that is being deleted, so that undeleting it loses
     /// nothing. It polls the API server directly: the caller is the monitor, which cannot update
     /// the observed state during the call.
-    pub(crate) async fn archive_before_deletion(&self, console: &Console) -> Result<(), Error> {
+    pub(crate) async fn archive_before_deletion(&self) -> Result<(), Error> {
         let id = self.id.as_str();
         let api = &self.cluster()?.api;
         let Some(cache) = api.cache(id).await?.filter(has_writes_to_archive) else {
@@ -192,7 +195,7 @@ impl Remote {
                         return Err(Error::Conflict(error));
                     }
                     let setting = format!("archived/{id}");
-                    console.store.set(&setting, &started_ms.to_string())?;
+                    self.store.set(&setting, &started_ms.to_string())?;
                     break;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -209,7 +212,7 @@ impl Remote {
     /// reports only the last verification, so the console stores each one to show it later.
     pub(crate) fn record_verification(
         &self,
-        console: &Console,
+        backups: &Backups,
         cache: &Resource,
     ) -> anyhow::Result<()> {
         let Some(report) = &cache.status.backup else {
@@ -223,11 +226,11 @@ impl Remote {
             return Ok(());
         };
         let base = format!("{} {}", base.timeline, base.number);
-        console.record_verification(&self.id, &base, Ok(at_ms.cast_signed()))
+        backups.record_verification(&self.id, &base, Ok(at_ms.cast_signed()))
     }
 
     /// Asks the operator to generate a password, and waits until it is in the connection details.
-    pub(crate) async fn rotate(&self, console: &Console, overlap: Duration) -> Result<(), Error> {
+    pub(crate) async fn rotate(&self, overlap: Duration) -> Result<(), Error> {
         let cache = self.cache()?;
         if let Some(secret) = cache.spec["passwordSecret"].as_str() {
             return Err(Error::Conflict(format!(
@@ -254,7 +257,7 @@ impl Remote {
                 return Err(still_requested("password rotation", ROTATION_TIMEOUT));
             }
             self.secrets_are_stale.store(true, Ordering::Relaxed);
-            console.status_cache.wake(&self.id);
+            self.status_cache.wake(&self.id);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -287,7 +290,7 @@ impl Remote {
 
     /// Points `connection` at a tunnel to the primary, because the service's own host may resolve
     /// only inside Kubernetes. The URI works until the tunnel is dropped.
-    pub(crate) fn tunnel(
+    pub(crate) fn open_tunnel(
         self: &Arc<Self>,
         connection: &mut Connection,
     ) -> Result<Option<Tunnel>, Error> {

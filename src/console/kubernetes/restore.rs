@@ -7,22 +7,25 @@
 //! - A request that does not start within `START_TIMEOUT_MS` is withdrawn, so that it does not run
 //!   unexpectedly when Kubernetes or the backup store becomes available again.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use pontoon_common::time::{millis, stamp};
+use pontoon_console_base::backup::Forked;
+use pontoon_console_base::catalog::Catalog;
+use pontoon_console_base::provider::RestorePoint;
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_core::control_loop::LoopContext;
 use pontoon_control::model::{RecoveryOption, Service};
 use pontoon_kube::status::condition;
 
-use super::api::ApiError;
-use super::cluster::Cluster;
-use super::manifest::{self, Resource};
-use super::{Remote, requests};
-use crate::backups::{Forked, PointInTime, RestoreChoice};
-use crate::provider::RestorePoint;
-use crate::{Console, Error, now_ms};
+use crate::api::ApiError;
+use crate::cluster::Cluster;
+use crate::manifest::{self, Resource};
+use crate::remote::Remote;
+use crate::requests;
 
 /// The annotation that marks `spec.restoreInPlace` as set by the console. Its value is the
 /// generation of the `Cache` before the request, which distinguishes this request's outcome from
@@ -99,8 +102,8 @@ fn point(choice: &RestoreChoice) -> Value {
 }
 
 /// Takes the next step of the service's restore in place. Returns the `Cache` if it was changed.
-pub(super) async fn advance(
-    console: &Console,
+pub(crate) async fn advance(
+    context: &LoopContext,
     cluster: &Cluster,
     service: &Service,
     cache: &Resource,
@@ -111,7 +114,7 @@ pub(super) async fn advance(
         return Ok(None);
     }
 
-    let confirmed = console.store.setting(&format!("{CONFIRMED}/{id}"))?;
+    let confirmed = context.store.setting(&format!("{CONFIRMED}/{id}"))?;
     let confirmed = confirmed.as_ref().and_then(|text| text.split_once(' '));
     let (confirmed, at_ms) = confirmed.unwrap_or_default();
     let waited_ms = now_ms() - at_ms.parse().unwrap_or(0);
@@ -149,7 +152,7 @@ pub(super) async fn advance(
             message,
         }) if step == Step::Request => {
             let text = format!("the restore was not carried out: {message}");
-            console.note_failed_restore(id, &text);
+            context.events.note_failed_restore(id, &text);
             (None, Step::Finish)
         }
         patched => (Some(patched?), step),
@@ -157,10 +160,10 @@ pub(super) async fn advance(
 
     if let Step::Abandon(why) = step {
         let text = format!("the restore was not carried out: {why}");
-        console.note_failed_restore(id, &text);
+        context.events.note_failed_restore(id, &text);
     }
     if matches!(step, Step::Finish | Step::Abandon(_)) {
-        console.store.end_restore(id, &service.restore)?;
+        context.store.end_restore(id, &service.restore)?;
     }
     Ok(patched)
 }
@@ -233,10 +236,10 @@ impl Remote {
 
     /// Saves the service's current cluster ID, so that the requested restore or recovery can
     /// replace only that cluster's data. Fails if a restore is already in progress.
-    pub(crate) fn confirm_restore(&self, console: &Console) -> Result<(), Error> {
+    pub(crate) fn confirm_restore(&self) -> Result<(), Error> {
         let id = &self.id;
         let cache = self.cache()?;
-        let is_pending = !console.service(id)?.restore.is_empty();
+        let is_pending = !self.store.existing_service(id)?.restore.is_empty();
         if is_pending || cache.status.phase == "Restoring" {
             return Err(Error::Conflict(
                 "a restore is already in progress; try again when it has finished".into(),
@@ -244,14 +247,14 @@ impl Remote {
         }
         let setting = format!("{CONFIRMED}/{id}");
         let value = format!("{} {}", cache.status.cluster_id, now_ms());
-        Ok(console.store.set(&setting, &value)?)
+        Ok(self.store.set(&setting, &value)?)
     }
 
     /// Creates `fork` from this service's backups. If the fork's `Cache` was already created before
     /// a console restart, only waits for it. Deletes the `Cache` if its restore fails.
     pub(crate) async fn fork(
         &self,
-        console: &Arc<Console>,
+        catalog: &Catalog,
         fork: Service,
         choice: &RestoreChoice,
     ) -> Result<Forked, Error> {
@@ -261,25 +264,22 @@ impl Remote {
             if let Some(source) = cluster.api.cache(&self.id).await? {
                 check_reach(&source, &choice.target.moment, false)?;
             }
-            let mut cache = manifest::new_cache(&console.catalog, cluster.config(), &fork);
+            let mut cache = manifest::new_cache(catalog, cluster.config(), &fork);
             cache["spec"]["restore"] = point(choice);
             cache["spec"]["restore"]["cache"] = json!(self.id);
             cluster.api.create_cache(&cache).await?;
         }
 
         let registered = wait_for_restore(cluster, &fork.id).await.and_then(|point| {
-            console.store.add_kubernetes(&fork, true)?;
+            self.store.add_kubernetes(&fork, true)?;
             Ok(point)
         });
         match registered {
-            Ok(RestorePoint { index, time_ms }) => {
-                super::start_monitor(console, fork.clone());
-                Ok(Forked {
-                    service: fork,
-                    index,
-                    time_ms,
-                })
-            }
+            Ok(RestorePoint { index, time_ms }) => Ok(Forked {
+                service: fork,
+                index,
+                time_ms,
+            }),
             Err(error) => {
                 // If this deletion fails, the `Cache` is later adopted as a service, which a user
                 // can delete.

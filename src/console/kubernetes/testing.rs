@@ -1,8 +1,8 @@
 //! A service for the unit tests of the Kubernetes modules.
 
+use pontoon_console_base::catalog;
+use pontoon_console_base::service::new_service;
 use pontoon_control::model::{Create, Service};
-
-use crate::catalog;
 
 pub(crate) fn service() -> Service {
     let create = Create {
@@ -11,7 +11,7 @@ pub(crate) fn service() -> Service {
         region: "us-east-1".into(),
         plan: "business".into(),
     };
-    let new = crate::kubernetes::new_service("s-1", "o-1", (&create, 1024, catalog::OWN));
+    let new = new_service("s-1", "o-1", (&create, 1024, catalog::OWN));
     Service {
         created_ms: 1000,
         ..new

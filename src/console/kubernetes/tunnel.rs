@@ -15,9 +15,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 use pontoon_common::backoff::doubling;
+use pontoon_console_base::limits::TUNNEL_CONNECTIONS_MAX;
 
-use super::cluster::Cluster;
-use crate::limits::TUNNEL_CONNECTIONS_MAX;
+use crate::cluster::Cluster;
 
 /// How long new connections are rejected after a failure. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -42,7 +42,7 @@ struct Failure {
 }
 
 impl Tunnel {
-    pub(super) fn open(cluster: Arc<Cluster>, port: u16, target: Target) -> io::Result<Tunnel> {
+    pub(crate) fn open(cluster: Arc<Cluster>, port: u16, target: Target) -> io::Result<Tunnel> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
@@ -55,7 +55,7 @@ impl Tunnel {
     }
 
     /// Why the last connection failed, if it did.
-    pub(super) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         self.failure.lock().as_ref().map(|f| f.reason.clone())
     }
 }

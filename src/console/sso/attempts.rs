@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-use super::refusal::Refusal;
+use pontoon_console_core::sso::refusal::Refusal;
 
 /// How long a user may take to sign in at the provider.
 const ATTEMPT_LIFETIME_MS: i64 = 10 * 60 * 1000;
@@ -21,14 +21,14 @@ const ATTEMPT_LIFETIME_MS: i64 = 10 * 60 * 1000;
 const REDEEMED_MAX: usize = 65_536;
 
 /// The secrets of one sign-in.
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     pub state: String,
     pub nonce: String,
     pub pkce_verifier: String,
 }
 
 /// Issues and redeems states.
-pub(super) struct Attempts {
+pub(crate) struct Attempts {
     /// The key is not saved, because `redeemed` does not survive a restart either.
     key: hmac::Key,
     /// The expiry time and ID of each redeemed state.
@@ -36,7 +36,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new() -> Attempts {
+    pub(crate) fn new() -> Attempts {
         Attempts {
             key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
             redeemed: Mutex::default(),
@@ -44,12 +44,12 @@ impl Attempts {
     }
 
     /// Starts an attempt. A browser can have several at once, one for each tab.
-    pub(super) fn start(&self, browser: &str, now_ms: i64) -> Attempt {
+    pub(crate) fn start(&self, browser: &str, now_ms: i64) -> Attempt {
         self.derive(browser, now_ms + ATTEMPT_LIFETIME_MS, rand::random())
     }
 
     /// Returns the attempt that `state` belongs to, once, and only to the browser that started it.
-    pub(super) fn redeem(
+    pub(crate) fn redeem(
         &self,
         browser: &str,
         state: &str,

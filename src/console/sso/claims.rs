@@ -4,10 +4,10 @@
 
 use serde_json::Value;
 
-use super::refusal::Refusal;
+use pontoon_console_core::sso::refusal::Refusal;
 
 /// The verified claims about a user.
-pub(super) struct Claims {
+pub(crate) struct Claims {
     pub id_token: Value,
     /// Null unless the ID token lacked a claim.
     pub userinfo: Value,
@@ -15,17 +15,17 @@ pub(super) struct Claims {
 
 impl Claims {
     /// The claim `name`, in which dots may separate the names of nested objects.
-    pub(super) fn get(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Value> {
         find(&self.id_token, name).or_else(|| find(&self.userinfo, name))
     }
 
     /// The provider's permanent ID of the user.
-    pub(super) fn subject(&self) -> &str {
+    pub(crate) fn subject(&self) -> &str {
         self.id_token["sub"].as_str().unwrap_or_default()
     }
 
     /// The user's name: the value of `claim`, or else the email address, or else the subject.
-    pub(super) fn name(&self, claim: &str) -> &str {
+    pub(crate) fn name(&self, claim: &str) -> &str {
         [claim, "email"]
             .into_iter()
             .filter_map(|claim| self.get(claim)?.as_str())
@@ -34,7 +34,7 @@ impl Claims {
     }
 
     /// The groups in `claim`. Providers omit the claim for a user who has no groups.
-    pub(super) fn groups(&self, claim: &str) -> Result<Vec<&str>, Refusal> {
+    pub(crate) fn groups(&self, claim: &str) -> Result<Vec<&str>, Refusal> {
         let groups: Option<Vec<&str>> = match self.get(claim) {
             Some(Value::Array(groups)) => groups.iter().map(Value::as_str).collect(),
             Some(group) => group.as_str().map(|group| vec![group]),

@@ -13,6 +13,7 @@ use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use url::{Host, Url};
 
 use pontoon_common::input;
+use pontoon_console_base::install_crypto_provider;
 
 /// How long one request may take, including its response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -22,18 +23,18 @@ const RESPONSE_LEN_MAX: usize = 1 << 20;
 /// A failed request, as the standard error type that the OpenID Connect library requires.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:#}")]
-pub(super) struct RequestError(anyhow::Error);
+pub(crate) struct RequestError(anyhow::Error);
 
 /// Adapts `reqwest` to the OpenID Connect library.
-pub(super) struct HttpClient {
+pub(crate) struct HttpClient {
     client: reqwest::Client,
     is_issuer_on_loopback: bool,
 }
 
 impl HttpClient {
     /// Creates a client that trusts the system's CAs and those in `ca_file`.
-    pub(super) fn new(issuer: &Url, ca_file: Option<&Path>) -> anyhow::Result<HttpClient> {
-        crate::install_crypto_provider();
+    pub(crate) fn new(issuer: &Url, ca_file: Option<&Path>) -> anyhow::Result<HttpClient> {
+        install_crypto_provider();
         let mut builder = reqwest::Client::builder()
             .user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION")))
             .timeout(REQUEST_TIMEOUT)
@@ -57,7 +58,7 @@ impl HttpClient {
     }
 
     /// Fails unless credentials can be sent to `url` safely.
-    pub(super) fn check_url(&self, url: &Url) -> anyhow::Result<()> {
+    pub(crate) fn check_url(&self, url: &Url) -> anyhow::Result<()> {
         let is_local = self.is_issuer_on_loopback && is_loopback(url);
         ensure!(
             url.scheme() == "https" || (url.scheme() == "http" && is_local),

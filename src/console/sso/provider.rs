@@ -16,21 +16,22 @@ use openidconnect::core::{
     CoreTokenResponse,
 };
 use openidconnect::{
-    AdditionalClaims, AuthType, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
-    EndpointMaybeSet, EndpointNotSet, EndpointSet, IssuerUrl, Nonce, OAuth2TokenResponse,
-    PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, SubjectIdentifier,
-    UserInfoClaims,
+    AdditionalClaims, AuthType, AuthorizationCode, ClaimsVerificationError, ClientId, ClientSecret,
+    CsrfToken, EndpointMaybeSet, EndpointNotSet, EndpointSet, IssuerUrl, Nonce,
+    OAuth2TokenResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError,
+    Scope, SubjectIdentifier, UserInfoClaims,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 use url::Url;
 
-use super::attempts::Attempt;
-use super::claims::Claims;
-use super::config::Config;
-use super::http::HttpClient;
-use super::refusal::Refusal;
+use pontoon_console_core::sso::config::Config;
+use pontoon_console_core::sso::refusal::Refusal;
+
+use crate::attempts::Attempt;
+use crate::claims::Claims;
+use crate::http::HttpClient;
 
 /// How long the provider's endpoints and keys are cached, including a key that it has withdrawn.
 const DISCOVERY_LIFETIME: Duration = Duration::from_secs(300);
@@ -77,7 +78,7 @@ impl Discovery {
 }
 
 /// The identity provider.
-pub(super) struct Provider {
+pub(crate) struct Provider {
     issuer: IssuerUrl,
     client_id: ClientId,
     client_secret: ClientSecret,
@@ -89,7 +90,7 @@ pub(super) struct Provider {
 
 impl Provider {
     /// Reads the client secret and the CA, without sending a request.
-    pub(super) fn new(config: &Config, redirect_uri: Url) -> anyhow::Result<Provider> {
+    pub(crate) fn new(config: &Config, redirect_uri: Url) -> anyhow::Result<Provider> {
         let issuer = IssuerUrl::new(config.issuer.clone())?;
         let http = HttpClient::new(issuer.url(), config.ca_file().as_deref())?;
         http.check_url(issuer.url()).context("invalid issuer")?;
@@ -106,7 +107,7 @@ impl Provider {
     }
 
     /// The provider's page at which the user signs in.
-    pub(super) async fn authorization_url(&self, attempt: Attempt) -> Result<Url, Refusal> {
+    pub(crate) async fn authorization_url(&self, attempt: Attempt) -> Result<Url, Refusal> {
         let client = self.client(DISCOVERY_LIFETIME).await?;
         let state = CsrfToken::new(attempt.state);
         let nonce = Nonce::new(attempt.nonce);
@@ -127,7 +128,7 @@ impl Provider {
 
     /// Exchanges an authorization code for the user's claims. Userinfo is requested only if the ID
     /// token lacks one of the `wanted` claims.
-    pub(super) async fn claims(
+    pub(crate) async fn claims(
         &self,
         attempt: Attempt,
         code: String,
@@ -241,7 +242,7 @@ impl Provider {
         let verifier = client
             .id_token_verifier()
             .set_other_audience_verifier_fn(|_| true);
-        let claims = token.claims(&verifier, nonce)?;
+        let claims = token.claims(&verifier, nonce).map_err(refusal_of)?;
 
         // A token may have further audiences only if it names the console as its recipient.
         let is_for_console = match claims.authorized_party() {
@@ -268,5 +269,17 @@ impl Provider {
         let claims: UserInfoClaims<OtherClaims, CoreGenderClaim> =
             request.request_async(&self.http).await?;
         Ok(serde_json::to_value(claims)?)
+    }
+}
+
+/// Classifies the reason why an ID token is not valid.
+fn refusal_of(error: ClaimsVerificationError) -> Refusal {
+    match error {
+        ClaimsVerificationError::InvalidIssuer(_) => Refusal::Issuer,
+        ClaimsVerificationError::InvalidAudience(_) => Refusal::Audience,
+        ClaimsVerificationError::InvalidNonce(_) => Refusal::Nonce,
+        ClaimsVerificationError::SignatureVerification(_) => Refusal::Signature,
+        ClaimsVerificationError::Expired(_) => Refusal::Expired,
+        other => Refusal::Provider(other.into()),
     }
 }

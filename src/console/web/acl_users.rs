@@ -3,7 +3,7 @@
 //! Invariant: a checked command is posted, because its arguments do not belong in a URL.
 
 mod permissions;
-mod routes;
+pub(crate) mod routes;
 
 use std::time::Duration;
 
@@ -12,22 +12,23 @@ use axum::response::Response;
 use maud::{Markup, html};
 
 use pontoon_common::input;
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_service_admin::users::access::{Access, UserUpdate};
+use pontoon_console_service_admin::users::check::{CheckedCommand, CommandVerdict};
+use pontoon_console_service_admin::users::permissions::List;
+use pontoon_console_service_admin::users::{Preset, User, UserDurability};
 use pontoon_control::model::Role;
 
-use crate::service_admin::users::{Access, CheckedCommand, CommandVerdict, List, UserUpdate};
-use crate::service_admin::{Preset, User, UserDurability};
-use crate::web::forms::{AtField, Confirmation, FieldError, FormState, unknown_action};
-use crate::web::layout::{
-    Fields, OneTimeSecret, PageResult, csrf_field, error_response_from, field, link,
-    redirect_with_notice, stamp, table,
+use super::forms::{AtField, Confirmation, FieldError, FormState, unknown_action};
+use super::layout::{
+    Fields, OneTimeSecret, PageResult, csrf_field, error_response_from, field, link, stamp, table,
 };
-use crate::web::problem::Path;
-use crate::web::service::{Tab, tab_error, tab_page, unavailable};
-use crate::web::user::SessionUser;
-use crate::{Error, now_ms};
+use super::notice::redirect_with_notice;
+use super::problem::Path;
+use super::tabs::{Tab, tab_error, tab_page, unavailable};
+use super::user::SessionUser;
 use permissions::{durability_field, durability_label, preset_field};
 use routes::DEFAULT_OVERLAP_S;
-pub(super) use routes::api;
 
 /// The page's choices for how long the old password stays valid after a rotation, in seconds.
 const OVERLAPS: [(u64, &str); 4] = [
@@ -48,7 +49,7 @@ enum Outcome {
 }
 
 /// Renders the Users tab, or its page for `remove=NAME`, `edit=NAME` or `new=limited`.
-pub(super) async fn show(
+pub(crate) async fn show(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
@@ -262,7 +263,7 @@ fn user_table(caller: &SessionUser, users: &[User], path: &str, may_change: bool
 }
 
 /// Handles a form submitted from the Users tab.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,

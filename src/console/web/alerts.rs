@@ -3,9 +3,9 @@
 //!
 //! Invariant: only the host of a URL is shown, because its path is often a secret.
 
-pub(super) mod api;
+pub(crate) mod api;
 mod destinations;
-pub(super) mod tab;
+pub(crate) mod tab;
 
 use std::sync::Arc;
 
@@ -15,16 +15,19 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_core::Console;
+use pontoon_console_state::webhooks::{NewDestination, TestResult, Webhook};
+
 use super::forms::FormState;
 use super::layout::{
-    Fields, OneTimeSecret, PageResult, csrf_field, error_response, field, page, plural,
-    redirect_with_notice, success, table,
+    Fields, OneTimeSecret, PageResult, csrf_field, error_response, field, page, plural, success,
+    table,
 };
+use super::notice::redirect_with_notice;
 use super::user::SessionUser;
-use crate::webhooks::{NewDestination, TestResult, Webhook};
-use crate::{Console, Error};
 
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/alerts", get(show).post(send_test))
         .route("/alerts/destinations", get(show).post(add_destination))

@@ -12,23 +12,26 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::OpenApi as Document;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
-use utoipa::{IntoParams, IntoResponses, Modify, OpenApi, ToSchema};
+use utoipa::{IntoParams, Modify, OpenApi, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_base::backup::{Backup, Forked};
+use pontoon_console_base::catalog::{Catalog, Cloud, Plan, Region, Runtime};
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
+use pontoon_console_core::Console;
+use pontoon_console_core::deleted::DeletedService;
+use pontoon_console_core::forks::Undelete;
+use pontoon_console_core::operations::recovery::{Restorable, RestoreAccepted};
+use pontoon_console_core::operations::{DetailedOverview, PlanChange};
+use pontoon_console_db::DetailedEvent;
 use pontoon_control::model::{Change, Create, Principal, Service};
 use pontoon_control::workload::Workload;
 
-use super::problem::{Body, ErrorBody, Path, Problem, Query};
+use super::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem, Query};
 use super::user::TokenUser;
-use crate::Console;
-use crate::backups::{Backup, Forked, PointInTime, RestoreChoice, RestoreTarget};
-use crate::catalog::{Catalog, Cloud, Plan, Region, Runtime};
-use crate::deleted::{DeletedService, Undelete};
-use crate::durability::DetailedOverview;
-use crate::events::DetailedEvent;
-use crate::operations::{PlanChange, Restorable, RestoreAccepted};
 
 /// The maximum number of events in one response.
 const EVENTS_MAX: u16 = 1000;
@@ -51,7 +54,7 @@ impl Modify for Bearer {
 }
 
 /// Builds the router for all API routes, and the OpenAPI document that describes them.
-pub(super) fn router() -> (Router<Arc<Console>>, Document) {
+pub(crate) fn router() -> (Router<Arc<Console>>, Document) {
     OpenApiRouter::with_openapi(ApiInfo::openapi())
         .routes(routes!(me))
         .routes(routes!(catalog))
@@ -73,7 +76,7 @@ pub(super) fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(restart_node))
         .routes(routes!(events))
         .merge(super::settings::api())
-        .merge(super::acl_users::api())
+        .merge(super::acl_users::routes::api())
         .merge(super::browser::api())
         .merge(super::imports::api())
         .merge(super::members::api())
@@ -84,47 +87,11 @@ pub(super) fn router() -> (Router<Arc<Console>>, Document) {
 }
 
 /// Builds the route that serves the OpenAPI document. Like the API routes, it requires a token.
-pub(super) fn document(document: Document) -> Router<Arc<Console>> {
+pub(crate) fn document(document: Document) -> Router<Arc<Console>> {
     Router::new().route(
         "/openapi.json",
         get(move |_: TokenUser| async move { Json(document) }),
     )
-}
-
-/// The error responses of every route.
-#[derive(IntoResponses)]
-#[expect(dead_code, reason = "only the OpenAPI document uses it")]
-pub(super) enum CommonErrors {
-    /// The request is malformed.
-    #[response(status = 400)]
-    Malformed(ErrorBody),
-    /// The API token is missing or invalid.
-    #[response(status = 401)]
-    Unauthorized(ErrorBody),
-    /// The token's role does not permit this operation.
-    #[response(status = 403)]
-    Forbidden(ErrorBody),
-    /// The resource does not exist.
-    #[response(status = 404)]
-    Missing(ErrorBody),
-    /// The operation is not possible in the current state.
-    #[response(status = 409)]
-    Conflict(ErrorBody),
-}
-
-/// The additional error responses of routes that take a body.
-#[derive(IntoResponses)]
-#[expect(dead_code, reason = "only the OpenAPI document uses it")]
-pub(super) enum BodyErrors {
-    /// The request body is too large.
-    #[response(status = 413)]
-    TooLong(ErrorBody),
-    /// The content type is not `application/json`.
-    #[response(status = 415)]
-    NoJson(ErrorBody),
-    /// The request contains an invalid value.
-    #[response(status = 422)]
-    Invalid(ErrorBody),
 }
 
 type Shared = State<Arc<Console>>;
@@ -178,12 +145,13 @@ struct PlanOffer {
 async fn regions(_: TokenUser, State(console): Shared) -> Json<Vec<RegionOffer>> {
     let catalog = console.catalog();
     let offer = |(position, (cloud, region)): (usize, (&Cloud, &Region))| {
-        let runtime = console.runtime(&cloud.id, &region.id);
+        let runtime = console.services.runtime(&cloud.id, &region.id);
         let plan = |plan: &Plan| PlanOffer {
             id: plan.id.clone(),
             max_connections: plan.max_connections(),
             price: (runtime != Runtime::Local).then(|| plan.price_in(cloud, region).into()),
             unavailable: console
+                .services
                 .check_size(plan, runtime)
                 .err()
                 .map(|e| e.to_string()),
@@ -547,7 +515,7 @@ struct RestoreTo {
 }
 
 impl RestoreTo {
-    fn choice(&self) -> Result<RestoreChoice, crate::Error> {
+    fn choice(&self) -> Result<RestoreChoice, Error> {
         let timeline = self.timeline.as_deref().map(input::trim);
         Ok(RestoreChoice {
             target: RestoreTarget {
@@ -637,7 +605,7 @@ async fn events(
     let count = query.count.unwrap_or(100);
     if !(1..=EVENTS_MAX).contains(&count) {
         let message = format!("invalid count {count}: must be between 1 and {EVENTS_MAX}");
-        return Err(crate::Error::Invalid(message).into());
+        return Err(Error::Invalid(message).into());
     }
     let service = query.service.as_deref();
     Ok(Json(operations.detailed_events(
@@ -653,7 +621,7 @@ mod tests {
 
     #[test]
     fn switchover_and_its_original_name_have_the_same_contract() {
-        let document = crate::web::openapi();
+        let document = crate::openapi();
         let operation = |name: &str| {
             let path = format!("/api/v1/services/{{id}}/{name}");
             document["paths"][path]["post"].clone()
@@ -685,7 +653,7 @@ mod tests {
     /// A route added with `Router::route` would be reachable but missing from the OpenAPI document.
     #[test]
     fn every_route_is_in_the_document() {
-        let sources = sources(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web"));
+        let sources = sources(std::path::Path::new(env!("CARGO_MANIFEST_DIR")));
         let (_, document) = router();
         let described: usize = document
             .paths

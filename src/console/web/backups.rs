@@ -16,23 +16,27 @@ use axum::routing::get;
 use maud::{Markup, html};
 
 use pontoon_common::input;
+use pontoon_console_backups::{GRACE_DAYS, RecoveryWindow, RestoreOption};
+use pontoon_console_base::Error;
+use pontoon_console_base::catalog::{Plan, mib_text};
+use pontoon_console_base::names::checked_name;
+use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_core::Console;
+use pontoon_console_core::operations::FORK_TIMEOUT;
 use pontoon_control::model::{DesiredState, Overview, Role, Service};
 
 use super::forms::{
     AtField, Confirmation, FieldError, FormState, check_typed_name, unknown_action,
 };
-use super::layout::{Fields, PageResult, csrf_field, field, file, redirect_with_notice};
-use super::service::{Tab, tab_error, tab_page, unavailable};
+use super::layout::{Fields, PageResult, csrf_field, field, file};
+use super::notice::redirect_with_notice;
+use super::tabs::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
-use crate::backups::{GRACE_DAYS, PointInTime, RecoveryWindow, RestoreChoice, RestoreOption};
-use crate::catalog::{Plan, mib_text};
-use crate::operations::FORK_TIMEOUT;
-use crate::{Console, Error, checked_name};
 
 /// The `action` value of the restore form. It shows the confirmation page and restores nothing.
 const REVIEW: &str = "review-restore";
 
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/services/{id}/backups", get(show).post(act))
         .route(
@@ -60,7 +64,7 @@ async fn act(
 }
 
 /// Handles a form submitted from the Backups tab. The CSRF token must already have been checked.
-pub(super) async fn submit(caller: &SessionUser, id: &str, fields: &Fields) -> PageResult {
+pub(crate) async fn submit(caller: &SessionUser, id: &str, fields: &Fields) -> PageResult {
     let fail = |error: Error| tab_error(caller, id, Tab::Backups, &error);
     match perform(caller, id, fields).await {
         Ok(response) => Ok(response),
@@ -168,8 +172,10 @@ async fn fork(
     let operations = &caller.operations;
     let name = checked_name(field(fields, "name")).at("name")?;
     let plan = console.catalog().chosen(field(fields, "plan")).at("plan")?;
-    let runtime = console.runtime_of(&operations.overview(&service.id)?);
-    console.check_size(plan, runtime).at("plan")?;
+    let runtime = console
+        .services
+        .runtime_of(&operations.overview(&service.id)?);
+    console.services.check_size(plan, runtime).at("plan")?;
 
     let choice = point::choice(fields)?;
     let at = point::field_of(fields);
@@ -198,7 +204,10 @@ async fn confirmation(
 ) -> Result<Response, Error> {
     let state = caller.operations.resolve(&service.id, choice).await?;
     let console = caller.console();
-    let warning = console.unchanged_warning(&service.id, &state.choice).await;
+    let warning = console
+        .backups
+        .unchanged_warning(&service.id, &state.choice)
+        .await;
     let path = Tab::Backups.path(&service.id);
     let point = point::text(choice, &state.description);
     let (point_field, point_value) = point::hidden_field(choice);
@@ -245,7 +254,7 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
     let window = restorable.as_ref().map(|states| &states.window);
     let may_change =
         caller.operations.may(Role::Operator).is_ok() && caller.operations.can_undelete(id)?;
-    let has_history = caller.console().has_history(&overview.service)?;
+    let has_history = caller.console().backups.has_history(&overview.service)?;
     let tab = BackupsTab {
         caller,
         overview: &overview,
@@ -284,7 +293,7 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
 }
 
 /// Returns the ID and label of each plan for a drop-down list. Labels are kept short for phones.
-pub(super) fn plan_options(caller: &SessionUser) -> Vec<(&str, String)> {
+pub(crate) fn plan_options(caller: &SessionUser) -> Vec<(&str, String)> {
     let plans = caller.console().catalog().tiers().concat();
     let label = |plan: &Plan| format!("{} ({})", plan.name, mib_text(plan.memory_mib.into()));
     plans

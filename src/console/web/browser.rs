@@ -10,6 +10,7 @@ mod bloom;
 mod delete_keys;
 mod editor;
 mod export;
+mod frame;
 mod hot_keys;
 mod indexes;
 mod json;
@@ -22,26 +23,23 @@ mod text;
 
 use std::sync::Arc;
 
-use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
-use maud::{Markup, html};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::metrics_history::Sample;
-use crate::service_admin::{Keys, Slow};
-use crate::web::api::CommonErrors;
-use crate::web::layout::{file, link};
-use crate::web::problem::{ErrorBody, Path, Problem, Query};
-use crate::web::service::{Tab, tab_error, tab_page};
-use crate::web::user::{SessionUser, TokenUser};
-use crate::{Console, Error};
+use pontoon_console_core::Console;
+use pontoon_console_monitoring::metrics_history::Sample;
+use pontoon_console_service_admin::browser::{Keys, Slow};
+
+use super::layout::file;
+use super::problem::{CommonErrors, ErrorBody, Path, Problem, Query};
+use super::user::TokenUser;
 
 /// Returns the routes for the Data tab's pages, style sheet and script.
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     let style = || file("text/css", include_str!("browser/data.css"));
     let script = || file("text/javascript", include_str!("browser/data.js"));
     let edit = get(key::element_page).post(submit::submit);
@@ -73,7 +71,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
 }
 
 /// The API routes of this module.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(slow))
         .routes(routes!(clients))
@@ -86,20 +84,6 @@ pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
         .merge(hot_keys::api())
         .merge(prompt::api())
         .merge(indexes::api::router())
-}
-
-/// Renders the Data tab with `body` as its content, or with an error message if `body` is an `Err`.
-fn tab(caller: &SessionUser, id: &str, body: Result<Markup, Error>) -> Response {
-    let version = [("v", env!("CARGO_PKG_VERSION"))];
-    let page = body.and_then(|body| {
-        let body = html! {
-            link rel="stylesheet" href=(link("/data.css", &version));
-            script src=(link("/data.js", &version)) defer {}
-            div.data { (body) }
-        };
-        tab_page(caller, id, Tab::Data, &body)
-    });
-    page.unwrap_or_else(|error| tab_error(caller, id, Tab::Data, &error))
 }
 
 /// Returns the primary's slow log, newest first.

@@ -12,16 +12,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::auth::network;
-use crate::limits::{CONSOLE_CONNECTIONS_MAX, CONSOLE_CONNECTIONS_OF_ONE_MAX};
+use pontoon_console_base::limits::{CONSOLE_CONNECTIONS_MAX, CONSOLE_CONNECTIONS_OF_ONE_MAX};
+use pontoon_console_core::auth::network;
 
 /// The number of open connections from each address.
 #[derive(Debug, Default)]
-pub(super) struct ConnectionLimiter(Mutex<HashMap<IpAddr, usize>>);
+pub(crate) struct ConnectionLimiter(Mutex<HashMap<IpAddr, usize>>);
 
 /// The permit for one connection, released when dropped.
 #[derive(Debug)]
-pub(super) struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
     /// Locked only while the limiter is locked.
     from: Mutex<IpAddr>,
@@ -29,12 +29,12 @@ pub(super) struct ConnectionPermit {
 
 impl ConnectionLimiter {
     /// Returns a permit, or `None` if the total limit or that of the address `from` is reached.
-    pub(super) fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<Arc<ConnectionPermit>> {
+    pub(crate) fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<Arc<ConnectionPermit>> {
         self.try_acquire_up_to(from, CONSOLE_CONNECTIONS_OF_ONE_MAX)
     }
 
     /// Returns a permit for a trusted proxy, to which only the total limit applies.
-    pub(super) fn try_acquire_for_proxy(
+    pub(crate) fn try_acquire_for_proxy(
         self: &Arc<Self>,
         from: IpAddr,
     ) -> Option<Arc<ConnectionPermit>> {
@@ -64,7 +64,7 @@ impl ConnectionLimiter {
 impl ConnectionPermit {
     /// Counts the connection toward `client` from now on. Returns `false`, and changes nothing, if
     /// that client has reached its limit.
-    pub(super) fn try_transfer(&self, client: IpAddr) -> bool {
+    pub(crate) fn try_transfer(&self, client: IpAddr) -> bool {
         let client = network(client);
         let mut counts = self.limiter.0.lock();
         let mut from = self.from.lock();

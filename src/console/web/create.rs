@@ -5,20 +5,20 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_base::catalog::Runtime;
+use pontoon_console_base::names::checked_name;
 use pontoon_control::model::{Create, Role, Service};
 use pontoon_control::workload::Workload;
 
 use super::forms::{AtField, FieldError, FormState};
-use super::layout::{
-    Fields, PageResult, csrf_field, error_response, field, page, redirect_with_notice,
-};
+use super::layout::{Fields, PageResult, csrf_field, error_response, field, page};
+use super::notice::redirect_with_notice;
 use super::plans::{Picker, Place};
-use super::service::Tab;
+use super::tabs::Tab;
 use super::user::SessionUser;
-use crate::catalog::Runtime;
-use crate::{Error, checked_name};
 
-pub(super) async fn show(caller: SessionUser) -> PageResult {
+pub(crate) async fn show(caller: SessionUser) -> PageResult {
     let allowed = caller.operations.may(Role::Operator);
     allowed.map_err(|e| error_response(Some(&caller), &e))?;
     Ok(render(&caller, &FormState::default()))
@@ -115,7 +115,7 @@ fn parse_workload(text: &str) -> Result<Workload, String> {
     }
 }
 
-pub(super) async fn submit(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+pub(crate) async fn submit(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
     caller.check_csrf(field(&fields, "csrf"))?;
     match create(&caller, &fields) {
         Ok(service) => {

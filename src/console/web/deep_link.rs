@@ -18,7 +18,7 @@ const LIFETIME: time::Duration = time::Duration::minutes(10);
 const ID_LEN_MAX: usize = 64;
 
 /// Answers a request that has no session, and remembers the page that a link asked for.
-pub(super) fn to_sign_in(request: &Parts) -> Response {
+pub(crate) fn to_sign_in(request: &Parts) -> Response {
     let path = request.uri.path();
     let site = request.headers.get("sec-fetch-site");
     let is_link = request.method.is_safe() && site.is_some_and(|site| site != "same-origin");
@@ -39,7 +39,7 @@ pub(super) fn to_sign_in(request: &Parts) -> Response {
 }
 
 /// Returns the page to show after a sign-in, and the cookies that make the browser forget it.
-pub(super) fn take_target(headers: &HeaderMap) -> (&str, CookieJar) {
+pub(crate) fn take_target(headers: &HeaderMap) -> (&str, CookieJar) {
     match cookie(headers, COOKIE).filter(|path| is_target(path)) {
         Some(path) => (path, CookieJar::new().add(expired_cookie(COOKIE))),
         None => ("/", CookieJar::new()),

@@ -11,25 +11,27 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_base::names::checked_name;
+use pontoon_console_core::Console;
+use pontoon_console_core::deleted::DeletedService;
+use pontoon_console_core::forks::Undelete;
 use pontoon_control::model::Role;
 
 use super::backups::plan_options;
 use super::forms::{FieldError, FormState};
-use super::layout::{
-    Fields, PageResult, csrf_field, error_response, field, page, redirect_with_notice, table, time,
-};
-use super::service::{Tab, unavailable};
+use super::layout::{Fields, PageResult, csrf_field, error_response, field, page, table, time};
+use super::notice::redirect_with_notice;
+use super::tabs::{Tab, unavailable};
 use super::user::SessionUser;
-use crate::deleted::{DeletedService, Undelete};
-use crate::{Console, Error, checked_name};
 
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new().route("/deleted/{id}", get(ask).post(restore))
 }
 
 /// Renders the "Recently deleted" card of the services page, or nothing if no deleted service can
 /// be restored.
-pub(super) fn section(caller: &SessionUser) -> Markup {
+pub(crate) fn section(caller: &SessionUser) -> Markup {
     let all = match caller.operations.deleted_services() {
         Ok(all) if all.is_empty() => return html! {},
         Ok(all) => all,

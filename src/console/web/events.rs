@@ -9,18 +9,18 @@ use axum::extract::Query;
 use axum::response::IntoResponse;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_db::DetailedEvent;
 use pontoon_control::events::{Details, Severity};
 
 use super::layout::{Fields, PageResult, error_response, field, link, page, time};
-use super::service::Tab;
+use super::tabs::Tab;
 use super::user::SessionUser;
-use crate::Error;
-use crate::events::DetailedEvent;
 
 /// Maximum number of events per page.
 const PAGE_LEN: usize = 100;
 
-pub(super) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
+pub(crate) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     let service = field(&query, "service");
     let before = field(&query, "before").parse().ok();
     let events =
@@ -48,7 +48,7 @@ pub(super) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> Pa
 
 /// Renders one page of the newest events with IDs below `before`. An empty `service` means all of
 /// the organization's events.
-pub(super) fn one_page(
+pub(crate) fn one_page(
     caller: &SessionUser,
     service: &str,
     before: Option<i64>,
@@ -89,7 +89,7 @@ pub(super) fn one_page(
 
 /// Renders a list of events. `prefix` receives the ID of an event's service, and returns the markup
 /// to put before the event's text.
-pub(super) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
+pub(crate) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
     html! {
         @if events.is_empty() { p.empty.hint { "No events." } }
         ol.events {

@@ -10,16 +10,16 @@ use axum::response::Response;
 use maud::{Markup, Render, html};
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
 
 use super::layout::{Fields, csrf_field, field, log_failure};
 use super::problem::status_and_code;
 use super::user::SessionUser;
-use crate::Error;
 
 /// The state of a page's forms: empty on a first visit, or holding the input and error of a
 /// submission that was refused.
 #[derive(Default)]
-pub(super) struct FormState(Option<Refusal>);
+pub(crate) struct FormState(Option<Refusal>);
 
 struct Refusal {
     fields: Fields,
@@ -34,7 +34,7 @@ static FRESH: FormState = FormState(None);
 impl FormState {
     /// Creates the state for a refused submission of `fields`. `at` names the field at fault, and
     /// is empty if the error concerns the whole form.
-    pub(super) fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
+    pub(crate) fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
         log_failure(error);
         FormState(Some(Refusal {
             fields: fields.clone(),
@@ -46,7 +46,7 @@ impl FormState {
 
     /// Returns the state for the page's form with this `action`: `self` if that form is the one
     /// that was refused, and otherwise an empty state.
-    pub(super) fn of(&self, action: &str) -> &FormState {
+    pub(crate) fn of(&self, action: &str) -> &FormState {
         if self.value("action", "") == action {
             self
         } else {
@@ -54,29 +54,29 @@ impl FormState {
         }
     }
 
-    pub(super) fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.0.is_some()
     }
 
     /// Whether the submission was refused because of a conflict (status 409), not invalid input.
-    pub(super) fn is_conflict(&self) -> bool {
+    pub(crate) fn is_conflict(&self) -> bool {
         matches!(&self.0, Some(refusal) if refusal.status == StatusCode::CONFLICT)
     }
 
     /// The value that was sent for a field, or else `default`.
-    pub(super) fn value<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+    pub(crate) fn value<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
         let sent = self.0.as_ref().and_then(|refusal| refusal.fields.get(name));
         sent.map_or(default, String::as_str)
     }
 
     /// Returns the error message if the field `name` caused the refusal.
-    pub(super) fn message_at(&self, name: &str) -> Option<&str> {
+    pub(crate) fn message_at(&self, name: &str) -> Option<&str> {
         let refusal = self.0.as_ref().filter(|refusal| refusal.at == name)?;
         Some(&refusal.message)
     }
 
     /// Renders the error of a control that is not a [`Field`].
-    pub(super) fn error_at(&self, name: &str) -> Markup {
+    pub(crate) fn error_at(&self, name: &str) -> Markup {
         html! {
             @if let Some(message) = self.message_at(name) {
                 p.field-error role="alert" { (message) }
@@ -85,7 +85,7 @@ impl FormState {
     }
 
     /// Renders an error that belongs to no field, as a notice for the top of the page.
-    pub(super) fn alert(&self) -> Markup {
+    pub(crate) fn alert(&self) -> Markup {
         html! {
             @if let Some(message) = self.message_at("") {
                 p.notice.error role="alert" { (message) }
@@ -94,14 +94,14 @@ impl FormState {
     }
 
     /// Sets the page's HTTP status to that of the error, if a submission was refused.
-    pub(super) fn respond(&self, mut page: Response) -> Response {
+    pub(crate) fn respond(&self, mut page: Response) -> Response {
         if let Some(refusal) = &self.0 {
             *page.status_mut() = refusal.status;
         }
         page
     }
 
-    pub(super) fn input<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+    pub(crate) fn input<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             form: self,
             control: Control::Input,
@@ -122,7 +122,7 @@ impl FormState {
         }
     }
 
-    pub(super) fn textarea<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+    pub(crate) fn textarea<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             control: Control::Textarea,
             ..self.input(id, name, label)
@@ -130,7 +130,7 @@ impl FormState {
     }
 
     /// Creates a checkbox, which sends `yes` if it is checked.
-    pub(super) fn checkbox<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+    pub(crate) fn checkbox<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             control: Control::Checkbox,
             ..self.input(id, name, label)
@@ -138,7 +138,7 @@ impl FormState {
     }
 
     /// Creates a drop-down list of values with their labels.
-    pub(super) fn select<'a, V: ToString, L: ToString>(
+    pub(crate) fn select<'a, V: ToString, L: ToString>(
         &'a self,
         id: &'a str,
         name: &'a str,
@@ -161,7 +161,7 @@ enum Control {
 }
 
 /// A builder for a form control, which is rendered with its label, hint and error.
-pub(super) struct Field<'a> {
+pub(crate) struct Field<'a> {
     form: &'a FormState,
     control: Control,
     id: &'a str,
@@ -182,61 +182,61 @@ pub(super) struct Field<'a> {
 
 impl<'a> Field<'a> {
     /// Sets the initial value. After a refused submission, the submitted value is shown instead.
-    pub(super) fn value(mut self, value: impl ToString) -> Self {
+    pub(crate) fn value(mut self, value: impl ToString) -> Self {
         self.value = value.to_string();
         self
     }
 
     /// Sets the input's `type` attribute.
-    pub(super) fn kind(mut self, kind: &'a str) -> Self {
+    pub(crate) fn kind(mut self, kind: &'a str) -> Self {
         self.kind = kind;
         self
     }
 
-    pub(super) fn hint(mut self, hint: &'a str) -> Self {
+    pub(crate) fn hint(mut self, hint: &'a str) -> Self {
         self.hint = Some(hint);
         self
     }
 
     /// Sets the field's name in the API, which is shown in small print after the label.
-    pub(super) fn code(mut self, code: Option<&'a str>) -> Self {
+    pub(crate) fn code(mut self, code: Option<&'a str>) -> Self {
         self.code = code;
         self
     }
 
     /// Sets the field's error, in a form that can have several.
-    pub(super) fn error(mut self, error: Option<String>) -> Self {
+    pub(crate) fn error(mut self, error: Option<String>) -> Self {
         self.error = error;
         self
     }
 
-    pub(super) fn placeholder(mut self, placeholder: &'a str) -> Self {
+    pub(crate) fn placeholder(mut self, placeholder: &'a str) -> Self {
         self.placeholder = Some(placeholder);
         self
     }
 
     /// Sets the input's `step` attribute.
-    pub(super) fn attr_step(mut self, step: &'a str) -> Self {
+    pub(crate) fn attr_step(mut self, step: &'a str) -> Self {
         self.step = Some(step);
         self
     }
 
-    pub(super) fn maxlength(mut self, maxlength: usize) -> Self {
+    pub(crate) fn maxlength(mut self, maxlength: usize) -> Self {
         self.maxlength = Some(maxlength);
         self
     }
 
-    pub(super) fn autocomplete(mut self, autocomplete: &'a str) -> Self {
+    pub(crate) fn autocomplete(mut self, autocomplete: &'a str) -> Self {
         self.autocomplete = autocomplete;
         self
     }
 
-    pub(super) fn required(mut self) -> Self {
+    pub(crate) fn required(mut self) -> Self {
         self.is_required = true;
         self
     }
 
-    pub(super) fn disabled(mut self, is_disabled: bool) -> Self {
+    pub(crate) fn disabled(mut self, is_disabled: bool) -> Self {
         self.is_disabled = is_disabled;
         self
     }
@@ -320,7 +320,7 @@ impl Render for Field<'_> {
 }
 
 /// A confirmation page for an action that is disruptive or cannot be undone.
-pub(super) struct Confirmation<'a> {
+pub(crate) struct Confirmation<'a> {
     pub title: &'a str,
     pub consequences: Markup,
     /// The path that the form is posted to.
@@ -335,7 +335,7 @@ pub(super) struct Confirmation<'a> {
 }
 
 impl Confirmation<'_> {
-    pub(super) fn card(&self, caller: &SessionUser, form: &FormState) -> Markup {
+    pub(crate) fn card(&self, caller: &SessionUser, form: &FormState) -> Markup {
         html! {
             form.card.confirm method="post" action=(self.action) {
                 (csrf_field(caller))
@@ -358,7 +358,7 @@ impl Confirmation<'_> {
 
 /// Checks that the user confirmed an action by typing the service's `name`. `verb` completes the
 /// error message "nothing was ...".
-pub(super) fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), Error> {
+pub(crate) fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), Error> {
     let typed = field(fields, "name");
     // Ignore differences in spacing, because a browser collapses spaces in the displayed name.
     // Letter case must match, because two service names may differ only in case.
@@ -373,7 +373,7 @@ pub(super) fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Resul
 
 /// The name of the form field that caused an error, and the error. The name is empty if the error
 /// concerns the whole form.
-pub(super) struct FieldError(pub &'static str, pub Error);
+pub(crate) struct FieldError(pub &'static str, pub Error);
 
 impl From<Error> for FieldError {
     fn from(error: Error) -> FieldError {
@@ -382,7 +382,7 @@ impl From<Error> for FieldError {
 }
 
 /// Assigns an error to a form's field.
-pub(super) trait AtField<T> {
+pub(crate) trait AtField<T> {
     fn at(self, name: &'static str) -> Result<T, FieldError>;
 }
 
@@ -402,7 +402,7 @@ impl<T> AtField<T> for Result<T, String> {
 impl FieldError {
     /// Converts the error into the state for showing the form again. Returns the error itself if
     /// different input cannot help: the service does not exist, or permission is denied.
-    pub(super) fn into_form(self, fields: &Fields) -> Result<FormState, Error> {
+    pub(crate) fn into_form(self, fields: &Fields) -> Result<FormState, Error> {
         match self {
             FieldError(_, error @ (Error::NoService(_) | Error::Forbidden(_))) => Err(error),
             FieldError(at, error) => Ok(FormState::refused(fields, at, &error)),
@@ -411,7 +411,7 @@ impl FieldError {
 }
 
 /// Returns the error for a submitted `action` that the page does not support.
-pub(super) fn unknown_action(action: &str) -> FieldError {
+pub(crate) fn unknown_action(action: &str) -> FieldError {
     Error::Invalid(format!("unknown action {action:?}")).into()
 }
 

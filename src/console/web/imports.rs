@@ -12,21 +12,20 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::imports::Import;
 use pontoon_psync::Uri;
 
-use crate::imports::Import;
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::forms::{AtField, FieldError, FormState, unknown_action};
-use crate::web::layout::{
-    Fields, PageResult, csrf_field, error_response_from, field, redirect_with_notice,
-};
-use crate::web::problem::{Body, Path, Problem};
-use crate::web::service::{Tab, tab_page};
-use crate::web::user::{SessionUser, TokenUser};
-use crate::{Console, Error};
+use super::forms::{AtField, FieldError, FormState, unknown_action};
+use super::layout::{Fields, PageResult, csrf_field, error_response_from, field};
+use super::notice::redirect_with_notice;
+use super::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
+use super::tabs::{Tab, tab_page};
+use super::user::{SessionUser, TokenUser};
 
 /// The API routes of this module.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(importing, import, stop_import))
         .routes(routes!(cut_over))
@@ -92,7 +91,7 @@ async fn stop_import(
 }
 
 /// Renders the form that starts an import, or the progress of the one that is running.
-pub(super) fn import_form(caller: &SessionUser, id: &str) -> Markup {
+pub(crate) fn import_form(caller: &SessionUser, id: &str) -> Markup {
     card(caller, id, &FormState::default())
 }
 
@@ -125,7 +124,7 @@ fn card(caller: &SessionUser, id: &str, form: &FormState) -> Markup {
 }
 
 /// Handles the import form.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,

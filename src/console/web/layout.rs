@@ -8,25 +8,24 @@ use axum::http::header;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
+use pontoon_console_base::Error;
 use pontoon_control::model::{Health, Role};
 
-pub(super) use super::notice::redirect_with_notice;
 use super::problem::status_and_code;
 use super::user::SessionUser;
-use crate::Error;
 
 /// A page, or the error page that replaces it.
-pub(super) type PageResult = Result<Response, Response>;
+pub(crate) type PageResult = Result<Response, Response>;
 /// The fields that a form sent.
-pub(super) type Fields = HashMap<String, String>;
+pub(crate) type Fields = HashMap<String, String>;
 
 /// Returns the value of a form field, or an empty string if it was not sent.
-pub(super) fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
+pub(crate) fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
     fields.get(name).map_or("", String::as_str)
 }
 
 /// Serves a style sheet or a script.
-pub(super) async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
+pub(crate) async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
     (
         [
             (header::CONTENT_TYPE, kind),
@@ -37,7 +36,7 @@ pub(super) async fn file(kind: &'static str, text: &'static str) -> impl IntoRes
 }
 
 /// Builds a URL from a path and query parameters. Parameters with empty values are left out.
-pub(super) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     match query.extend_pairs(given).finish().as_str() {
@@ -47,13 +46,13 @@ pub(super) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// Wraps `body` in the page frame.
-pub(super) fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> Html<String> {
+pub(crate) fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> Html<String> {
     page_with_heading(title, caller, &html! {}, body)
 }
 
 /// Like [`page`], with a `heading`. Any notice about the user's last action appears between
 /// `heading` and `body`.
-pub(super) fn page_with_heading(
+pub(crate) fn page_with_heading(
     title: &str,
     caller: Option<&SessionUser>,
     heading: &Markup,
@@ -145,21 +144,21 @@ fn organization_list(caller: &SessionUser) -> Markup {
 }
 
 /// Renders the hidden input with the session's CSRF token, which every POST form must include.
-pub(super) fn csrf_field(caller: &SessionUser) -> Markup {
+pub(crate) fn csrf_field(caller: &SessionUser) -> Markup {
     html! { input type="hidden" name="csrf" value=(caller.csrf); }
 }
 
 /// Renders a notice that an action succeeded.
-pub(super) fn success(message: &str) -> Markup {
+pub(crate) fn success(message: &str) -> Markup {
     html! { p.notice.success role="status" { (message) } }
 }
 
 /// A new secret that is shown only once: its description, and the secret.
-pub(super) struct OneTimeSecret(pub String, pub String);
+pub(crate) struct OneTimeSecret(pub String, pub String);
 
 impl OneTimeSecret {
     /// Renders the notice that displays the secret.
-    pub(super) fn card(&self) -> Markup {
+    pub(crate) fn card(&self) -> Markup {
         let OneTimeSecret(description, secret) = self;
         html! {
             div.notice.success role="status" {
@@ -171,7 +170,7 @@ impl OneTimeSecret {
 }
 
 /// Renders a button that copies `text`. Screen readers announce it as "Copy `what`".
-pub(super) fn copy_button(text: &str, what: &str) -> Markup {
+pub(crate) fn copy_button(text: &str, what: &str) -> Markup {
     html! {
         button.plain.small.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } {
             "Copy"
@@ -181,17 +180,17 @@ pub(super) fn copy_button(text: &str, what: &str) -> Markup {
 
 /// Renders a table that scrolls within its card if it is too wide. The wrapper is focusable, so
 /// that it can be scrolled with the keyboard.
-pub(super) fn table(label: &str, content: &Markup) -> Markup {
+pub(crate) fn table(label: &str, content: &Markup) -> Markup {
     html! { div.table role="group" aria-label=(label) tabindex="0" { table { (content) } } }
 }
 
 /// Renders an error as a page.
-pub(super) fn error_response(caller: Option<&SessionUser>, error: &Error) -> Response {
+pub(crate) fn error_response(caller: Option<&SessionUser>, error: &Error) -> Response {
     error_response_from(caller, error, "/")
 }
 
 /// Renders an error as a page, with a link back to the page `from`.
-pub(super) fn error_response_from(
+pub(crate) fn error_response_from(
     caller: Option<&SessionUser>,
     error: &Error,
     from: &str,
@@ -215,7 +214,7 @@ pub(super) fn error_response_from(
 }
 
 /// Renders a page that has only an error message and a link back.
-pub(super) fn error_page(
+pub(crate) fn error_page(
     title: &str,
     caller: Option<&SessionUser>,
     message: &str,
@@ -232,14 +231,14 @@ pub(super) fn error_page(
 }
 
 /// Logs an error that is the console's fault rather than the user's.
-pub(super) fn log_failure(error: &Error) {
+pub(crate) fn log_failure(error: &Error) {
     if let Error::Failed(why) = error {
         tracing::error!("page request failed: {why:#}");
     }
 }
 
 /// Renders a service's health as a colored badge.
-pub(super) fn badge(health: Health) -> Markup {
+pub(crate) fn badge(health: Health) -> Markup {
     let tone = match health {
         Health::Running => "good",
         Health::Starting | Health::Changing | Health::Degraded | Health::Deleting => "warn",
@@ -250,7 +249,7 @@ pub(super) fn badge(health: Health) -> Markup {
 }
 
 /// Formats unix milliseconds as a date and time in UTC, to the second: `2026-12-26 14:03:07Z`.
-pub(super) fn stamp(ms: i64) -> String {
+pub(crate) fn stamp(ms: i64) -> String {
     let format =
         time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second]Z");
     time::OffsetDateTime::from_unix_timestamp(ms / 1000)
@@ -260,13 +259,13 @@ pub(super) fn stamp(ms: i64) -> String {
 }
 
 /// Renders unix milliseconds as a `time` element.
-pub(super) fn time(ms: i64) -> Markup {
+pub(crate) fn time(ms: i64) -> Markup {
     let stamp = stamp(ms);
     html! { time datetime=(stamp) { (stamp.replace('Z', " UTC")) } }
 }
 
 /// Formats a size in the largest binary unit that fits, with at most one decimal.
-pub(super) fn bytes(count: u64) -> String {
+pub(crate) fn bytes(count: u64) -> String {
     let mut value = count as f64;
     let mut unit = "B";
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
@@ -280,7 +279,7 @@ pub(super) fn bytes(count: u64) -> String {
 }
 
 /// Formats a number with thousands separators.
-pub(super) fn count(number: u64) -> String {
+pub(crate) fn count(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
         _ => format!("{},{:03}", count(number / 1000), number % 1000),
@@ -288,13 +287,13 @@ pub(super) fn count(number: u64) -> String {
 }
 
 /// Formats a number with its noun, in the plural unless the number is 1.
-pub(super) fn plural(number: u64, noun: &str) -> String {
+pub(crate) fn plural(number: u64, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{} {noun}{ending}", count(number))
 }
 
 /// Returns the text with its first letter in upper case.
-pub(super) fn capitalized(text: &str) -> String {
+pub(crate) fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().into_iter().flat_map(char::to_uppercase);
     first.chain(letters).collect()

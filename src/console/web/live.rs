@@ -21,33 +21,26 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream;
-use maud::{Markup, html};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use pontoon_console_base::{Error, limits, now_ms};
+use pontoon_console_core::Console;
+
 use super::alerts::tab as alerts_tab;
 use super::layout::{Fields, field};
+use super::parts::{OVERVIEW, Part};
+use super::service::overview;
 use super::user::SessionUser;
-use super::{events, pages, service};
-use crate::{Console, Error, limits, now_ms};
+use super::{events, service_list, tabs};
 
 /// How often a stream checks its session and sends `ping`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to batch changes before rendering an update. This limits the load, because a change to
 /// any service renders all open pages again.
 const UPDATE_DEBOUNCE: Duration = Duration::from_millis(200);
-/// The value of the parameter `parts` that asks for a service's overview as well as its header.
-pub(super) const OVERVIEW: &str = "overview";
 
-/// A live-updated part of a page: the ID of its HTML element, and its content.
-pub(super) type Part = (&'static str, Markup);
-
-/// Wraps a part in the element whose content later live updates replace.
-pub(super) fn region((id, content): Part) -> Markup {
-    html! { div id=(id) data-part { (content) } }
-}
-
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/live", get(follow_services))
         .route("/events/live", get(follow_events))
@@ -81,12 +74,12 @@ fn follow(caller: Option<SessionUser>, page: Page) -> Response {
         let reload = Ok::<_, Infallible>(signal("reload"));
         return Sse::new(stream::iter([reload])).into_response();
     };
-    if caller.console().followers() > limits::FOLLOWERS_MAX {
+    if caller.console().services.changes.followers() > limits::FOLLOWERS_MAX {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
 
     let follower = Follower {
-        changes: caller.console().changes(),
+        changes: caller.console().services.changes.subscribe(),
         caller,
         page,
         sent: HashMap::new(),
@@ -124,16 +117,16 @@ enum Page {
 impl Page {
     fn parts(&self, caller: &SessionUser) -> Result<Vec<Part>, Error> {
         Ok(match self {
-            Page::Services(query) => pages::live_parts(caller, query)?.into(),
+            Page::Services(query) => service_list::live_parts(caller, query)?.into(),
             Page::Events(service) => vec![("events", events::one_page(caller, service, None)?)],
             Page::Service { id, content } => {
                 let overview = caller.operations.overview(id)?;
-                let mut parts = vec![("now", service::header(caller, &overview))];
+                let mut parts = vec![("now", tabs::header(caller, &overview))];
                 if content == alerts_tab::STATES {
                     let alerts = caller.operations.alerts(id)?.alerts;
                     parts.push((alerts_tab::STATES, alerts_tab::states(&alerts)));
                 } else if content == OVERVIEW {
-                    parts.extend(service::live_parts(caller, &overview)?);
+                    parts.extend(overview::live_parts(caller, &overview)?);
                 }
                 parts
             }

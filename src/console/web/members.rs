@@ -1,5 +1,6 @@
 //! API routes for organizations, members and API tokens.
 
+mod address;
 mod confirm;
 mod page;
 mod submit;
@@ -14,32 +15,20 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_common::input;
+use pontoon_console_core::Console;
+use pontoon_console_db::accounts::DetailedMember;
+use pontoon_console_db::accounts::external::MemberRestriction;
+use pontoon_console_db::accounts::invitations::Invitation;
+use pontoon_console_db::accounts::tokens::{DetailedToken, TokenOutcome, TokenPolicy};
 use pontoon_control::model::{Organization, Role, Token};
 
-use super::api::{BodyErrors, CommonErrors};
-use super::layout::{Fields, field};
-use super::problem::{Body, Path, Problem, Query};
+use super::problem::{Body, BodyErrors, CommonErrors, Path, Problem, Query};
 use super::user::TokenUser;
-use crate::db::accounts::{
-    DetailedMember, DetailedToken, Invitation, MemberRestriction, TokenOutcome, TokenPolicy,
-};
-use crate::{Console, Error};
-pub(super) use page::show;
-pub(super) use submit::{act, switch_organization};
-
-/// The path of the Members page.
-const PATH: &str = "/members";
-
-/// Parses the field `role` of a form or query on the Members page.
-fn role_of(fields: &Fields) -> Result<Role, Error> {
-    let name = input::choice("role", field(fields, "role"), &Role::ALL.map(Role::name));
-    let parsed = name.map_err(Error::Invalid)?.parse::<Role>();
-    parsed.map_err(|error| Error::Invalid(error.to_string()))
-}
+pub(crate) use page::show;
+pub(crate) use submit::{act, switch_organization};
 
 /// The API routes of this module.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(organizations, add_organization))
         .routes(routes!(members, add_member))

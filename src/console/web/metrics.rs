@@ -21,20 +21,20 @@ use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_base::now_ms;
+use pontoon_console_core::Console;
+use pontoon_console_monitoring::metrics_history::Sample;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::Health;
 
-use super::api::CommonErrors;
-use super::problem::Problem;
+use super::problem::{CommonErrors, Problem};
 use super::user::TokenUser;
-use crate::metrics_history::Sample;
-use crate::{Console, now_ms};
 
 /// Maximum age of a metrics sample that is exported. An older one is stale, and is omitted.
 const SAMPLE_MAX_AGE_MS: i64 = 30_000;
 
 /// The monitoring routes: this endpoint, the metric history and the webhooks.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(metrics))
         .merge(super::metrics_tab::api())
@@ -59,14 +59,14 @@ async fn metrics(
             reachable,
             unreachable: overview.nodes.len() - reachable,
             sample: latest.filter(|sample| now_ms() - sample.at_ms < SAMPLE_MAX_AGE_MS),
-            archived_ms: console.archived_ms(&id)?,
-            verified_ms: console.verified_ms(&id)?,
-            durability: console.durability(&id),
+            archived_ms: console.services.archived_ms(&id)?,
+            verified_ms: console.backups.verified_ms(&id)?,
+            durability: console.services.durabilities.get(&id),
             id,
         });
     }
 
-    let mut events = console.event_counts_of(&operations.who.org);
+    let mut events = console.events.counts_of(&operations.who.org);
     // Export these counters from 0. Alert rules depend on them, and Prometheus sees no increase in
     // a series that first appears at 1.
     events.entry("problem".into()).or_default();

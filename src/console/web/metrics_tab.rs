@@ -20,13 +20,14 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::api::CommonErrors;
+use pontoon_console_base::Error;
+use pontoon_console_core::Console;
+use pontoon_console_monitoring::metrics_history::{Metric, Metrics, Range};
+
 use super::layout::{self, PageResult};
-use super::problem::{ErrorBody, Path, Problem, Query};
-use super::service::{Tab, tab_error, tab_page};
+use super::problem::{CommonErrors, ErrorBody, Path, Problem, Query};
+use super::tabs::{Tab, tab_error, tab_page};
 use super::user::{SessionUser, TokenUser};
-use crate::metrics_history::{Metric, Metrics, Range};
-use crate::{Console, Error};
 
 struct Chart {
     id: &'static str,
@@ -120,7 +121,7 @@ const CHARTS: [Chart; 12] = [
 ];
 
 /// Returns the routes for the Metrics tab and its static files.
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     let style = || layout::file("text/css", include_str!("metrics.css"));
     let script = || layout::file("text/javascript", include_str!("metrics.js"));
     Router::new()
@@ -130,7 +131,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
 }
 
 /// The API route of this module.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new().routes(routes!(metric_history))
 }
 
@@ -271,8 +272,8 @@ fn primary_changes(metrics: &Metrics) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::testing::hour;
     use super::*;
+    use crate::metrics_tab::testing::hour;
 
     #[test]
     fn the_tab_shows_every_metric_and_keeps_text_as_text() {

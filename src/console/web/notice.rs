@@ -20,7 +20,7 @@ const MESSAGE_LEN_MAX: usize = 1500;
 const LIFETIME: time::Duration = time::Duration::minutes(1);
 
 /// Redirects to the page `to`, which shows `message`.
-pub(super) fn redirect_with_notice(to: &str, message: &str) -> Response {
+pub(crate) fn redirect_with_notice(to: &str, message: &str) -> Response {
     let kept = &message.as_bytes()[..message.len().min(MESSAGE_LEN_MAX)];
     let mut cookie = new_cookie(COOKIE, hex::encode(kept));
     cookie.set_max_age(LIFETIME);
@@ -28,13 +28,13 @@ pub(super) fn redirect_with_notice(to: &str, message: &str) -> Response {
 }
 
 /// Returns the message in the request's notice cookie, if there is one.
-pub(super) fn pending(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn pending(headers: &HeaderMap) -> Option<String> {
     let message = hex::decode(cookie(headers, COOKIE)?).ok()?;
     (!message.is_empty()).then(|| String::from_utf8_lossy(&message).into_owned())
 }
 
 /// Middleware that removes the cookie once a page has shown its message.
-pub(super) async fn remove_shown(request: Request, next: Next) -> Response {
+pub(crate) async fn remove_shown(request: Request, next: Next) -> Response {
     let is_pending = cookie(request.headers(), COOKIE).is_some();
     let response = next.run(request).await;
     let kind = response.headers().get(header::CONTENT_TYPE);

@@ -1,4 +1,4 @@
-//! The web console's router, and its first page: the list of services.
+//! The web console's router.
 //!
 //! Pages are rendered on the server and work without JavaScript. With JavaScript, the parts that
 //! change are pushed to the browser whenever they do.
@@ -6,31 +6,22 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::Query;
 use axum::middleware::from_fn;
-use axum::response::IntoResponse;
 use axum::routing::{get, post};
-use maud::{Markup, html};
 
-use pontoon_control::model::{Overview, Role};
+use pontoon_console_core::Console;
 
-use super::layout::{Fields, PageResult, badge, error_response, field, file, link, page, table};
-use super::service::Tab;
-use super::user::SessionUser;
+use super::layout::file;
 use super::{
     acl_users, alerts, backups, browser, create, deleted, events, imports, live, members,
-    metrics_tab, notice, plans, service, settings, sign_in, sso,
+    metrics_tab, notice, service, service_list, settings, sign_in, sso,
 };
-use crate::{Console, Error};
-
-/// Maximum number of services per page of the list.
-const PAGE_LEN: usize = 50;
 
 /// Builds the router for all pages and static files of the web console.
-pub(super) fn router() -> Router<Arc<Console>> {
+pub(crate) fn router() -> Router<Arc<Console>> {
     let asset = |kind: &'static str, text: &'static str| get(move || file(kind, text));
     Router::new()
-        .route("/", get(list))
+        .route("/", get(service_list::list))
         .route("/sign-in", get(sign_in::show).post(sign_in::submit))
         .route("/sign-in/sso", get(sso::start))
         .route("/sign-in/sso/callback", get(sso::callback))
@@ -65,150 +56,4 @@ pub(super) fn router() -> Router<Arc<Console>> {
         .merge(backups::routes())
         .merge(deleted::routes())
         .layer(from_fn(notice::remove_shown))
-}
-
-async fn list(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
-    let parts = live_parts(&caller, &query).map_err(|e| error_response(Some(&caller), &e))?;
-    let search = field(&query, "q");
-    let number = field(&query, "page");
-
-    let body = html! {
-        div.head {
-            h1 { "Services" }
-            div.actions {
-                form.actions role="search" method="get" action="/" {
-                    input type="search" name="q" value=(search) placeholder="Name, ID or status"
-                        aria-label="Search services";
-                    button.plain { "Search" }
-                }
-                @if caller.operations.may(Role::Operator).is_ok() {
-                    a.button href="/new" { "Create a service" }
-                }
-            }
-        }
-        div data-live=(link("/live", &[("q", search), ("page", number)])) {
-            @for part in parts { (live::region(part)) }
-        }
-    };
-    Ok(page("Services", Some(&caller), &body).into_response())
-}
-
-/// Renders the parts of the services page that receive live updates.
-pub(super) fn live_parts(caller: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
-    let services = services(caller.console(), caller.operations.overviews()?, query);
-    Ok([("now", services), ("deleted", deleted::section(caller))])
-}
-
-/// Renders one page of the services that match the search, sorted by name.
-fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup {
-    if all.is_empty() {
-        return html! {
-            div.card.empty {
-                h2 { "No services yet" }
-                p.hint { "A service is a Redis 7.2-compatible database on one to three nodes." }
-            }
-        };
-    }
-
-    let search = field(query, "q").trim();
-    let wanted = search.to_lowercase();
-    all.retain(|overview| {
-        let service = &overview.service;
-        let status = overview.health.name();
-        service.name.to_lowercase().contains(&wanted) || service.id == wanted || status == wanted
-    });
-    all.sort_by_cached_key(|overview| overview.service.name.to_lowercase());
-
-    let last = all.len().div_ceil(PAGE_LEN).max(1);
-    let number = field(query, "page")
-        .parse::<usize>()
-        .unwrap_or(1)
-        .clamp(1, last);
-    let start = (number - 1) * PAGE_LEN;
-    let shown = &all[start..all.len().min(start + PAGE_LEN)];
-    let to = |number: usize| link("/", &[("q", search), ("page", &number.to_string())]);
-
-    let rows = html! {
-        thead {
-            tr {
-                th { "Name" } th { "Status" } th { "Plan" } th.wide { "Location" }
-                th.wide.number { "Memory used" }
-            }
-        }
-        tbody { @for overview in shown { (row(console, overview)) } }
-    };
-
-    html! {
-        div.card {
-            @if shown.is_empty() {
-                p.empty { "No service matches “" (search) "”. " a href="/" { "Show all" } }
-            } @else {
-                (table("Services", &rows))
-            }
-            @if last > 1 {
-                nav.pager aria-label="Pages" {
-                    span.hint { (start + 1) " to " (start + shown.len()) " of " (all.len()) }
-                    @if number > 1 { a.button.plain.small href=(to(number - 1)) { "Previous" } }
-                    @if number < last { a.button.plain.small href=(to(number + 1)) { "Next" } }
-                }
-            }
-        }
-    }
-}
-
-fn row(console: &Console, overview: &Overview) -> Markup {
-    let service = &overview.service;
-    let primary = overview.nodes.iter().find(|node| node.role == "primary");
-
-    html! {
-        tr id=(service.id) {
-            td.name {
-                a href=(Tab::Overview.path(&service.id)) { (service.name) }
-                p.hint.wide { (service.id) }
-            }
-            td { (badge(overview.health)) }
-            td { (plans::name(console, service)) }
-            td.wide { (plans::location(console, overview)) }
-            td.wide.number {
-                @if let Some(primary) = primary { (plans::memory_used(service, primary)) }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::console_with_one;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn the_list_is_searched_and_paged() {
-        let dir = tempfile::tempdir().unwrap();
-        let console = console_with_one(dir.path());
-        let one = console.overview("s-1").unwrap();
-        let named = |n: usize| {
-            let mut overview = one.clone();
-            overview.service.name = format!("<Cache {n:03}>");
-            overview
-        };
-        let shown = |name: &str, value: &str| {
-            let query = Fields::from([(name.to_string(), value.to_string())]);
-            services(&console, (0..120).map(named).collect(), &query).into_string()
-        };
-
-        let first = shown("page", "junk");
-        assert_eq!(first.matches("&lt;Cache").count(), PAGE_LEN);
-        assert!(
-            first.contains("1 to 50 of 120") && first.contains("/?page=2"),
-            "{first}"
-        );
-
-        let last = shown("page", "99");
-        assert!(
-            last.contains("101 to 120 of 120") && !last.contains("Next"),
-            "{last}"
-        );
-        assert_eq!(shown("q", " cACHE 11").matches("&lt;Cache").count(), 10);
-        assert!(shown("q", "<b>").contains("No service matches “&lt;b&gt;”"));
-    }
 }

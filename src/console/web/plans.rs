@@ -7,32 +7,32 @@
 use maud::{Markup, html};
 
 use pontoon_config as config;
+use pontoon_console_base::catalog::{Cloud, Plan, Region, Runtime};
+use pontoon_console_core::Console;
 use pontoon_control::model::{Node, Overview, Service};
 
 use super::forms::FormState;
 use super::layout::{bytes, capitalized, count};
-use crate::Console;
-use crate::catalog::{Cloud, Plan, Region, Runtime};
 
 const THIS_MACHINE: &str = "This machine";
 
 /// The display name of a service's plan.
-pub(super) fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
+pub(crate) fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
     let plan = console.catalog().plan(&service.plan);
     plan.map_or(service.plan.as_str(), |plan| plan.name.as_str())
 }
 
-pub(super) fn mib(mebibytes: u64) -> String {
+pub(crate) fn mib(mebibytes: u64) -> String {
     bytes(mebibytes.saturating_mul(1 << 20))
 }
 
 /// Formats the primary's memory use and the plan's `maxmemory`, such as `12 MiB of 768 MiB`.
-pub(super) fn memory_used(service: &Service, primary: &Node) -> String {
+pub(crate) fn memory_used(service: &Service, primary: &Node) -> String {
     let limit = config::maxmemory(service.memory_mib.into(), config::MAXMEMORY_PERCENT);
     format!("{} of {}", bytes(primary.used_memory), bytes(limit))
 }
 
-pub(super) fn failover(plan: &Plan) -> &'static str {
+pub(crate) fn failover(plan: &Plan) -> &'static str {
     if plan.has_failover() {
         "Automatic"
     } else {
@@ -41,9 +41,9 @@ pub(super) fn failover(plan: &Plan) -> &'static str {
 }
 
 /// Describes where a service runs.
-pub(super) fn location(console: &Console, overview: &Overview) -> String {
+pub(crate) fn location(console: &Console, overview: &Overview) -> String {
     let service = &overview.service;
-    if console.runtime_of(overview) == Runtime::Local {
+    if console.services.runtime_of(overview) == Runtime::Local {
         return THIS_MACHINE.into();
     }
     match console.catalog().region(&service.cloud, &service.region) {
@@ -54,9 +54,9 @@ pub(super) fn location(console: &Console, overview: &Overview) -> String {
 }
 
 /// Like [`location`], but adds the cloud and region that a local service is labeled with.
-pub(super) fn location_with_label(console: &Console, overview: &Overview) -> String {
+pub(crate) fn location_with_label(console: &Console, overview: &Overview) -> String {
     let service = &overview.service;
-    if console.runtime_of(overview) == Runtime::Local && !service.region.is_empty() {
+    if console.services.runtime_of(overview) == Runtime::Local && !service.region.is_empty() {
         return labeled(&format!("{}/{}", service.cloud, service.region));
     }
     location(console, overview)
@@ -67,7 +67,7 @@ fn labeled(place: &str) -> String {
 }
 
 /// A region in which a service can be created.
-pub(super) struct Place<'a> {
+pub(crate) struct Place<'a> {
     cloud: &'a Cloud,
     region: &'a Region,
     pub runtime: Runtime,
@@ -75,24 +75,24 @@ pub(super) struct Place<'a> {
 
 impl<'a> Place<'a> {
     /// All regions, in the catalog's order.
-    pub(super) fn all(console: &'a Console) -> Vec<Place<'a>> {
+    pub(crate) fn all(console: &'a Console) -> Vec<Place<'a>> {
         let mut all = Vec::new();
         for cloud in &console.catalog().clouds {
             all.extend(cloud.regions.iter().map(|region| Place {
                 cloud,
                 region,
-                runtime: console.runtime(&cloud.id, &region.id),
+                runtime: console.services.runtime(&cloud.id, &region.id),
             }));
         }
         all
     }
 
     /// The value of the create form's field `place`.
-    pub(super) fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         format!("{}/{}", self.cloud.id, self.region.id)
     }
 
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         match self.runtime {
             Runtime::Local => labeled(&self.id()),
             _ => format!("{}, {}", self.cloud.name, self.region.name),
@@ -102,7 +102,7 @@ impl<'a> Place<'a> {
 
 /// The form control for choosing a plan. It shows the tiers side by side with the sizes of each,
 /// and submits the field `plan`.
-pub(super) struct Picker<'a> {
+pub(crate) struct Picker<'a> {
     console: &'a Console,
     /// The regions for which each plan's price or unavailability is rendered. The page's script
     /// shows only those of the selected region.
@@ -113,7 +113,7 @@ pub(super) struct Picker<'a> {
 }
 
 impl<'a> Picker<'a> {
-    pub(super) fn for_new(console: &'a Console, chosen_place: &str) -> Picker<'a> {
+    pub(crate) fn for_new(console: &'a Console, chosen_place: &str) -> Picker<'a> {
         Picker {
             console,
             places: Place::all(console),
@@ -122,13 +122,13 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub(super) fn for_service(console: &'a Console, overview: &'a Overview) -> Picker<'a> {
+    pub(crate) fn for_service(console: &'a Console, overview: &'a Overview) -> Picker<'a> {
         let service = &overview.service;
         let found = console.catalog().region(&service.cloud, &service.region);
         let place = found.map(|(cloud, region)| Place {
             cloud,
             region,
-            runtime: console.runtime_of(overview),
+            runtime: console.services.runtime_of(overview),
         });
         Picker {
             console,
@@ -138,7 +138,7 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub(super) fn render(&self, form: &FormState) -> Markup {
+    pub(crate) fn render(&self, form: &FormState) -> Markup {
         let catalog = self.console.catalog();
         let tiers = catalog.tiers();
         let wanted = [form.value("plan", ""), self.current.unwrap_or_default()];
@@ -196,7 +196,7 @@ impl<'a> Picker<'a> {
             // with the same runtime.
             @for places in self.places.chunk_by(|a, b| a.runtime == b.runtime) {
                 @let is_local = places[0].runtime == Runtime::Local;
-                @let refusal = self.console.check_size(plan, places[0].runtime).err();
+                @let refusal = self.console.services.check_size(plan, places[0].runtime).err();
                 @for place in places {
                     @let id = place.id();
                     @let is_hidden = id != self.chosen_place;
@@ -241,8 +241,9 @@ fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_core::testing::console;
+
     use super::*;
-    use crate::testing::console;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn prices_and_clouds_are_shown_only_where_they_are_real() {

@@ -9,24 +9,59 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use utoipa::ToSchema;
+use utoipa::{IntoResponses, ToSchema};
 
-use crate::Error;
-use crate::limits;
+use pontoon_console_base::{Error, limits};
 
 /// An error response.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Wrong)]
-pub(super) struct ErrorBody {
+pub(crate) struct ErrorBody {
     /// A stable, machine-readable error code, such as `invalid` or `no-service`.
     pub code: String,
     /// A human-readable description of the error and how to fix it.
     pub message: String,
 }
 
+/// The error responses of every route.
+#[derive(IntoResponses)]
+#[expect(dead_code, reason = "only the OpenAPI document uses it")]
+pub(crate) enum CommonErrors {
+    /// The request is malformed.
+    #[response(status = 400)]
+    Malformed(ErrorBody),
+    /// The API token is missing or invalid.
+    #[response(status = 401)]
+    Unauthorized(ErrorBody),
+    /// The token's role does not permit this operation.
+    #[response(status = 403)]
+    Forbidden(ErrorBody),
+    /// The resource does not exist.
+    #[response(status = 404)]
+    Missing(ErrorBody),
+    /// The operation is not possible in the current state.
+    #[response(status = 409)]
+    Conflict(ErrorBody),
+}
+
+/// The additional error responses of routes that take a body.
+#[derive(IntoResponses)]
+#[expect(dead_code, reason = "only the OpenAPI document uses it")]
+pub(crate) enum BodyErrors {
+    /// The request body is too large.
+    #[response(status = 413)]
+    TooLong(ErrorBody),
+    /// The content type is not `application/json`.
+    #[response(status = 415)]
+    NoJson(ErrorBody),
+    /// The request contains an invalid value.
+    #[response(status = 422)]
+    Invalid(ErrorBody),
+}
+
 /// An API error with its HTTP status.
 #[derive(Debug)]
-pub(super) struct Problem(StatusCode, ErrorBody);
+pub(crate) struct Problem(StatusCode, ErrorBody);
 
 impl Problem {
     fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Problem {
@@ -36,7 +71,7 @@ impl Problem {
     }
 
     /// The error for a request body that exceeds the size limit.
-    pub(super) fn too_long() -> Problem {
+    pub(crate) fn too_long() -> Problem {
         let message = format!(
             "the request body exceeds the limit of {} bytes",
             limits::CONSOLE_BODY_LEN
@@ -45,13 +80,13 @@ impl Problem {
     }
 
     /// The error for a client that has reached its connection limit behind a proxy.
-    pub(super) fn too_many_connections() -> Problem {
+    pub(crate) fn too_many_connections() -> Problem {
         let message = "too many open connections from your address; close some and try again";
         Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many", message)
     }
 
     /// The error for a missing API token, or for an invalid one if a token was `sent`.
-    pub(super) fn unauthorized(sent: bool) -> Problem {
+    pub(crate) fn unauthorized(sent: bool) -> Problem {
         let message = if sent {
             "invalid API token: it has expired, was revoked, or belongs to another console; \
              ask an administrator for a new one"
@@ -62,7 +97,7 @@ impl Problem {
     }
 
     /// The error for a path that matches no route.
-    pub(super) fn no_path(uri: &Uri) -> Problem {
+    pub(crate) fn no_path(uri: &Uri) -> Problem {
         let message = format!(
             "unknown path {}; /openapi.json lists the available routes",
             uri.path()
@@ -71,13 +106,13 @@ impl Problem {
     }
 
     /// The error for an HTTP method that the route does not support.
-    pub(super) fn no_method() -> Problem {
+    pub(crate) fn no_method() -> Problem {
         let message = "method not allowed; the Allow header lists the methods of this path";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "no-method", message)
     }
 
     /// Whether a path belongs to the API, whose errors are JSON rather than pages.
-    pub(super) fn is_api_path(uri: &Uri) -> bool {
+    pub(crate) fn is_api_path(uri: &Uri) -> bool {
         uri.path().starts_with("/api/") || ["/openapi.json", "/metrics"].contains(&uri.path())
     }
 }
@@ -99,7 +134,7 @@ impl From<Error> for Problem {
 }
 
 /// The HTTP status and machine-readable code of an error.
-pub(super) fn status_and_code(error: &Error) -> (StatusCode, &'static str) {
+pub(crate) fn status_and_code(error: &Error) -> (StatusCode, &'static str) {
     match error {
         Error::NoService(_) => (StatusCode::NOT_FOUND, "no-service"),
         Error::Missing(_) => (StatusCode::NOT_FOUND, "not-there"),
@@ -135,7 +170,7 @@ impl IntoResponse for Problem {
 }
 
 /// Extracts a body that must be a JSON object.
-pub(super) struct Body<T>(pub T);
+pub(crate) struct Body<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = Problem;
@@ -153,9 +188,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 /// Extracts path parameters, and rejects invalid ones with a [`Problem`].
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
-pub(super) struct Path<T>(pub T);
+pub(crate) struct Path<T>(pub T);
 
 /// Extracts query parameters, and rejects invalid ones with a [`Problem`].
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
-pub(super) struct Query<T>(pub T);
+pub(crate) struct Query<T>(pub T);

@@ -3,7 +3,7 @@
 //!
 //! Invariant: handlers see the client's address in [`Peer`], and read no forwarding header.
 
-pub(super) mod long_requests;
+pub(crate) mod long_requests;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use maud::html;
 
+use pontoon_console_core::Console;
+use pontoon_console_core::proxy::looks_proxied;
+
 use super::conn_limit::ConnectionPermit;
 use super::layout;
 use super::problem::Problem;
 use super::user::Peer;
-use crate::Console;
-use crate::proxy::looks_proxied;
 
 /// Maximum size of a redirect's own headers behind a proxy, in bytes. nginx has 4 KiB for all
 /// headers, and the security headers need the rest.
@@ -28,13 +29,13 @@ const REDIRECT_HEADERS_LEN_MAX: usize = 3400;
 
 /// The connection on which a request arrived.
 #[derive(Clone)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub peer: IpAddr,
     pub permit: Arc<ConnectionPermit>,
 }
 
 /// Adds the client's address to a request, and counts the connection toward that client's limit.
-pub(super) async fn identify_client(
+pub(crate) async fn identify_client(
     State(console): State<Arc<Console>>,
     mut request: Request,
     next: Next,
@@ -60,7 +61,7 @@ pub(super) async fn identify_client(
 }
 
 /// Keeps a proxy from delaying a stream or rejecting a long redirect.
-pub(super) async fn fit_response(request: Request, next: Next) -> Response {
+pub(crate) async fn fit_response(request: Request, next: Next) -> Response {
     let is_proxied = looks_proxied(request.version(), request.headers());
     let mut response = next.run(request).await;
 

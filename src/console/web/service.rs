@@ -1,35 +1,23 @@
-//! The header and tab bar that all pages of a service share, and the routes for its overview, logs,
-//! resizing, power-off and deletion.
+//! The routes for a service's overview, logs, resizing, power-off and deletion.
 
 mod actions;
 mod confirm;
 mod connect;
 mod diagram;
-mod general;
 mod logs;
-mod overview;
+pub(crate) mod overview;
 mod resize;
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use maud::{Markup, html};
 
-use pontoon_control::model::{Health, Overview};
-
-use super::layout::{badge, capitalized, error_response, link, log_failure, page_with_heading};
-use super::plans;
-use super::problem::status_and_code;
-use super::user::SessionUser;
-use crate::{Console, Error};
-pub(super) use general::{release_name, upgrade_result};
-pub(super) use overview::live_parts;
+use pontoon_console_core::Console;
 
 /// Returns the routes for a service's overview and logs, and for the pages that resize, power off
 /// or delete it.
-pub(super) fn routes() -> Router<Arc<Console>> {
+pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/services/{id}", get(overview::show).post(actions::act))
         .route("/services/{id}/ca.pem", get(connect::download_ca))
@@ -42,134 +30,4 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/services/{id}/logs", get(logs::node_logs))
         .route("/services/{id}/slow", get(logs::slow_log))
         .route("/services/{id}/clients", get(logs::clients))
-}
-
-/// A tab of a service's page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tab {
-    Overview,
-    Metrics,
-    Alerts,
-    Backups,
-    Data,
-    Users,
-    Logs,
-    Settings,
-}
-
-impl Tab {
-    const ALL: [Tab; 8] = [
-        Tab::Overview,
-        Tab::Metrics,
-        Tab::Alerts,
-        Tab::Backups,
-        Tab::Data,
-        Tab::Users,
-        Tab::Logs,
-        Tab::Settings,
-    ];
-
-    fn label_and_suffix(self) -> (&'static str, &'static str) {
-        match self {
-            Tab::Overview => ("Overview", ""),
-            Tab::Metrics => ("Metrics", "/metrics"),
-            Tab::Alerts => ("Alerts", "/alerts"),
-            Tab::Backups => ("Backups", "/backups"),
-            Tab::Data => ("Data", "/data"),
-            Tab::Users => ("Users", "/users"),
-            Tab::Logs => ("Logs", "/logs"),
-            Tab::Settings => ("Advanced settings", "/settings"),
-        }
-    }
-
-    fn label(self) -> &'static str {
-        self.label_and_suffix().0
-    }
-
-    /// The path of this tab for the service `id`.
-    pub(super) fn path(self, id: &str) -> String {
-        // Percent-encode the ID: it can come from a request, and the path is used in HTTP headers.
-        let id: String = url::form_urlencoded::byte_serialize(id.as_bytes()).collect();
-        format!("/services/{id}{}", self.label_and_suffix().1)
-    }
-}
-
-/// Renders a page with the service's header and tab bar above `body`.
-pub(super) fn tab_page(
-    caller: &SessionUser,
-    id: &str,
-    tab: Tab,
-    body: &Markup,
-) -> Result<Response, Error> {
-    Ok(framed(
-        caller,
-        &caller.operations.overview(id)?,
-        tab,
-        body,
-        "",
-    ))
-}
-
-/// Renders a service's tab with `error` in place of its content.
-pub(super) fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error) -> Response {
-    let body = html! { div.card { (unavailable(error)) } };
-    match tab_page(caller, id, tab, &body) {
-        Ok(page) => (status_and_code(error).0, page).into_response(),
-        Err(error) => error_response(Some(caller), &error),
-    }
-}
-
-/// Renders an error in place of a card's content.
-pub(super) fn unavailable(error: &Error) -> Markup {
-    log_failure(error);
-    html! { p.empty role="alert" { (capitalized(&error.to_string())) } }
-}
-
-/// Renders `body` below the service's header and tab bar. `parts` selects what receives live
-/// updates besides the header; see [`super::live`].
-pub(super) fn framed(
-    caller: &SessionUser,
-    overview: &Overview,
-    tab: Tab,
-    body: &Markup,
-    parts: &str,
-) -> Response {
-    let id = &overview.service.id;
-    let name = &overview.service.name;
-    let live = link(&format!("/services/{id}/live"), &[("parts", parts)]);
-
-    let heading = html! {
-        a.back href="/" { "← Services" }
-        div #now data-part data-live=(live) { (header(caller, overview)) }
-        nav.tabs aria-label="Service" {
-            @for other in Tab::ALL {
-                a href=(other.path(id)) aria-current=[(other == tab).then_some("page")] {
-                    (other.label())
-                }
-            }
-        }
-    };
-    let title = format!("{name}: {}", tab.label());
-    page_with_heading(&title, Some(caller), &heading, body).into_response()
-}
-
-/// Renders the service's header: its name, its status and any operations in progress.
-pub(super) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
-    let console = caller.console();
-    let service = &overview.service;
-    let is_troubled = matches!(overview.health, Health::Down | Health::Degraded);
-
-    html! {
-        h1 { (service.name) " " (badge(overview.health)) }
-        p.hint {
-            (plans::name(console, service)) " · " (plans::location(console, overview)) " · "
-            (service.id)
-        }
-        @if !overview.doing.is_empty() {
-            p.notice.warning[is_troubled] role="status" { (overview.doing) }
-        }
-        @for fork in &overview.forks {
-            p.notice role="status" { "Creating fork " (fork.name) ": " (fork.said) }
-        }
-    }
 }

@@ -15,27 +15,28 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_base::Error;
+use pontoon_console_core::Console;
+use pontoon_console_core::operations::settings::save::{Edit, Outcome, combined_error};
+use pontoon_console_service_admin::settings::Set;
+use pontoon_console_service_admin::settings::definitions::Setting;
+use pontoon_console_service_admin::settings::labels::{RELEASE, group_and_label};
 use pontoon_control::model::Role;
 
-use crate::operations::save::{Edit, Outcome, combined_error};
-use crate::service_admin::labels::{RELEASE, group_and_label};
-use crate::service_admin::{Set, Setting};
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::forms::{FieldError, FormState};
-use crate::web::layout::{
-    Fields, PageResult, error_response, error_response_from, field, redirect_with_notice,
-};
-use crate::web::problem::{Body, ErrorBody, Path, Problem};
-use crate::web::service::{Tab, upgrade_result};
-use crate::web::user::{Peer, SessionUser, TokenUser};
-use crate::{Console, Error};
+use super::forms::{FieldError, FormState};
+use super::layout::{Fields, PageResult, error_response, error_response_from, field};
+use super::notice::redirect_with_notice;
+use super::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem};
+use super::release::upgrade_result;
+use super::tabs::Tab;
+use super::user::{Peer, SessionUser, TokenUser};
 use draft::{CONFIRM, Draft};
 
 /// The longest value, in bytes, that the notice of a save repeats. The notice must fit in a cookie.
 const NOTICE_VALUE_LEN_MAX: usize = 80;
 
 /// The API routes of this module.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new().routes(routes!(settings, set))
 }
 
@@ -110,13 +111,13 @@ async fn set(
     Ok(Json(labeled(operations.settings(&id).await?)))
 }
 
-pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> PageResult {
+pub(crate) async fn show(caller: SessionUser, Path(id): Path<String>) -> PageResult {
     let page = settings_tab(&caller, &id, &FormState::default()).await;
     page.map_err(|e| error_response(Some(&caller), &e))
 }
 
 /// Renders the Advanced settings tab. `state` may hold a refused action on the service.
-pub(super) async fn settings_tab(
+pub(crate) async fn settings_tab(
     caller: &SessionUser,
     id: &str,
     state: &FormState,
@@ -125,7 +126,7 @@ pub(super) async fn settings_tab(
 }
 
 /// Saves the form, or one setting given as `name` and `value`, as earlier releases' pages post it.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     caller: SessionUser,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Path(id): Path<String>,

@@ -9,20 +9,23 @@ use axum_extra::extract::CookieJar;
 use maud::html;
 use serde::Deserialize;
 
+use pontoon_console_base::Error;
+use pontoon_console_base::names::MAIN;
+use pontoon_console_core::Console;
+use pontoon_console_core::auth::{self, Refused};
+use pontoon_console_core::proxy::ClientAddress;
+use pontoon_console_core::sso::SingleSignOn;
+use pontoon_console_db::{NewEvent, SIGN_IN};
+
 use super::deep_link::take_target;
 use super::layout::{Fields, PageResult, error_response, field, page};
 use super::user::{
     COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, expired_cookie, form_token, new_cookie,
     verify_csrf,
 };
-use crate::auth::{self, Refused};
-use crate::db::{NewEvent, SIGN_IN};
-use crate::proxy::ClientAddress;
-use crate::sso::SingleSignOn;
-use crate::{Console, Error};
 
 /// Shows the sign-in form, or redirects a user who is already signed in.
-pub(super) async fn show(
+pub(crate) async fn show(
     State(console): State<Arc<Console>>,
     caller: Option<SessionUser>,
     headers: HeaderMap,
@@ -44,7 +47,7 @@ fn form_response(
     problem: Option<&str>,
 ) -> Response {
     let token = form_token(headers);
-    let page = form(console.sso.get(), &token, name, problem);
+    let page = form(console.sso(), &token, name, problem);
     let cookies = CookieJar::new().add(new_cookie(FORM_COOKIE, token));
     (status, cookies, page).into_response()
 }
@@ -91,14 +94,14 @@ fn form(
 
 /// The fields of the sign-in form.
 #[derive(Deserialize)]
-pub(super) struct SignIn {
+pub(crate) struct SignIn {
     csrf: String,
     name: String,
     password: String,
 }
 
 /// Checks the credentials and starts a session.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(console): State<Arc<Console>>,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Extension(client): Extension<ClientAddress>,
@@ -108,11 +111,14 @@ pub(super) async fn submit(
     verify_csrf(cookie(&headers, FORM_COOKIE).unwrap_or(""), &sent.csrf)?;
 
     let fail = |error: anyhow::Error| error_response(None, &Error::Failed(error));
-    let checked = auth::check_client(&console, client, &sent.name, &sent.password).await;
+    let checked = console
+        .auth
+        .check_client(client, &sent.name, &sent.password)
+        .await;
     match checked.map_err(fail)? {
         Ok(principal) => {
             let session = auth::begin(&console.store, &principal).map_err(fail)?;
-            console.note_event(NewEvent {
+            console.events.note_event(NewEvent {
                 service: None,
                 org: &principal.org,
                 by: &principal.name,
@@ -147,11 +153,9 @@ pub(super) async fn submit(
                     Some(principal) => format!("failed sign-in as {} from {from}", principal.name),
                     None => format!("failed sign-in from {from}"),
                 };
-                console.note_event(NewEvent {
+                console.events.note_event(NewEvent {
                     service: None,
-                    org: member
-                        .as_ref()
-                        .map_or(auth::MAIN, |principal| &principal.org),
+                    org: member.as_ref().map_or(MAIN, |principal| &principal.org),
                     by: "",
                     kind: SIGN_IN,
                     text: &text,
@@ -170,7 +174,7 @@ pub(super) async fn submit(
 }
 
 /// Signs the user out.
-pub(super) async fn sign_out(
+pub(crate) async fn sign_out(
     caller: SessionUser,
     State(console): State<Arc<Console>>,
     Form(fields): Form<Fields>,
@@ -179,7 +183,7 @@ pub(super) async fn sign_out(
     let ended = console.store.end_session(&caller.session);
     ended.map_err(|e| error_response(Some(&caller), &Error::Failed(e)))?;
     // Wake the live update streams, so that those of this session close.
-    console.changed.send_modify(|n| *n += 1);
+    console.services.changes.notify();
     let cookies = CookieJar::new().add(expired_cookie(COOKIE));
     Ok((cookies, Redirect::to("/sign-in")).into_response())
 }

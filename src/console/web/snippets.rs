@@ -103,7 +103,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Returns the name and code of each connection example, in display order. `ca_file` must be safe
 /// to use unquoted in a shell.
-pub(super) fn all(connection: &Connection, ca_file: &str) -> Vec<(&'static str, String)> {
+pub(crate) fn all(connection: &Connection, ca_file: &str) -> Vec<(&'static str, String)> {
     let uri = connection.uri.replace('\'', r"'\''");
     let shell = format!("redis-cli --no-auth-warning --cacert {ca_file} -u '{uri}' PING");
     let programs = [

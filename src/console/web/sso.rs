@@ -17,30 +17,31 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::api::CommonErrors;
+use pontoon_console_core::Console;
+use pontoon_console_core::sso::refusal::Refusal;
+use pontoon_console_core::sso::{Callback, SingleSignOn, SsoProvider};
+
 use super::deep_link::take_target;
 use super::layout::{PageResult, capitalized, error_page, log_failure, page};
-use super::problem::{Problem, status_and_code};
+use super::problem::{CommonErrors, Problem, status_and_code};
 use super::user::{COOKIE, Peer, TokenUser, cookie, new_cookie};
-use crate::Console;
-use crate::sso::{Callback, Refusal, SingleSignOn, SsoProvider};
 
 /// The name of the cookie that binds a sign-in to its browser. It grants no access.
 const BROWSER_COOKIE: &str = "__Host-pontoon-sso";
 
 /// Redirects the browser to the provider.
-pub(super) async fn start(
+pub(crate) async fn start(
     State(console): State<Arc<Console>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     headers: HeaderMap,
 ) -> PageResult {
-    let sso = console.sso.get().ok_or_else(not_configured)?;
+    let sso = console.sso().ok_or_else(not_configured)?;
     // Keep an existing value, so that a sign-in in another tab stays valid.
     let known = cookie(&headers, BROWSER_COOKIE)
         .filter(|value| value.len() == 32 && value.bytes().all(|b| b.is_ascii_alphanumeric()));
     let browser = known.map_or_else(pontoon_common::secret::make, String::from);
 
-    let started = sso.start(&browser).await;
+    let started = sso.flow.start(&browser).await;
     let url = started.map_err(|refusal| refuse(&console, sso, peer.ip, &refusal))?;
 
     // A strict cookie would be missing when the provider sends the browser back.
@@ -50,20 +51,22 @@ pub(super) async fn start(
 }
 
 /// Verifies the provider's response and starts a session.
-pub(super) async fn callback(
+pub(crate) async fn callback(
     State(console): State<Arc<Console>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     headers: HeaderMap,
     uri: Uri,
 ) -> PageResult {
-    let sso = console.sso.get().ok_or_else(not_configured)?;
+    let sso = console.sso().ok_or_else(not_configured)?;
     let browser = cookie(&headers, BROWSER_COOKIE).unwrap_or_default();
     // A malformed query is refused like one without a state.
     let Query(sent) = Query::<Callback>::try_from_uri(&uri).unwrap_or_default();
 
-    let finished = sso.finish(browser, sent).await;
+    let finished = sso.flow.finish(browser, sent).await;
     let user = finished.map_err(|refusal| refuse(&console, sso, peer.ip, &refusal))?;
-    let session = console.sign_in_external(&user.identity, &user.grants, peer.ip);
+    let session = console
+        .auth
+        .sign_in_external(&user.identity, &user.grants, peer.ip);
     let session = session.map_err(|error| {
         log_failure(&error);
         failure_page(status_and_code(&error).0, &error.to_string())
@@ -85,7 +88,7 @@ pub(super) async fn callback(
 
 /// Records a refusal and renders its page.
 fn refuse(console: &Console, sso: &SingleSignOn, from: IpAddr, refusal: &Refusal) -> Response {
-    sso.note_refusal(console, from, refusal);
+    sso.note_refusal(&console.events, from, refusal);
     let status = match refusal {
         Refusal::Provider(_) => StatusCode::BAD_GATEWAY,
         _ => StatusCode::FORBIDDEN,
@@ -111,7 +114,7 @@ fn failure_page(status: StatusCode, message: &str) -> Response {
 }
 
 /// The API route of single sign-on.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new().routes(routes!(single_sign_on))
 }
 

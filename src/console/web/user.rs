@@ -10,31 +10,32 @@ use axum::response::{IntoResponse, Response};
 use axum_extra::extract::cookie::{Cookie, SameSite};
 
 use pontoon_common::secret;
+use pontoon_console_base::names::hashed;
+use pontoon_console_base::now_ms;
+use pontoon_console_core::Console;
+use pontoon_console_core::operations::Operations;
+use pontoon_console_db::accounts::tokens::Credential;
 use pontoon_control::model::Organization;
 
 use super::conn_limit::ConnectionPermit;
 use super::problem::Problem;
 use super::{deep_link, layout, notice};
-use crate::auth::hashed;
-use crate::db::accounts::Credential;
-use crate::operations::Operations;
-use crate::{Console, now_ms};
 
 /// The name of the session cookie. The `__Host-` prefix restricts it to this host and to TLS.
-pub(super) const COOKIE: &str = "__Host-pontoon";
+pub(crate) const COOKIE: &str = "__Host-pontoon";
 /// The name of the cookie that holds the CSRF token of the sign-in form, which has no session yet.
-pub(super) const FORM_COOKIE: &str = "__Host-pontoon-form";
+pub(crate) const FORM_COOKIE: &str = "__Host-pontoon-form";
 
 /// A request's client IP address, and the permit that counts its connection toward the connection
 /// limits.
 #[derive(Debug, Clone)]
-pub(super) struct Peer {
+pub(crate) struct Peer {
     pub ip: IpAddr,
     _permit: Arc<ConnectionPermit>,
 }
 
 impl Peer {
-    pub(super) fn new(ip: IpAddr, permit: Arc<ConnectionPermit>) -> Peer {
+    pub(crate) fn new(ip: IpAddr, permit: Arc<ConnectionPermit>) -> Peer {
         Peer {
             ip,
             _permit: permit,
@@ -46,7 +47,7 @@ impl Peer {
 ///
 /// This does not use `CookieJar::from_headers`, which percent-decodes names. It would accept
 /// `%5F_Host-pontoon`, a name that a browser lets a sibling domain set, as the session cookie.
-pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers
         .get_all(header::COOKIE)
         .iter()
@@ -58,7 +59,7 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
 }
 
 /// Builds a cookie that the browser returns only over TLS, and only from this host's own pages.
-pub(super) fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
+pub(crate) fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
     Cookie::build((name, value))
         .path("/")
         .secure(true)
@@ -69,14 +70,14 @@ pub(super) fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
 
 /// Builds a cookie that makes the browser delete the cookie `name`. A `__Host-` cookie can be
 /// deleted only with the `Secure` and `Path` attributes that it was set with.
-pub(super) fn expired_cookie(name: &'static str) -> Cookie<'static> {
+pub(crate) fn expired_cookie(name: &'static str) -> Cookie<'static> {
     let mut cookie = new_cookie(name, String::new());
     cookie.set_max_age(time::Duration::ZERO);
     cookie
 }
 
 /// The CSRF token for the sign-in form: the one in the cookie if it is well-formed, or a new one.
-pub(super) fn form_token(headers: &HeaderMap) -> String {
+pub(crate) fn form_token(headers: &HeaderMap) -> String {
     match cookie(headers, FORM_COOKIE) {
         Some(known) if known.len() == 32 && known.bytes().all(|b| b.is_ascii_alphanumeric()) => {
             known.to_string()
@@ -86,7 +87,7 @@ pub(super) fn form_token(headers: &HeaderMap) -> String {
 }
 
 /// A member who is signed in through a browser.
-pub(super) struct SessionUser {
+pub(crate) struct SessionUser {
     /// The hash of the session cookie.
     pub session: String,
     /// The CSRF token that each form must carry.
@@ -105,25 +106,25 @@ pub(super) struct SessionUser {
 impl SessionUser {
     /// Returns the console itself, for reading data that needs no authorization, such as the
     /// catalog.
-    pub(super) fn console(&self) -> &Arc<Console> {
+    pub(crate) fn console(&self) -> &Arc<Console> {
         &self.console
     }
 
     /// The name of the session's current organization.
-    pub(super) fn organization_name(&self) -> &str {
+    pub(crate) fn organization_name(&self) -> &str {
         let id = self.operations.who.org.as_str();
         let current = self.organizations.iter().find(|org| org.id == id);
         current.map_or(id, |org| org.name.as_str())
     }
 
     /// Checks a form's CSRF token against the session's.
-    pub(super) fn check_csrf(&self, token: &str) -> Result<(), CsrfError> {
+    pub(crate) fn check_csrf(&self, token: &str) -> Result<(), CsrfError> {
         verify_csrf(&self.csrf, token)
     }
 }
 
 /// Compares a submitted CSRF token with the expected one in constant time.
-pub(super) fn verify_csrf(expected: &str, sent: &str) -> Result<(), CsrfError> {
+pub(crate) fn verify_csrf(expected: &str, sent: &str) -> Result<(), CsrfError> {
     use subtle::ConstantTimeEq;
     let is_equal = !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(sent.as_bytes()));
     if is_equal { Ok(()) } else { Err(CsrfError) }
@@ -185,7 +186,7 @@ impl FromRequestParts<Arc<Console>> for SessionUser {
 }
 
 /// An API client with a valid token, and the operations authorized for it.
-pub(super) struct TokenUser(pub Operations);
+pub(crate) struct TokenUser(pub Operations);
 
 impl FromRequestParts<Arc<Console>> for TokenUser {
     type Rejection = Problem;

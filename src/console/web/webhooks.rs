@@ -6,14 +6,14 @@ use axum::Json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::api::CommonErrors;
-use super::problem::Problem;
+use pontoon_console_core::Console;
+use pontoon_console_state::webhooks::{TestResult, Webhook};
+
+use super::problem::{CommonErrors, Problem};
 use super::user::TokenUser;
-use crate::Console;
-use crate::webhooks::{TestResult, Webhook};
 
 /// The API routes of this module.
-pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(list_webhooks))
         .routes(routes!(test_webhooks))

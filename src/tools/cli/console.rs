@@ -15,15 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use clap::error::ErrorKind;
 
 use pontoon_backup::scratch::{self, MEMORY};
 use pontoon_common::telemetry;
 use pontoon_common::{lock_file, secret};
-use pontoon_console::backups::{Archives, MASTER_KEY};
-use pontoon_console::dns::{self, Dns};
-use pontoon_console::provider::{Local, PortRange, set_port_range};
-use pontoon_console::webhooks::{self, Hooks};
-use pontoon_console::{CATALOG, Console, acme, auth, proxy, web};
+use pontoon_console_backups::{Archives, MASTER_KEY};
+use pontoon_console_base::catalog::CATALOG;
+use pontoon_console_base::provider::{Local, PortRange, set_port_range};
+use pontoon_console_core::integrations::NotIncluded;
+use pontoon_console_core::{Console, ConsoleConfig, Integrations, acme, auth, dns};
+use pontoon_console_state::webhooks::{self, Hooks};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::{self, Pair};
@@ -33,6 +35,7 @@ use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 use super::backup::parse_store;
 use super::certs::parse_name;
 use super::cluster::EndpointArgs;
+use super::failure::InvalidUsage;
 use super::outbound::OutboundArgs;
 
 /// Run the console: a web UI and REST API that create, monitor and repair services
@@ -130,7 +133,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "ADDR:PORT", requires = "zone", env = "PONTOON_DNS")]
     dns: Option<SocketAddr>,
     /// DNS zone: ID.ZONE resolves to a service's primary, and replica.ID.ZONE to its standbys
-    #[arg(long, value_name = "ZONE", requires = "dns", value_parser = dns::zone, env = "PONTOON_ZONE")]
+    #[arg(long, value_name = "ZONE", requires = "dns", env = "PONTOON_ZONE")]
     zone: Option<String>,
     /// Address of the gateways, returned by DNS for services whose nodes clients cannot reach
     /// directly [default: --bind, unless that is a wildcard]
@@ -171,6 +174,25 @@ impl Args {
     fn catalog_file(&self) -> PathBuf {
         let default = || self.dir.join(CATALOG);
         self.catalog.clone().unwrap_or_else(default)
+    }
+
+    /// Validates and normalizes `--zone`. The flag cannot have a value parser, because only a build
+    /// with the DNS server can parse a domain name.
+    fn parse_zone(&mut self, integrations: &Integrations) -> anyhow::Result<()> {
+        let Some(text) = &self.zone else {
+            return Ok(());
+        };
+        let dns = integrations.dns.ok_or(NotIncluded::Dns).context("--dns")?;
+
+        let zone = (dns.parse_zone)(text).map_err(|why| {
+            let message = format!(
+                "invalid value '{text}' for '--zone <ZONE>': {why}\n\nFor more information, try \
+                 '--help'.\n"
+            );
+            InvalidUsage(clap::Error::raw(ErrorKind::ValueValidation, message))
+        })?;
+        self.zone = Some(zone);
+        Ok(())
     }
 
     fn engines_file(&self) -> std::io::Result<Option<PathBuf>> {
@@ -289,17 +311,18 @@ fn default_bind(has_dns: bool) -> IpAddr {
     ip.into()
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result<ExitStatus> {
+    args.parse_zone(integrations)?;
     args.outbound.install()?;
     if args.check {
         // This validates PONTOON_LOG.
         telemetry::start(args.log_format.into(), "warn", None).map_err(|e| anyhow!(e))?;
-        check::all(&args)?;
+        check::all(&args, integrations)?;
         eprintln!("the configuration of the console is valid");
         return Ok(ExitStatus::Yes);
     }
 
-    check::required(&args)?;
+    check::required(&args, integrations)?;
     // Create the directory first, because the log file may be inside it.
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -370,7 +393,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let _ = std::fs::remove_dir_all(dir.join("scratch"));
     let mut archives = Archives::open(archive, key, scratch.clone())?;
     if args.scratch.is_none() {
-        pontoon_console::backups::verify_in(&mut archives, dir.clone());
+        pontoon_console_backups::verify_in(&mut archives, dir.clone());
     }
 
     let result = pontoon_term::runtime(2)?.block_on(async {
@@ -385,15 +408,18 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
             }
         });
 
-        let listener =
-            tokio::net::TcpListener::bind(pontoon_kube::launch::listen_addr(args.listen))
-                .await
-                .with_context(|| {
-                    format!(
-                        "cannot listen on {}; choose another --listen address",
-                        args.listen
-                    )
-                })?;
+        let listen = match integrations.kubernetes {
+            Some(kubernetes) => (kubernetes.listen_addr)(args.listen),
+            None => args.listen,
+        };
+        let listener = tokio::net::TcpListener::bind(listen)
+            .await
+            .with_context(|| {
+                format!(
+                    "cannot listen on {}; choose another --listen address",
+                    args.listen
+                )
+            })?;
         let at = listener.local_addr()?;
         if let Err(error) = address::record(&dir, at) {
             tracing::warn!("cannot record the address; `pontoon service` needs --url: {error:#}");
@@ -417,24 +443,43 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         };
         let mut provider = Local::new(dir.join("services"), bind, endpoint)?;
         set_port_range(&mut provider, args.service_ports.unwrap_or_default());
-        let provider = Arc::new(provider);
-        let engines = engines.as_deref();
-        let dns = dns_options.clone();
-        let console =
-            Console::with_catalog(&dir, &catalog, archives, hooks, dns, engines, provider)?;
+        let config = ConsoleConfig {
+            dir: &dir,
+            catalog: &catalog,
+            engines: engines.as_deref(),
+            archives,
+            hooks,
+            zone: dns_options.as_ref().map(|options| options.zone.clone()),
+            provider: Arc::new(provider),
+        };
+        let console = Console::open(config, integrations)?;
 
         let proxy_options = args.https.proxy_options()?;
         let public_url = proxy_options.public_url().cloned();
-        proxy::configure(&console, proxy_options)?;
-        args.destinations.apply(&console, public_url.as_ref())?;
-        args.sso.apply(&console, public_url.as_ref())?;
+        console.set_proxy(proxy_options)?;
+        args.destinations
+            .apply(&console.events.webhooks, public_url.as_ref())?;
+        if let Some(sso) = args.sso.open(integrations, public_url.as_ref())? {
+            console.enable_sso(sso)?;
+        }
 
-        let dns = match &dns_options {
-            Some(options) => Some(Dns::start(options, &console).await?),
+        let challenges = Arc::<acme::Challenges>::default();
+        let dns = match dns_options {
+            Some(options) => {
+                let start = integrations.dns.ok_or(NotIncluded::Dns)?.start;
+                let status_cache = console.services.status_cache.clone();
+                Some(start(options, status_cache, challenges.clone()).await?)
+            }
             None => None,
         };
         if let Some(options) = acme {
-            tokio::spawn(acme::keep(Arc::downgrade(&console), dir.clone(), options));
+            let keep = integrations.acme.ok_or(NotIncluded::Acme)?.keep;
+            tokio::spawn(keep(
+                console.events.clone(),
+                challenges,
+                dir.clone(),
+                options,
+            ));
         }
         tracing::info!(
             %at,
@@ -445,13 +490,13 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         );
 
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let serving = tokio::spawn(web::serve(
+        let serving = tokio::spawn(pontoon_console_web::serve(
             console,
             listener,
             args.https.server_config(&certificate)?,
-            async {
+            Box::pin(async {
                 drop(stopped.await);
-            },
+            }),
         ));
 
         shutdown_signal().await?;

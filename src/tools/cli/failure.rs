@@ -30,6 +30,18 @@ impl fmt::Display for CodedError {
 
 impl std::error::Error for CodedError {}
 
+/// Invalid usage that a command finds only after its arguments have been parsed.
+#[derive(Debug)]
+pub(super) struct InvalidUsage(pub clap::Error);
+
+impl fmt::Display for InvalidUsage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for InvalidUsage {}
+
 /// Creates an error with a machine-readable code, which `--output json` reports.
 pub(super) fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
     let code = code.into();
@@ -68,6 +80,10 @@ pub(super) fn format(args: impl IntoIterator<Item = OsString>) -> Output {
 /// Prints a command's error on standard error, and returns the exit code. If a parent Pontoon
 /// process requested machine-readable reports, also sends it the error on standard output.
 pub(super) fn report(output: Output, error: &anyhow::Error) -> ExitCode {
+    if let Some(InvalidUsage(usage)) = error.downcast_ref() {
+        return report_usage(output, usage);
+    }
+
     let message = redact::error(&format!("{error:#}"));
     pontoon_supervisor::self_exec::report_failure(error, &message);
     match output {

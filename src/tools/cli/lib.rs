@@ -35,6 +35,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use pontoon_console_core::Integrations;
 use pontoon_term::{ExitStatus, Output, print};
 
 /// A self-hosted, highly available cache that is compatible with Redis 7.2
@@ -101,7 +102,7 @@ pub fn main() -> ExitCode {
         Command::Dev(args) => dev::run(args),
         Command::Admin(args) => admin::run(args),
         Command::Gateway(args) => gateway::run(args),
-        Command::Console(args) => console::run(*args),
+        Command::Console(args) => console::run(*args, &console_integrations()),
         Command::Operator(args) => operator::run(args),
         Command::Pod(args) => pod::run(args),
         Command::Backup(args) => backup::run(args),
@@ -129,6 +130,16 @@ pub fn main() -> ExitCode {
         Ok(ExitStatus::Yes) => ExitCode::SUCCESS,
         Ok(ExitStatus::No) => ExitCode::from(3),
         Err(error) => failure::report(format, &error),
+    }
+}
+
+/// All optional parts of the console.
+fn console_integrations() -> Integrations {
+    Integrations {
+        kubernetes: Some(pontoon_console_kubernetes::INTEGRATION),
+        sso: Some(pontoon_console_sso::INTEGRATION),
+        dns: Some(pontoon_console_dns::INTEGRATION),
+        acme: Some(pontoon_console_acme::INTEGRATION),
     }
 }
 

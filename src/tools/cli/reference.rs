@@ -134,6 +134,6 @@ mod tests {
 
     #[test]
     fn the_api_page_is_current() {
-        api::page(&pontoon_console::web::openapi()).assert_is_checked_in("api.md");
+        api::page(&pontoon_console_web::openapi()).assert_is_checked_in("api.md");
     }
 }

@@ -189,7 +189,7 @@ def test_every_route_has_a_rule(new_console):
             for method in ("GET", "POST", "PUT", "PATCH", "DELETE"):
                 candidate = route(method, argument.strip('"'))
                 # The ACME challenges have a listener of their own.
-                if file.name != "acme.rs" and console.request(*candidate)[0] != 405:
+                if file.parent.name != "acme" and console.request(*candidate)[0] != 405:
                     served.add(candidate)
 
     assert served == {route(rule.method, rule.path) for rule in RULES}

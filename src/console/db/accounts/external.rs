@@ -17,7 +17,7 @@ use pontoon_control::model::Role;
 use super::roles::change_membership;
 use super::tokens::TokenPolicy;
 use super::{ChangeResult, Denied, denied, insert_membership, is_taken, role_in};
-use crate::db::Store;
+use crate::store::Store;
 
 /// Maximum number of single sign-on accounts. The first sign-in of a further user is refused.
 const EXTERNAL_ACCOUNTS_MAX: u32 = 20_000;
@@ -26,7 +26,7 @@ const NAME_LEN_MAX: usize = 64;
 
 /// A user whom an identity provider has authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ExternalIdentity {
+pub struct ExternalIdentity {
     pub issuer: String,
     /// The provider's permanent ID for the user.
     pub subject: String,
@@ -36,7 +36,7 @@ pub(crate) struct ExternalIdentity {
 
 /// An administrator's removal or demotion of a member who uses single sign-on.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct MemberRestriction {
+pub struct MemberRestriction {
     /// The account's name.
     pub name: String,
     /// The highest role that a sign-in can grant; null if the member was removed.
@@ -44,7 +44,7 @@ pub(crate) struct MemberRestriction {
 }
 
 /// The result of applying a provider's grants to an account.
-pub(crate) struct Synchronized {
+pub struct Synchronized {
     /// The account's name.
     pub name: String,
     /// The IDs of the organizations that the account now belongs to.
@@ -58,7 +58,7 @@ pub(crate) struct Synchronized {
 impl Store {
     /// Makes the memberships of `identity` match `grants`, which has an entry for the ID of every
     /// organization. Creates the account if it is new and is granted a role.
-    pub(crate) fn synchronize_account(
+    pub fn synchronize_account(
         &self,
         identity: &ExternalIdentity,
         grants: &BTreeMap<String, Option<Role>>,
@@ -88,7 +88,7 @@ impl Store {
     }
 
     /// An organization's restrictions, sorted by name.
-    pub(crate) fn member_restrictions(&self, org: &str) -> anyhow::Result<Vec<MemberRestriction>> {
+    pub fn member_restrictions(&self, org: &str) -> anyhow::Result<Vec<MemberRestriction>> {
         let db = self.reader.lock();
         let mut query =
             db.prepare("SELECT * FROM member_restrictions WHERE org = ? ORDER BY name")?;
@@ -97,7 +97,7 @@ impl Store {
     }
 
     /// Removes a restriction and returns whether it existed.
-    pub(crate) fn lift_restriction(&self, org: &str, name: &str) -> anyhow::Result<bool> {
+    pub fn lift_restriction(&self, org: &str, name: &str) -> anyhow::Result<bool> {
         let sql = "DELETE FROM member_restrictions WHERE org = ? AND name = ? COLLATE NOCASE";
         Ok(self.writer.lock().execute(sql, [org, name])? > 0)
     }

@@ -17,14 +17,14 @@ use super::tokens::{ACCESS_ENDED, Credential, owner_of};
 use super::{
     ChangeResult, denied, has_session, insert_membership, read_principal, replace_password, role,
 };
-use crate::db::Store;
+use crate::store::Store;
 
 /// Maximum number of pending invitations per organization. Creating another is refused.
 const INVITATIONS_MAX: u32 = 200;
 
 /// A pending invitation, without its code.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Invitation {
+pub struct Invitation {
     /// The name of the invited account.
     pub name: String,
     /// The role that the account gets.
@@ -35,7 +35,7 @@ pub(crate) struct Invitation {
 
 impl Store {
     /// An organization's pending invitations, sorted by name.
-    pub(crate) fn invitations(&self, org: &str, now_ms: i64) -> anyhow::Result<Vec<Invitation>> {
+    pub fn invitations(&self, org: &str, now_ms: i64) -> anyhow::Result<Vec<Invitation>> {
         let db = self.reader.lock();
         let sql = "SELECT * FROM invitations WHERE org = ? AND expires_ms > ? ORDER BY name";
         let mut query = db.prepare(sql)?;
@@ -50,7 +50,7 @@ impl Store {
     }
 
     /// Adds an invitation with the hash of its code. It replaces an earlier one for the same name.
-    pub(crate) fn add_invitation(
+    pub fn add_invitation(
         &self,
         credential: &Credential,
         by: &Principal,
@@ -91,14 +91,14 @@ impl Store {
     }
 
     /// Removes an invitation and returns whether it existed.
-    pub(crate) fn remove_invitation(&self, org: &str, name: &str) -> anyhow::Result<bool> {
+    pub fn remove_invitation(&self, org: &str, name: &str) -> anyhow::Result<bool> {
         let sql = "DELETE FROM invitations WHERE org = ? AND name = ?";
         Ok(self.writer.lock().execute(sql, [org, name])? > 0)
     }
 
     /// Accepts an invitation and returns the new membership. `session`, `code` and the new
     /// `password` are hashes.
-    pub(crate) fn accept_invitation(
+    pub fn accept_invitation(
         &self,
         name: &str,
         session: &str,

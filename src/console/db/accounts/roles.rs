@@ -11,7 +11,7 @@ use pontoon_control::model::Role;
 
 use super::tokens::{TokenOutcome, TokenPolicy, apply_policy};
 use super::{ChangeResult, denied, is_external, role_in};
-use crate::db::Store;
+use crate::store::Store;
 
 impl Store {
     /// Sets a member's role. A demotion ends their sessions, and their tokens remain valid.
@@ -27,7 +27,7 @@ impl Store {
     }
 
     /// Changes a member's role or removes them, at an administrator's request.
-    pub(crate) fn set_access(
+    pub fn set_access(
         &self,
         org: &str,
         name: &str,

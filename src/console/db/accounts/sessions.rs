@@ -8,11 +8,11 @@
 use rusqlite::{OptionalExtension, params};
 
 use pontoon_common::secret;
+use pontoon_console_base::limits;
 use pontoon_control::model::Principal;
 
 use super::{PREFERRED_FIRST, read_principal};
-use crate::db::Store;
-use crate::limits;
+use crate::store::Store;
 
 impl Store {
     /// Records the address from which a member signed in. Only the most recent addresses are kept.
@@ -78,12 +78,7 @@ impl Store {
     }
 
     /// Moves a session to `org`. Returns false if its member does not belong to that organization.
-    pub(crate) fn switch_session(
-        &self,
-        hash: &str,
-        org: &str,
-        now_ms: i64,
-    ) -> anyhow::Result<bool> {
+    pub fn switch_session(&self, hash: &str, org: &str, now_ms: i64) -> anyhow::Result<bool> {
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
         let sql = "UPDATE memberships SET chosen_ms = ?

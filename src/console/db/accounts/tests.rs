@@ -3,6 +3,8 @@
 use pontoon_control::model::Token;
 
 use super::*;
+use crate::accounts::invitations::Invitation;
+use crate::accounts::tokens::Credential;
 
 fn store() -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();

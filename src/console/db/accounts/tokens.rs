@@ -12,11 +12,11 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use pontoon_common::background;
+use pontoon_console_base::limits;
 use pontoon_control::model::{Principal, Token};
 
 use super::{ChangeResult, denied, has_session, read_principal, role, role_in};
-use crate::db::Store;
-use crate::limits;
+use crate::store::Store;
 
 /// The minimum time between two writes of a token's last use, each of which syncs the disk.
 const LAST_USE_INTERVAL_MS: i64 = 60_000;
@@ -27,7 +27,7 @@ pub(super) const ACCESS_ENDED: &str = "your session or API token is no longer va
 
 /// What a caller authenticated with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Credential {
+pub enum Credential {
     /// Nothing: the caller is code in this process.
     Internal,
     /// The browser session with this hash.
@@ -40,7 +40,7 @@ pub(crate) enum Credential {
 
 /// An API token, with its owner and last use.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct DetailedToken {
+pub struct DetailedToken {
     #[serde(flatten)]
     pub token: Token,
     /// The member who created the token, directly or through other tokens; null for the console's
@@ -58,20 +58,20 @@ pub(crate) struct DetailedToken {
 
 impl DetailedToken {
     /// Whether the current member `name` is responsible for the token.
-    pub(crate) fn belongs_to(&self, name: &str) -> bool {
+    pub fn belongs_to(&self, name: &str) -> bool {
         !self.owner_removed && self.owner.as_deref() == Some(name)
     }
 }
 
 /// What to do with the tokens of a member who is removed or demoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TokenPolicy {
+pub enum TokenPolicy {
     Keep,
     Revoke,
 }
 
 impl TokenPolicy {
-    pub(crate) fn revoke_if(revoke: bool) -> TokenPolicy {
+    pub fn revoke_if(revoke: bool) -> TokenPolicy {
         if revoke {
             TokenPolicy::Revoke
         } else {
@@ -82,7 +82,7 @@ impl TokenPolicy {
 
 /// What happened to the API tokens of a member who was removed or demoted.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct TokenOutcome {
+pub struct TokenOutcome {
     /// The member's tokens that were revoked.
     pub revoked_tokens: Vec<Token>,
     /// The member's tokens that were kept, with their roles unchanged.
@@ -91,7 +91,7 @@ pub(crate) struct TokenOutcome {
 
 impl TokenOutcome {
     /// A clause to append to the description of the change; empty if no token was concerned.
-    pub(crate) fn clause(&self) -> String {
+    pub fn clause(&self) -> String {
         let list = |verb: &str, tokens: &[Token]| {
             if tokens.is_empty() {
                 return String::new();
@@ -122,7 +122,7 @@ impl Store {
     }
 
     /// Like [`Store::tokens`], with each token's owner and last use.
-    pub(crate) fn detailed_tokens(&self, org: &str) -> anyhow::Result<Vec<DetailedToken>> {
+    pub fn detailed_tokens(&self, org: &str) -> anyhow::Result<Vec<DetailedToken>> {
         let db = self.reader.lock();
         Ok(list_tokens(&db, org)?)
     }
@@ -133,7 +133,7 @@ impl Store {
     }
 
     /// Like [`Store::add_token`]. The token's owner is the member responsible for `credential`.
-    pub(crate) fn add_token_with(
+    pub fn add_token_with(
         &self,
         credential: &Credential,
         org: &str,
@@ -177,7 +177,7 @@ impl Store {
 
     /// Records which token is in the console's token file. Writes nothing if that is unchanged, so
     /// that a console can start on a full disk.
-    pub(crate) fn mark_token_file(&self, hash: &str) -> anyhow::Result<()> {
+    pub fn mark_token_file(&self, hash: &str) -> anyhow::Result<()> {
         let sql = "UPDATE tokens SET token_file = NOT token_file
                    WHERE token_file <> (hash = ? AND owner IS NULL)";
         self.writer.lock().execute(sql, [hash])?;
@@ -196,7 +196,7 @@ impl Store {
     }
 
     /// Like [`Store::token`], and records the use. A failure to record it is not an error.
-    pub(crate) fn use_token(
+    pub fn use_token(
         &self,
         hash: &str,
         now_ms: i64,

@@ -6,13 +6,15 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use crate::Error;
-use crate::service_admin::users::{Access, List, Permissions};
-use crate::service_admin::{Preset, User, UserDurability};
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, csrf_field, field};
-use crate::web::service::{Tab, tab_page};
-use crate::web::user::SessionUser;
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::users::access::Access;
+use pontoon_console_service_admin::users::permissions::{List, Permissions};
+use pontoon_console_service_admin::users::{Preset, User, UserDurability};
+
+use crate::forms::FormState;
+use crate::layout::{Fields, csrf_field, field};
+use crate::tabs::{Tab, tab_page};
+use crate::user::SessionUser;
 
 /// Reads the lists of a submitted form.
 pub(super) fn submitted(fields: &Fields) -> Access {

@@ -10,21 +10,22 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::durability::DetailedOverview;
-use crate::service_admin::users::{
-    Access, CheckedCommand, CommandVerdict, Permissions, UserUpdate,
-};
-use crate::service_admin::{Preset, User, UserDurability};
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::problem::{Body, ErrorBody, Path, Problem};
-use crate::web::user::TokenUser;
-use crate::{Console, Error};
+use pontoon_console_base::Error;
+use pontoon_console_core::Console;
+use pontoon_console_core::operations::DetailedOverview;
+use pontoon_console_service_admin::users::access::{Access, UserUpdate};
+use pontoon_console_service_admin::users::check::{CheckedCommand, CommandVerdict};
+use pontoon_console_service_admin::users::permissions::Permissions;
+use pontoon_console_service_admin::users::{Preset, User, UserDurability};
+
+use crate::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem};
+use crate::user::TokenUser;
 
 /// How long a rotated password stays valid by default, in seconds.
 pub(super) const DEFAULT_OVERLAP_S: u64 = 86400;
 
 /// The API routes of this module.
-pub(in crate::web) fn api() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(rotate))
         .routes(routes!(users, add_user))

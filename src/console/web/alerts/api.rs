@@ -7,15 +7,15 @@ use axum::http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::Console;
-use crate::alerts::thresholds::{AlertChange, ServiceAlerts};
-use crate::db::DeliveryRecord;
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::problem::{Body, Path, Problem};
-use crate::web::user::TokenUser;
-use crate::webhooks::{CreatedDestination, Destination, NewDestination};
+use pontoon_console_core::Console;
+use pontoon_console_db::DeliveryRecord;
+use pontoon_console_monitoring::alerts::thresholds::{AlertChange, ServiceAlerts};
+use pontoon_console_state::webhooks::{CreatedDestination, Destination, NewDestination};
 
-pub(in crate::web) fn router() -> OpenApiRouter<Arc<Console>> {
+use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
+use crate::user::TokenUser;
+
+pub(crate) fn router() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(list_alerts, change_alerts))
         .routes(routes!(list_destinations, add_destination))

@@ -6,14 +6,15 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
-use crate::Error;
-use crate::db::{DeliveryRecord, DeliveryStatus};
-use crate::web::forms::FormState;
-use crate::web::layout::{
-    Fields, PageResult, csrf_field, error_response_from, field, page, redirect_with_notice, table,
-    time,
+use pontoon_console_base::Error;
+use pontoon_console_db::{DeliveryRecord, DeliveryStatus};
+
+use crate::forms::FormState;
+use crate::layout::{
+    Fields, PageResult, csrf_field, error_response_from, field, page, table, time,
 };
-use crate::web::user::SessionUser;
+use crate::notice::redirect_with_notice;
+use crate::user::SessionUser;
 
 fn path(id: &str) -> String {
     format!("/alerts/destinations/{id}")
@@ -50,7 +51,7 @@ pub(super) fn card(caller: &SessionUser, form: &FormState) -> Result<Markup, Err
             }
             @if destinations.is_empty() { p.empty { "No destinations yet." } }
             @else { (table("Destinations", &rows)) }
-            @if caller.console().allows_destinations() {
+            @if caller.console().events.webhooks.allows_destinations() {
                 form.fields.adding method="post" action="/alerts/destinations" {
                     (csrf_field(caller))
                     (form.input("name", "name", "Name").required())

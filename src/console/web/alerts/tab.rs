@@ -9,21 +9,23 @@ use maud::{Markup, html};
 use strum::VariantArray;
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_monitoring::alerts::rule::{
+    AlertMetric, AlertRule, DEFAULT_DURATION_S, format_duration,
+};
+use pontoon_console_monitoring::alerts::thresholds::{AlertChange, AlertState, AlertStatus};
 use pontoon_control::model::Role;
 
-use crate::Error;
-use crate::alerts::rule::{AlertMetric, AlertRule, DEFAULT_DURATION_S, format_duration};
-use crate::alerts::thresholds::{AlertChange, AlertState, AlertStatus};
-use crate::web::forms::FormState;
-use crate::web::layout::{
-    Fields, PageResult, capitalized, csrf_field, error_response, field, redirect_with_notice,
-    table, time,
+use crate::forms::FormState;
+use crate::layout::{
+    Fields, PageResult, capitalized, csrf_field, error_response, field, table, time,
 };
-use crate::web::service::{Tab, framed};
-use crate::web::user::SessionUser;
+use crate::notice::redirect_with_notice;
+use crate::tabs::{Tab, framed};
+use crate::user::SessionUser;
 
 /// The ID of the element with the table of states, which receives live updates.
-pub(in crate::web) const STATES: &str = "alerts";
+pub(crate) const STATES: &str = "alerts";
 
 pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> PageResult {
     render(&caller, &id, &FormState::default()).map_err(|e| error_response(Some(&caller), &e))
@@ -163,7 +165,7 @@ fn rule_fields(alert: &AlertStatus, form: &FormState) -> Markup {
 }
 
 /// Renders the table of each metric's rule, value and state.
-pub(in crate::web) fn states(alerts: &[AlertStatus]) -> Markup {
+pub(crate) fn states(alerts: &[AlertStatus]) -> Markup {
     let rows = html! {
         thead { tr { th { "Metric" } th { "Now" } th { "Rule" } th { "State" } } }
         tbody {

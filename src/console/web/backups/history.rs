@@ -5,10 +5,11 @@
 
 use maud::{Markup, html};
 
+use pontoon_console_backups::{FullBackup, RecoveryWindow, Verification};
+use pontoon_console_base::now_ms;
+
 use super::point::utc;
-use crate::backups::{FullBackup, RecoveryWindow, Verification};
-use crate::now_ms;
-use crate::web::layout::{self, bytes, plural, time};
+use crate::layout::{self, bytes, plural, time};
 
 /// The maximum number of full backups shown. The API lists all of them.
 const BACKUPS_SHOWN_MAX: usize = 100;

@@ -10,10 +10,13 @@ use std::sync::LazyLock;
 use maud::{Markup, html};
 
 use pontoon_common::input::{self, Zone};
+use pontoon_console_backups::RestoreOption;
+use pontoon_console_base::restore_target::{
+    PointInTime, RestoreChoice, RestoreTarget, point_in_zone,
+};
 
-use crate::backups::{PointInTime, RestoreChoice, RestoreOption, RestoreTarget};
-use crate::web::forms::{AtField, FieldError, FormState};
-use crate::web::layout::{Fields, field, stamp};
+use crate::forms::{AtField, FieldError, FormState};
+use crate::layout::{Fields, field, stamp};
 
 /// The form fields that can specify the restore point. At most one may be filled in.
 const ALTERNATIVES: [&str; 4] = ["state", "at", "time", "index"];
@@ -159,7 +162,7 @@ pub(super) fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
         "index" => PointInTime::Index(input::number(field(fields, name)).at(name)?),
         _ => {
             let zone = Zone::parse(field(fields, "zone")).at("zone")?;
-            PointInTime::in_zone(None, Some(field(fields, name)), &zone).at(name)?
+            point_in_zone(None, Some(field(fields, name)), &zone).at(name)?
         }
     };
 
@@ -205,7 +208,7 @@ mod tests {
     fn read(sent: &[(&str, &str)]) -> Result<String, &'static str> {
         let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
         let choice = choice(&sent.iter().map(owned).collect()).map_err(|error| error.0)?;
-        Ok(text(&choice, &choice.target.moment.text()))
+        Ok(text(&choice, &choice.target.moment.to_string()))
     }
 
     #[test]

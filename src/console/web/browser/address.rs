@@ -9,11 +9,11 @@ use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::browser::blob::Blob;
+use pontoon_console_service_admin::browser::keys::DataType;
 
-use crate::Error;
-use crate::service_admin::browser::blob::Blob;
-use crate::service_admin::browser::keys::DataType;
-use crate::web::layout::{Fields, field};
+use crate::layout::{Fields, field};
 
 /// Decodes a key name, element name or prefix that was sent either as `text` or as `hex`. `what` is
 /// the query parameter's name, for error messages. Returns `None` if neither was sent, and fails if

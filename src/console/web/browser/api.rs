@@ -10,15 +10,15 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::browser::edit::{EditResult, KeyEdit};
+use pontoon_console_service_admin::browser::keys::{DataType, KeyPage};
+use pontoon_console_service_admin::browser::memory::{MemoryReport, SAMPLE_MS, Sampling};
+use pontoon_console_service_admin::browser::values::{KeyContents, PART_LEN, Selection};
+
 use super::address::{named, required_key};
-use crate::Console;
-use crate::service_admin::browser::edit::{EditResult, KeyEdit};
-use crate::service_admin::browser::keys::{DataType, KeyPage};
-use crate::service_admin::browser::memory::{MemoryReport, SAMPLE_MS, Sampling};
-use crate::service_admin::browser::values::{KeyContents, PART_LEN, Selection};
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::problem::{Body, ErrorBody, Path, Problem, Query};
-use crate::web::user::TokenUser;
+use crate::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem, Query};
+use crate::user::TokenUser;
 
 /// The routes of this module.
 pub(super) fn router() -> OpenApiRouter<Arc<Console>> {

@@ -2,11 +2,12 @@
 
 use maud::{Markup, html};
 
+use pontoon_console_service_admin::browser::values::KeyContents;
+
 use super::address::Address;
 use super::text::preview;
-use crate::service_admin::browser::values::KeyContents;
-use crate::web::forms::FormState;
-use crate::web::layout::count;
+use crate::forms::FormState;
+use crate::layout::count;
 
 /// Renders a filter's properties, and the result for the item that `at` names.
 pub(super) fn view(at: &Address, contents: &KeyContents) -> Markup {

@@ -11,20 +11,17 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::key_deletion::job::{DeletionState, KeyDeletion};
 
 use super::address::{Address, number};
-use super::list::{field_named_by, views};
-use super::tab;
+use super::frame::{field_named_by, tab, views};
 use super::text::{label, preview};
-use crate::Error;
-use crate::key_deletion::{DeletionState, KeyDeletion};
-use crate::web::forms::FormState;
-use crate::web::layout::{
-    Fields, PageResult, count, csrf_field, field, plural, success, table, time,
-};
-use crate::web::problem::{Path, Query};
-use crate::web::service::Tab;
-use crate::web::user::SessionUser;
+use crate::forms::FormState;
+use crate::layout::{Fields, PageResult, count, csrf_field, field, plural, success, table, time};
+use crate::problem::{Path, Query};
+use crate::tabs::Tab;
+use crate::user::SessionUser;
 
 const PAGE: &str = "/delete-keys";
 /// How often the page of a running deletion reloads, in seconds.

@@ -6,16 +6,17 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
+use pontoon_console_base::limits::CONSOLE_BODY_LEN;
+use pontoon_console_service_admin::browser::keys::DataType;
+use pontoon_console_service_admin::browser::values::{Element, Excerpt};
+
 use super::address::{Address, data_type};
-use super::tab;
+use super::frame::tab;
 use super::text::{Format, expiry, type_label};
-use crate::limits::CONSOLE_BODY_LEN;
-use crate::service_admin::browser::keys::DataType;
-use crate::service_admin::browser::values::{Element, Excerpt};
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, csrf_field, field};
-use crate::web::problem::{Path, Query};
-use crate::web::user::SessionUser;
+use crate::forms::FormState;
+use crate::layout::{Fields, csrf_field, field};
+use crate::problem::{Path, Query};
+use crate::user::SessionUser;
 
 /// Number of field-value pairs in the form for a new stream entry. The API accepts more.
 pub(super) const ENTRY_FIELDS_MAX: usize = 10;

@@ -13,17 +13,17 @@ use maud::{Markup, html};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_base::{Error, now_ms};
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::exports::{Download, ExportStatus};
+
 use super::address::Address;
-use super::list::views;
-use super::tab;
-use crate::exports::{Download, ExportStatus};
-use crate::web::api::CommonErrors;
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, PageResult, bytes, csrf_field, field, stamp};
-use crate::web::problem::{Path, Problem, Query};
-use crate::web::service::Tab;
-use crate::web::user::{SessionUser, TokenUser};
-use crate::{Console, Error, now_ms};
+use super::frame::{tab, views};
+use crate::forms::FormState;
+use crate::layout::{Fields, PageResult, bytes, csrf_field, field, stamp};
+use crate::problem::{CommonErrors, Path, Problem, Query};
+use crate::tabs::Tab;
+use crate::user::{SessionUser, TokenUser};
 
 const PAGE: &str = "/export";
 

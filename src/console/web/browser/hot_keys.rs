@@ -13,17 +13,17 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_base::Error;
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::hot_keys::{HotKeys, SAMPLE_MS};
+
 use super::address::{Address, number};
-use super::list::{field_named_by, views};
-use super::tab;
+use super::frame::{field_named_by, tab, views};
 use super::text::preview;
-use crate::service_admin::hot_keys::{HotKeys, SAMPLE_MS};
-use crate::web::api::CommonErrors;
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, count, plural, table};
-use crate::web::problem::{ErrorBody, Path, Problem, Query};
-use crate::web::user::{SessionUser, TokenUser};
-use crate::{Console, Error};
+use crate::forms::FormState;
+use crate::layout::{Fields, count, plural, table};
+use crate::problem::{CommonErrors, ErrorBody, Path, Problem, Query};
+use crate::user::{SessionUser, TokenUser};
 
 const PAGE: &str = "/hot-keys";
 /// The durations that the form offers, in seconds.

@@ -9,19 +9,18 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::browser::blob::Blob;
+use pontoon_console_service_admin::browser::indexes::{IndexMatches, SearchIndex};
+
 use super::address::Address;
-use super::list::{key_table, page_links, views};
-use super::tab;
+use super::frame::{key_table, page_links, tab, views};
 use super::text::{label, preview, type_label};
-use crate::Error;
-use crate::service_admin::browser::blob::Blob;
-use crate::service_admin::browser::indexes::{IndexMatches, SearchIndex};
-use crate::web::forms::{Confirmation, FormState};
-use crate::web::layout::{
-    Fields, PageResult, bytes, count, field, plural, redirect_with_notice, table,
-};
-use crate::web::problem::{Path, Query};
-use crate::web::user::SessionUser;
+use crate::forms::{Confirmation, FormState};
+use crate::layout::{Fields, PageResult, bytes, count, field, plural, table};
+use crate::notice::redirect_with_notice;
+use crate::problem::{Path, Query};
+use crate::user::SessionUser;
 
 fn required_index(index: Option<Blob>) -> Result<Blob, Error> {
     let message = "no index was named; add the parameter index or index_hex";

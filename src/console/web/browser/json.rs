@@ -3,20 +3,21 @@
 
 use maud::{Markup, html};
 
+use pontoon_console_base::limits::JSON_MEMBERS_LISTED_MAX;
+use pontoon_console_service_admin::browser::blob::Blob;
+use pontoon_console_service_admin::browser::edit::REWRITE_LEN_MAX;
+use pontoon_console_service_admin::browser::json::{JsonChild, JsonOutline, path};
+use pontoon_console_service_admin::browser::keys::DataType;
+use pontoon_console_service_admin::browser::values::KeyContents;
+
 use super::address::Address;
 use super::editor::edit_form;
+use super::frame::page_links;
 use super::key::element_view;
-use super::list::page_links;
 use super::text::{self, PREVIEW_LEN};
-use crate::limits::JSON_MEMBERS_LISTED_MAX;
-use crate::service_admin::browser::blob::Blob;
-use crate::service_admin::browser::edit::REWRITE_LEN_MAX;
-use crate::service_admin::browser::json::{JsonChild, JsonOutline, path};
-use crate::service_admin::browser::keys::DataType;
-use crate::service_admin::browser::values::KeyContents;
-use crate::web::forms::FormState;
-use crate::web::layout::{bytes, count, table};
-use crate::web::user::SessionUser;
+use crate::forms::FormState;
+use crate::layout::{bytes, count, table};
+use crate::user::SessionUser;
 
 /// Returns the path of the object or array that contains the value at `at`.
 pub(super) fn parent(at: &Address) -> Option<Blob> {

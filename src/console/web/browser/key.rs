@@ -6,18 +6,21 @@
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::browser::edit::REWRITE_LEN_MAX;
+use pontoon_console_service_admin::browser::keys::{DataType, KeySummary};
+use pontoon_console_service_admin::browser::values::{
+    Element, Excerpt, KeyContents, PART_LEN, Selection,
+};
+
 use super::address::{Address, number};
-use super::list::{length, page_links};
+use super::frame::{length, page_links, tab};
 use super::text::{Format, expiry, label, preview, type_label};
-use super::{bloom, editor, json, tab};
-use crate::Error;
-use crate::service_admin::browser::edit::REWRITE_LEN_MAX;
-use crate::service_admin::browser::keys::{DataType, KeySummary};
-use crate::service_admin::browser::values::{Element, Excerpt, KeyContents, PART_LEN, Selection};
-use crate::web::forms::{Confirmation, FormState};
-use crate::web::layout::{Fields, bytes, capitalized, count, field, table};
-use crate::web::problem::{Path, Query};
-use crate::web::user::SessionUser;
+use super::{bloom, editor, json};
+use crate::forms::{Confirmation, FormState};
+use crate::layout::{Fields, bytes, capitalized, count, field, table};
+use crate::problem::{Path, Query};
+use crate::user::SessionUser;
 
 /// Maximum number of a stream entry's fields shown in its table row. The entry's own page gives
 /// access to all of them.

@@ -3,16 +3,19 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::browser::keys::{DataType, KeyPage};
+
 use super::address::Address;
-use super::text::{expiry, preview, type_label};
-use super::{key, tab};
-use crate::Error;
-use crate::service_admin::browser::keys::{DataType, KeyPage, KeySummary};
-use crate::web::forms::FormState;
-use crate::web::imports::import_form;
-use crate::web::layout::{Fields, bytes, count, field, plural, table};
-use crate::web::problem::{Path, Query};
-use crate::web::user::SessionUser;
+use super::frame::tab;
+use super::key;
+use super::text::type_label;
+use crate::browser::frame::{field_named_by, key_table, page_links, views};
+use crate::forms::FormState;
+use crate::imports::import_form;
+use crate::layout::{Fields, field, plural};
+use crate::problem::{Path, Query};
+use crate::user::SessionUser;
 
 /// Maximum number of other databases linked below the key list. The rest can be opened through the
 /// search form.
@@ -85,40 +88,6 @@ pub(super) async fn page(
     form.respond(tab(&caller, &id, Ok(body)))
 }
 
-/// Returns the name of the form field that `error` is about, or an empty string if unknown. `words`
-/// maps words that may occur in the error message to field names.
-pub(super) fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &'static str {
-    let message = error.to_string();
-    // Search only the text before the first quote, because the quoted user input can contain any
-    // word.
-    let subject = message.split('"').next().unwrap_or_default();
-    let found = words.iter().find(|(word, _)| subject.contains(word));
-    found.map_or("", |(_, field)| *field)
-}
-
-/// Renders the switch between the pages of the Data tab. `current` is the page that is shown.
-pub(super) fn views(at: &Address, current: &str) -> Markup {
-    let pages = [
-        ("", "Keys"),
-        ("/indexes", "Indexes"),
-        ("/memory", "Memory usage"),
-        ("/hot-keys", "Hottest keys"),
-        ("/prompt", "Command prompt"),
-        ("/delete-keys", "Delete by pattern"),
-        ("/export", "Export"),
-    ];
-
-    html! {
-        nav.segments aria-label="Data" {
-            @for (page, label) in pages {
-                a href=(at.url(page, &[])) aria-current=[(page == current).then_some("true")] {
-                    (label)
-                }
-            }
-        }
-    }
-}
-
 fn results(at: &Address, found: &KeyPage, cursor: &str) -> Markup {
     let here = found.databases.iter().find(|size| size.db == at.db);
     let total = here.map_or(0, |size| size.keys);
@@ -156,65 +125,4 @@ fn results(at: &Address, found: &KeyPage, cursor: &str) -> Markup {
             (page_links(at, "", &[], cursor, found.cursor.as_deref()))
         }
     }
-}
-
-/// Renders the "First page" and "Next page" links of a listing, where they apply.
-pub(super) fn page_links(
-    at: &Address,
-    page: &str,
-    more: &[(&str, &str)],
-    cursor: &str,
-    next: Option<&str>,
-) -> Markup {
-    html! {
-        @if !cursor.is_empty() {
-            a.button.plain.small href=(at.url(page, more)) { "First page" }
-        }
-        @if let Some(next) = next {
-            @let more = [more, &[("cursor", next)][..]].concat();
-            a.button.plain.small href=(at.url(page, &more)) { "Next page" }
-        }
-    }
-}
-
-/// Formats a key's length with its unit, such as `12 bytes` or `3 fields`.
-pub(super) fn length(key: &KeySummary) -> String {
-    match key.kind {
-        DataType::String | DataType::Json => plural(key.length, "byte"),
-        DataType::Stream if key.length != 1 => format!("{} entries", count(key.length)),
-        kind => plural(key.length, kind.element()),
-    }
-}
-
-/// Renders a table of keys, each with a link to its page.
-pub(super) fn key_table(label: &str, at: &Address, keys: &[KeySummary]) -> Markup {
-    let content = html! {
-        thead {
-            tr {
-                th { "Key" } th { "Type" } th.number.wide { "Length" } th.number { "Memory" }
-                th.number.wide { "Expires" }
-            }
-        }
-        tbody {
-            @for key in keys {
-                tr {
-                    td.bytes {
-                        @if key.name_truncated {
-                            (preview(&key.name.0))
-                            p.hint { "This name is too long for a link. Use a Redis client." }
-                        } @else {
-                            a href=(at.with_key(Some(&key.name)).url("", &[])) {
-                                (preview(&key.name.0))
-                            }
-                        }
-                    }
-                    td { span.badge { (type_label(key.kind)) } }
-                    td.number.wide { (length(key)) }
-                    td.number { (bytes(key.memory_bytes)) }
-                    td.number.wide { (expiry(key.ttl_ms)) }
-                }
-            }
-        }
-    };
-    table(label, &content)
 }

@@ -5,19 +5,19 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use super::address::Address;
-use super::list::{field_named_by, key_table, views};
-use super::tab;
-use super::text::preview;
-use crate::Error;
-use crate::service_admin::browser::blob::{escape, unescape};
-use crate::service_admin::browser::memory::{
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::browser::blob::{escape, unescape};
+use pontoon_console_service_admin::browser::memory::{
     KeyUsage, MemoryReport, SAMPLE_MS, SAMPLE_MS_MAX, Sampling,
 };
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, bytes, count, field, plural, table};
-use crate::web::problem::{Path, Query};
-use crate::web::user::SessionUser;
+
+use super::address::Address;
+use super::frame::{field_named_by, key_table, tab, views};
+use super::text::preview;
+use crate::forms::FormState;
+use crate::layout::{Fields, bytes, count, field, plural, table};
+use crate::problem::{Path, Query};
+use crate::user::SessionUser;
 
 /// Samples a database and shows the report.
 pub(super) async fn page(

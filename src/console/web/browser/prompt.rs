@@ -14,19 +14,18 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_base::limits::CONSOLE_BODY_LEN;
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::command_line;
+use pontoon_console_service_admin::prompt::CommandInput;
+use pontoon_console_service_admin::prompt::reply::CommandReply;
+
 use super::address::{Address, number};
-use super::list::{field_named_by, views};
-use super::tab;
-use crate::Console;
-use crate::limits::CONSOLE_BODY_LEN;
-use crate::service_admin::command_line;
-use crate::service_admin::prompt::CommandInput;
-use crate::service_admin::prompt::reply::CommandReply;
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::forms::{Confirmation, FormState};
-use crate::web::layout::{Fields, PageResult, csrf_field, field};
-use crate::web::problem::{Body, Path, Problem, Query};
-use crate::web::user::{SessionUser, TokenUser};
+use super::frame::{field_named_by, tab, views};
+use crate::forms::{Confirmation, FormState};
+use crate::layout::{Fields, PageResult, csrf_field, field};
+use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem, Query};
+use crate::user::{SessionUser, TokenUser};
 
 const PAGE: &str = "/prompt";
 

@@ -12,18 +12,21 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::html;
 
+use pontoon_console_base::Error;
+use pontoon_console_service_admin::browser::blob::Blob;
+use pontoon_console_service_admin::browser::edit::{EditAction, KeyEdit, Refusal};
+use pontoon_console_service_admin::browser::keys::DataType;
+use pontoon_console_service_admin::browser::values::version;
+
 use super::address::{Address, data_type, number};
+use super::frame::tab;
 use super::text::Format;
-use super::{editor, json, key, tab};
-use crate::Error;
-use crate::service_admin::browser::blob::Blob;
-use crate::service_admin::browser::edit::{EditAction, KeyEdit, Refusal};
-use crate::service_admin::browser::keys::DataType;
-use crate::service_admin::browser::values::version;
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, PageResult, capitalized, field, redirect_with_notice};
-use crate::web::problem::{Path, Query};
-use crate::web::user::SessionUser;
+use super::{editor, json, key};
+use crate::forms::FormState;
+use crate::layout::{Fields, PageResult, capitalized, field};
+use crate::notice::redirect_with_notice;
+use crate::problem::{Path, Query};
+use crate::user::SessionUser;
 
 /// Handles a submitted edit form: applies the edit, or shows the form again with the error.
 pub(super) async fn submit(

@@ -4,8 +4,10 @@
 //! Invariant: a value that is put into a text area and submitted untouched yields the same bytes,
 //! although browsers send every line break as CRLF and replace NUL and invalid UTF-8.
 
-use crate::service_admin::browser::blob::{escape, is_unprintable, unescape, whole_characters};
-use crate::service_admin::browser::keys::DataType;
+use pontoon_console_service_admin::browser::blob::{
+    escape, is_unprintable, unescape, whole_characters,
+};
+use pontoon_console_service_admin::browser::keys::DataType;
 
 /// Maximum number of bytes of a name or value shown in a table cell.
 pub(super) const PREVIEW_LEN: usize = 160;

@@ -6,14 +6,14 @@
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_db::accounts::DetailedMember;
 use pontoon_control::model::Role;
 
-use super::PATH;
-use crate::Error;
-use crate::db::accounts::DetailedMember;
-use crate::web::forms::{Confirmation, FormState};
-use crate::web::layout::{page, time};
-use crate::web::user::SessionUser;
+use super::address::PATH;
+use crate::forms::{Confirmation, FormState};
+use crate::layout::{page, time};
+use crate::user::SessionUser;
 
 pub(super) fn removal(caller: &SessionUser, name: &str) -> Result<Response, Error> {
     let found = caller.operations.managed_member(name)?;

@@ -4,14 +4,20 @@ use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_base::names::MAIN;
+use pontoon_console_core::auth;
+use pontoon_console_db::accounts::DetailedMember;
+use pontoon_console_db::accounts::external::MemberRestriction;
+use pontoon_console_db::accounts::invitations::Invitation;
+use pontoon_console_db::accounts::tokens::DetailedToken;
 use pontoon_control::model::{Organization, Role};
 
-use super::{PATH, confirm, role_of};
-use crate::db::accounts::{DetailedMember, DetailedToken, Invitation, MemberRestriction};
-use crate::web::forms::{Field, FormState};
-use crate::web::layout::{Fields, PageResult, csrf_field, error_response, link, page, table, time};
-use crate::web::user::SessionUser;
-use crate::{Error, auth};
+use super::address::{PATH, role_of};
+use super::confirm;
+use crate::forms::{Field, FormState};
+use crate::layout::{Fields, PageResult, csrf_field, error_response, link, page, table, time};
+use crate::user::SessionUser;
 
 /// Renders the Members page. With `remove=NAME`, `demote=NAME&role=ROLE` or `revoke=ID`, renders
 /// the confirmation for that action.
@@ -55,7 +61,7 @@ pub(super) fn render(
             (invitations(caller, &operations.invitations()?, state.of("invite")))
             (tokens(caller, &operations.detailed_tokens()?, state.of("add-token")))
         }
-        @if is_admin && operations.who.org == auth::MAIN {
+        @if is_admin && operations.who.org == MAIN {
             (organization_card(caller, &operations.organizations()?, state.of("add-organization")))
         }
         @if has_password {

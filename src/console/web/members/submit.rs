@@ -8,22 +8,24 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_base::names::checked_name;
+use pontoon_console_core::auth;
+use pontoon_console_core::proxy::ClientAddress;
+use pontoon_console_db::accounts::tokens::TokenPolicy;
 use pontoon_control::model::Role;
 
+use super::address::{PATH, role_of};
 use super::page::render;
-use super::{PATH, role_of};
-use crate::db::accounts::TokenPolicy;
-use crate::proxy::ClientAddress;
-use crate::web::forms::{AtField, FieldError, FormState, unknown_action};
-use crate::web::layout::{
-    Fields, OneTimeSecret, PageResult, error_response, error_response_from, field, link,
-    redirect_with_notice, success,
+use crate::forms::{AtField, FieldError, FormState, unknown_action};
+use crate::layout::{
+    Fields, OneTimeSecret, PageResult, error_response, error_response_from, field, link, success,
 };
-use crate::web::user::SessionUser;
-use crate::{Error, auth, checked_name};
+use crate::notice::redirect_with_notice;
+use crate::user::SessionUser;
 
 /// Switches the session to the organization chosen in the header.
-pub(in crate::web) async fn switch_organization(
+pub(crate) async fn switch_organization(
     caller: SessionUser,
     Extension(client): Extension<ClientAddress>,
     Form(fields): Form<Fields>,
@@ -38,7 +40,7 @@ pub(in crate::web) async fn switch_organization(
 }
 
 /// Handles a form submitted from the Members page.
-pub(in crate::web) async fn act(
+pub(crate) async fn act(
     caller: SessionUser,
     Extension(client): Extension<ClientAddress>,
     Form(fields): Form<Fields>,

@@ -9,10 +9,10 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 use time::OffsetDateTime;
 
+use pontoon_console_monitoring::metrics_history::{Metric, Metrics, Range};
 use pontoon_control::events;
 
 use super::units;
-use crate::metrics_history::{Metric, Metrics, Range};
 
 /// A chart's width and height in pixels. This is about its size on a phone, so that the labels are
 /// not scaled down there.
@@ -152,7 +152,7 @@ fn time_label(range: Range, at_ms: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::web::metrics_tab::testing::hour;
+    use crate::metrics_tab::testing::hour;
 
     #[test]
     fn a_chart_has_axes_units_gaps_and_markers() {

@@ -1,6 +1,8 @@
 //! A metric history for the unit tests of the Metrics tab.
 
-use crate::metrics_history::{Marker, Metrics, Range, Reading};
+use pontoon_console_db::Marker;
+use pontoon_console_monitoring::metrics_history::metric::Reading;
+use pontoon_console_monitoring::metrics_history::{Metrics, Range};
 
 /// Builds an hour of history with one failover, in which every metric ends with the values `last`.
 pub(crate) fn hour(last: &[Option<f64>]) -> Metrics {

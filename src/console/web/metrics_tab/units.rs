@@ -1,6 +1,6 @@
 //! Formats metric values with their units, and chooses round steps for their axes.
 
-use crate::metrics_history::Unit;
+use pontoon_console_monitoring::metrics_history::Unit;
 
 /// Formats a value with about three significant digits and its unit, such as `1.5 ms` or `12.3k/s`.
 pub(super) fn format(value: f64, unit: Unit) -> String {

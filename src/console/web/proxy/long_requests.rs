@@ -20,9 +20,10 @@ use maud::html;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::proxy::{HEARTBEAT_HEADER, looks_proxied};
-use crate::web::layout;
-use crate::web::problem::Problem;
+use pontoon_console_core::proxy::{HEARTBEAT_HEADER, looks_proxied};
+
+use crate::layout;
+use crate::problem::Problem;
 
 /// The longest time without a byte of response. nginx gives up after 60 seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(50);
@@ -30,7 +31,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(50);
 const RESULT_LEN_MAX: usize = 16 * 1024 * 1024;
 
 /// Middleware that starts the response to a slow change before a proxy gives up on it.
-pub(in crate::web) async fn respond_in_time(request: Request, next: Next) -> Response {
+pub(crate) async fn respond_in_time(request: Request, next: Next) -> Response {
     if request.method().is_safe() {
         return next.run(request).await;
     }

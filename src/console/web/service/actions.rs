@@ -8,17 +8,17 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 
 use pontoon_common::input;
+use pontoon_console_base::Error;
 use pontoon_control::model::{Day, DesiredState, Window};
 
-use super::{Tab, confirm, general, overview, resize};
-use crate::Error;
-use crate::web::backups;
-use crate::web::forms::{AtField, FieldError, FormState, check_typed_name, unknown_action};
-use crate::web::layout::{
-    Fields, PageResult, capitalized, error_response_from, field, redirect_with_notice,
-};
-use crate::web::settings::settings_tab;
-use crate::web::user::SessionUser;
+use super::{confirm, overview, resize};
+use crate::forms::{AtField, FieldError, FormState, check_typed_name, unknown_action};
+use crate::layout::{Fields, PageResult, capitalized, error_response_from, field};
+use crate::notice::redirect_with_notice;
+use crate::settings::settings_tab;
+use crate::tabs::Tab;
+use crate::user::SessionUser;
+use crate::{backups, release as general};
 
 pub(super) async fn act(
     caller: SessionUser,

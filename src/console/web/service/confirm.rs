@@ -4,14 +4,14 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::html;
 
+use pontoon_console_backups::GRACE_MS;
+use pontoon_console_base::Error;
 use pontoon_control::model::{Overview, Role};
 
-use super::{Tab, tab_error, tab_page};
-use crate::Error;
-use crate::backups::GRACE_MS;
-use crate::web::forms::{Confirmation, FormState};
-use crate::web::layout::plural;
-use crate::web::user::SessionUser;
+use crate::forms::{Confirmation, FormState};
+use crate::layout::plural;
+use crate::tabs::{Tab, tab_error, tab_page};
+use crate::user::SessionUser;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -63,7 +63,7 @@ pub(super) fn delete_page(
 ) -> Result<Response, Error> {
     let name = changeable(caller, id)?.service.name;
     let path = Tab::Overview.path(id);
-    let blocker = caller.console().deletion_obstacle(id);
+    let blocker = caller.console().deletions.obstacle(id);
     let (accept_loss, button) = match blocker {
         Some(_) => ("true", "Delete and accept the loss"),
         None => ("false", "Delete service"),

@@ -8,12 +8,12 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
 use pontoon_control::model::{Connection, Health, Overview, Role, Service};
 
-use crate::Error;
-use crate::web::layout::{PageResult, copy_button, error_response};
-use crate::web::snippets;
-use crate::web::user::SessionUser;
+use crate::layout::{PageResult, copy_button, error_response};
+use crate::snippets;
+use crate::user::SessionUser;
 
 const MASK: &str = "••••••••";
 /// Maximum number of characters of a service's name that are used in its CA file's name.
@@ -171,8 +171,9 @@ pub(super) async fn download_ca(caller: SessionUser, Path(id): Path<String>) -> 
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_core::testing::console_with_one;
+
     use super::*;
-    use crate::testing::console_with_one;
 
     #[test]
     fn only_the_password_of_a_uri_is_masked() {
@@ -184,7 +185,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn any_service_name_gives_a_safe_file_name() {
         let dir = tempfile::tempdir().unwrap();
-        let mut service = console_with_one(dir.path()).service("s-1").unwrap();
+        let mut service = console_with_one(dir.path())
+            .services
+            .service("s-1")
+            .unwrap();
         for (name, file) in [
             ("Sessions EU", "sessions-eu-s-1-ca.pem"),
             ("-../\"$(rm)\"", "rm-s-1-ca.pem"),

@@ -5,12 +5,13 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+
 use super::confirm::changeable;
-use super::{Tab, tab_page, unavailable};
-use crate::Error;
-use crate::web::layout::{copy_button, count, error_response, table, time};
-use crate::web::problem::status_and_code;
-use crate::web::user::SessionUser;
+use crate::layout::{copy_button, count, error_response, table, time};
+use crate::problem::status_and_code;
+use crate::tabs::{Tab, tab_page, unavailable};
+use crate::user::SessionUser;
 
 /// The maximum number of clients listed. The heading shows the total.
 const CLIENTS_SHOWN_MAX: usize = 500;
@@ -71,7 +72,7 @@ pub(super) async fn node_logs(caller: SessionUser, Path(id): Path<String>) -> Re
 async fn log_cards(caller: &SessionUser, id: &str) -> Result<Markup, Error> {
     let current = changeable(caller, id)?.nodes.into_iter();
     let mut nodes: Vec<(u64, String)> = current.map(|node| (node.id, node.role)).collect();
-    let replaced = caller.console().replaced_nodes(id)?;
+    let replaced = caller.console().backups.replaced_nodes(id)?;
     for node in replaced.into_iter().take(REPLACED_SHOWN_MAX) {
         nodes.push((node, "replaced by a restore".into()));
     }

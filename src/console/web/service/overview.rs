@@ -6,16 +6,18 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
 use pontoon_control::model::{DesiredState, Node, Overview, Role};
 
-use super::{Tab, connect, diagram, framed, general};
-use crate::Error;
-use crate::web::forms::FormState;
-use crate::web::layout::{
+use super::{connect, diagram};
+use crate::forms::FormState;
+use crate::layout::{
     Fields, PageResult, bytes, capitalized, count, csrf_field, error_response, field, link, plural,
 };
-use crate::web::user::SessionUser;
-use crate::web::{events, live, plans};
+use crate::parts::{self, OVERVIEW, Part};
+use crate::tabs::{Tab, framed};
+use crate::user::SessionUser;
+use crate::{events, plans, release as general};
 
 /// Number of recent events shown on the Overview tab. The Events page has the older ones.
 const EVENTS_SHOWN: usize = 8;
@@ -38,7 +40,7 @@ pub(super) fn render(
 ) -> Result<Response, Error> {
     let overview = caller.operations.overview(id)?;
     let [recover, connection, summary, nodes, events] =
-        parts(caller, &overview, form, is_revealed)?.map(live::region);
+        parts(caller, &overview, form, is_revealed)?.map(parts::region);
 
     let body = html! {
         (form.alert())
@@ -60,20 +62,11 @@ pub(super) fn render(
             (events)
         }
     };
-    Ok(form.respond(framed(
-        caller,
-        &overview,
-        Tab::Overview,
-        &body,
-        live::OVERVIEW,
-    )))
+    Ok(form.respond(framed(caller, &overview, Tab::Overview, &body, OVERVIEW)))
 }
 
 /// Renders the parts of the Overview tab that receive live updates.
-pub(crate) fn live_parts(
-    caller: &SessionUser,
-    overview: &Overview,
-) -> Result<[live::Part; 5], Error> {
+pub(crate) fn live_parts(caller: &SessionUser, overview: &Overview) -> Result<[Part; 5], Error> {
     parts(caller, overview, &FormState::default(), false)
 }
 
@@ -82,7 +75,7 @@ fn parts(
     overview: &Overview,
     form: &FormState,
     is_revealed: bool,
-) -> Result<[live::Part; 5], Error> {
+) -> Result<[Part; 5], Error> {
     let service = Some(overview.service.id.as_str());
     let recent = caller
         .operations
@@ -107,7 +100,7 @@ fn summary(caller: &SessionUser, overview: &Overview) -> Markup {
     let plan = console.catalog().plan(&service.plan);
     let primary = overview.nodes.iter().find(|node| node.role == "primary");
     let may_accept_loss = caller.operations.may(Role::Operator).is_ok()
-        && console.deletion_blocker(&service.id).is_some();
+        && console.deletions.blocker(&service.id).is_some();
 
     html! {
         section.card.summary {
@@ -119,7 +112,7 @@ fn summary(caller: &SessionUser, overview: &Overview) -> Markup {
                     dt { "Data size" } dd { (plans::memory_used(service, primary)) }
                     dt { "Keys" } dd { (count(primary.keys)) }
                 }
-                @if let Some(durability) = console.durability(&service.id) {
+                @if let Some(durability) = console.services.durabilities.get(&service.id) {
                     dt { "Durability" } dd { (capitalized(&durability.mode_text())) }
                     @if let Some(lag) = durability.lag_text() { dt { "Async lag" } dd { (lag) } }
                 }

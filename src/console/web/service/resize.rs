@@ -4,13 +4,15 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::html;
 
+use pontoon_console_base::Error;
+
 use super::confirm::changeable;
-use super::{Tab, tab_error, tab_page};
-use crate::Error;
-use crate::web::forms::{Confirmation, FieldError, FormState};
-use crate::web::layout::{Fields, PageResult, csrf_field, field, redirect_with_notice};
-use crate::web::plans::{self, Picker};
-use crate::web::user::SessionUser;
+use crate::forms::{Confirmation, FieldError, FormState};
+use crate::layout::{Fields, PageResult, csrf_field, field};
+use crate::notice::redirect_with_notice;
+use crate::plans::{self, Picker};
+use crate::tabs::{Tab, tab_error, tab_page};
+use crate::user::SessionUser;
 
 pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> Response {
     let page = render(&caller, &id, &FormState::default());

@@ -3,14 +3,15 @@
 //! Invariant: controls that are submitted as they were shown yield the same value.
 
 use pontoon_common::input;
-use pontoon_control::model::Day;
-
-use crate::operations::save::{Reason, Refusal};
-use crate::service_admin::labels::{
+use pontoon_console_core::operations::settings::save::{Reason, Refusal};
+use pontoon_console_service_admin::settings::definitions::Setting;
+use pontoon_console_service_admin::settings::labels::{
     BACKUP_HOUR, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, choice_label,
 };
-use crate::service_admin::{Setting, event_letters};
-use crate::web::layout::{Fields, capitalized, field};
+use pontoon_console_service_admin::settings::values::event_letters;
+use pontoon_control::model::Day;
+
+use crate::layout::{Fields, capitalized, field};
 
 /// A check box for one letter of `notify-keyspace-events`: the letter, field name and label.
 pub(super) type EventBox = (char, &'static str, &'static str);

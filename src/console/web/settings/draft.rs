@@ -6,13 +6,16 @@
 //! Invariant: an edited setting keeps its original value across refusals until the user has been
 //! shown a newer one, so that an unrelated error cannot hide a conflict.
 
-use super::controls;
-use crate::operations::save::{Edit, Reason, Refusal, SaveRequest, is_same_value};
-use crate::service_admin::labels::{
+use pontoon_console_core::operations::settings::save::{
+    Edit, Reason, Refusal, SaveRequest, is_same_value,
+};
+use pontoon_console_service_admin::settings::labels::{
     GROUPS, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, SERVICE_NAME,
 };
-use crate::web::forms::FormState;
-use crate::web::layout::{Fields, field};
+
+use super::controls;
+use crate::forms::FormState;
+use crate::layout::{Fields, field};
 
 /// The check box that accepts an allow-list without the user's own address.
 pub(super) const CONFIRM: &str = "confirm";

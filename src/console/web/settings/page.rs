@@ -7,22 +7,25 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
+use pontoon_console_base::Error;
+use pontoon_console_base::catalog::Runtime;
+use pontoon_console_core::Console;
+use pontoon_console_core::operations::settings::save::{Reason, current_value};
+use pontoon_console_service_admin::settings::Set;
+use pontoon_console_service_admin::settings::definitions::Setting;
+use pontoon_console_service_admin::settings::labels::{
+    BACKUP_HOUR, GROUPS, Group, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, SERVICE_NAME,
+    group_and_label,
+};
 use pontoon_control::model::{DesiredState, Role, Service};
 
 use super::controls::{self, BUFFER_LIMITS, CHANNELS, EVENTS, Kind};
 use super::draft::{CONFIRM, Draft, UPGRADE_NOW, original_field};
-use crate::catalog::Runtime;
-use crate::operations::save::{Reason, current_value};
-use crate::service_admin::labels::{
-    BACKUP_HOUR, GROUPS, Group, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, SERVICE_NAME,
-    group_and_label,
-};
-use crate::service_admin::{Set, Setting};
-use crate::web::forms::{Field, FormState};
-use crate::web::layout::{Fields, csrf_field, field, log_failure};
-use crate::web::service::{Tab, release_name, tab_page, upgrade_result};
-use crate::web::user::SessionUser;
-use crate::{Console, Error};
+use crate::forms::{Field, FormState};
+use crate::layout::{Fields, csrf_field, field, log_failure};
+use crate::release::{release_name, upgrade_result};
+use crate::tabs::{Tab, tab_page};
+use crate::user::SessionUser;
 
 /// Renders the tab with the current settings, overlaid with `draft`. `state` provides the HTTP
 /// status, and any error that belongs to no field.
@@ -41,7 +44,7 @@ pub(super) async fn render(
     let form = SettingsForm {
         console: caller.console(),
         service: &overview.service,
-        runtime: caller.console().runtime_of(&overview),
+        runtime: caller.console().services.runtime_of(&overview),
         server: server.as_deref(),
         draft,
         may_change: caller.operations.may(Role::Operator).is_ok(),

@@ -10,10 +10,12 @@ use anyhow::{Context, Error, ensure};
 
 use pontoon_backup::key::MasterKey;
 use pontoon_common::{input, lock_file, preflight};
-use pontoon_console::backups::MASTER_KEY;
-use pontoon_console::catalog::Catalog;
-use pontoon_console::db::Store;
-use pontoon_console::provider::PortRange;
+use pontoon_console_backups::MASTER_KEY;
+use pontoon_console_base::catalog;
+use pontoon_console_base::provider::PortRange;
+use pontoon_console_core::Integrations;
+use pontoon_console_core::integrations::NotIncluded;
+use pontoon_console_db::Store;
 use pontoon_net::tls::ca::{Authority, CA_CERT, CA_KEY};
 use pontoon_net::tls::check;
 use pontoon_net::tls::files::{self, Pair};
@@ -22,8 +24,8 @@ use pontoon_supervisor::Endpoint;
 use super::{Args, certificate_files};
 
 /// Runs all the checks of `--check`.
-pub(super) fn all(args: &Args) -> anyhow::Result<()> {
-    required(args)?;
+pub(super) fn all(args: &Args, integrations: &Integrations) -> anyhow::Result<()> {
+    required(args, integrations)?;
     directory_contents(args)?;
     for (flag, addr) in listeners(args) {
         ensure!(
@@ -35,7 +37,7 @@ pub(super) fn all(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Checks the prerequisites without which the console cannot start.
-pub(super) fn required(args: &Args) -> anyhow::Result<()> {
+pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Result<()> {
     ensure_no_cluster(&args.dir)?;
     pontoon_supervisor::refuse_copies(&args.dir.join("services"))?;
     with_flag("--dir", preflight::directory(&args.dir))?;
@@ -65,7 +67,8 @@ pub(super) fn required(args: &Args) -> anyhow::Result<()> {
     if let Some(path) = &args.catalog {
         ensure!(path.is_file(), "--catalog {} is not a file", path.display());
     }
-    Catalog::check(&args.catalog_file(), args.engines_file()?.as_deref())?;
+    let (_, regions) = catalog::read(&args.catalog_file(), args.engines_file()?.as_deref())?;
+    integrations.check_regions(&regions)?;
     let default_key = Some(args.dir.join(MASTER_KEY)).filter(|path| path.exists());
     if let Some(path) = args.master_key.clone().or(default_key) {
         let what = || format!("cannot read the master key {}", path.display());
@@ -74,7 +77,7 @@ pub(super) fn required(args: &Args) -> anyhow::Result<()> {
     args.webhook_options().check(&args.dir)?;
 
     let proxy = args.https.proxy_options()?;
-    args.sso.check(proxy.public_url())?;
+    args.sso.open(integrations, proxy.public_url())?;
     args.destinations.check(proxy.public_url())?;
     if let Some(pair) = args.https.pair() {
         check::pair(&pair).context("--tls-cert and --tls-key")?;
@@ -84,6 +87,10 @@ pub(super) fn required(args: &Args) -> anyhow::Result<()> {
         files::roots(&cert.ca).context("--service-ca")?;
     }
     if let Some(acme) = args.acme.options(args.zone.as_ref())? {
+        integrations
+            .acme
+            .ok_or(NotIncluded::Acme)
+            .context("--acme")?;
         let url = url::Url::parse(&acme.directory);
         ensure!(
             url.is_ok_and(|url| url.scheme() == "https"),
@@ -170,7 +177,58 @@ fn ensure_no_cluster(dir: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args as _, FromArgMatches};
+
     use super::*;
+
+    /// The error of `pontoon console --check` with `flags`, in a build without integrations.
+    fn error_without_integrations(dir: &Path, flags: &[&str]) -> String {
+        let command = Args::augment_args(clap::Command::new("console"));
+        let words = ["console", "--check", "--dir", dir.to_str().unwrap()];
+        let matches = command.get_matches_from(words.iter().chain(flags));
+        let mut args = Args::from_arg_matches(&matches).unwrap();
+
+        let none = Integrations::default();
+        let checked = args.parse_zone(&none).and_then(|()| all(&args, &none));
+        format!("{:#}", checked.unwrap_err())
+    }
+
+    #[test]
+    fn a_flag_or_region_that_needs_a_missing_integration_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let expect = |flags: &[&str], start: &str, part: &str| {
+            let expected = format!(
+                "{start}: this build of pontoon does not include {part}; build the full binary \
+                 with `cargo build`"
+            );
+            assert_eq!(error_without_integrations(dir.path(), flags), expected);
+        };
+
+        expect(&["--oidc=oidc.toml"], "--oidc", "single sign-on");
+        expect(
+            &["--dns=127.0.0.1:0", "--zone=cache.test"],
+            "--dns",
+            "the DNS server",
+        );
+        expect(
+            &["--acme=https://acme.test", "--acme-host=db.test"],
+            "--acme",
+            "the ACME client",
+        );
+
+        let catalog = r#"
+            [[cloud]]
+            id = "own"
+            name = "Own"
+            region = [{ id = "one", name = "One", kubernetes = { namespace = "a" } }]
+        "#;
+        std::fs::write(dir.path().join(catalog::CATALOG), catalog).unwrap();
+        expect(
+            &[],
+            "the catalog's region own/one is in Kubernetes",
+            "Kubernetes support",
+        );
+    }
 
     #[test]
     fn a_cluster_directory_is_rejected() {

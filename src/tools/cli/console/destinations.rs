@@ -2,14 +2,12 @@
 //!
 //! Invariant: an invalid value is not quoted, because it may be a webhook's secret URL.
 
-use std::sync::Arc;
-
 use anyhow::Context;
 use url::Url;
 
 use pontoon_common::input;
-use pontoon_console::Console;
-use pontoon_console::webhooks::{AllowedAddress, allow_destinations};
+use pontoon_console_state::webhooks::Webhooks;
+use pontoon_net::outbound::AllowedAddress;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct DestinationArgs {
@@ -29,10 +27,10 @@ impl DestinationArgs {
 
     pub(super) fn apply(
         &self,
-        console: &Arc<Console>,
+        webhooks: &Webhooks,
         _public_url: Option<&Url>,
     ) -> anyhow::Result<()> {
-        allow_destinations(console, self.addresses()?);
+        webhooks.allow_destinations(self.addresses()?);
         Ok(())
     }
 

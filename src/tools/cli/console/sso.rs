@@ -2,13 +2,14 @@
 //!
 //! **Invariant**: neither the check nor the start contacts the identity provider.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use anyhow::Context;
 use url::Url;
 
-use pontoon_console::{Console, sso};
+use pontoon_console_core::Integrations;
+use pontoon_console_core::integrations::NotIncluded;
+use pontoon_console_core::sso::SingleSignOn;
 
 // A doc comment here would replace the command's description.
 #[derive(Debug, clap::Args)]
@@ -20,31 +21,23 @@ pub(super) struct SsoArgs {
 }
 
 impl SsoArgs {
-    /// Validates the file, if there is one.
-    pub(super) fn check(&self, public_url: Option<&Url>) -> anyhow::Result<()> {
-        self.with_file(public_url, sso::check)
-    }
-
-    /// Enables single sign-on, if it is configured.
-    pub(super) fn apply(
+    /// Reads and validates the file, if there is one.
+    pub(super) fn open(
         &self,
-        console: &Arc<Console>,
+        integrations: &Integrations,
         public_url: Option<&Url>,
-    ) -> anyhow::Result<()> {
-        self.with_file(public_url, |file, url| sso::enable(console, file, url))
-    }
-
-    fn with_file(
-        &self,
-        public_url: Option<&Url>,
-        action: impl FnOnce(&Path, &Url) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<SingleSignOn>> {
         let Some(file) = &self.oidc else {
-            return Ok(());
+            return Ok(None);
         };
+        let integration = integrations.sso.ok_or(NotIncluded::Sso).context("--oidc")?;
         let public_url = public_url.context(
             "--oidc requires --public-url, the address to which the provider sends users back",
         )?;
-        action(file, public_url).with_context(|| format!("--oidc {}", file.display()))
+
+        let opened = SingleSignOn::open(integration, file, public_url);
+        opened
+            .map(Some)
+            .with_context(|| format!("--oidc {}", file.display()))
     }
 }

@@ -9,14 +9,14 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::Console;
-use crate::key_deletion::KeyDeletion;
-use crate::web::api::{BodyErrors, CommonErrors};
-use crate::web::problem::{Body, ErrorBody, Path, Problem};
-use crate::web::user::TokenUser;
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::key_deletion::job::KeyDeletion;
+
+use crate::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem};
+use crate::user::TokenUser;
 
 /// The API routes of this module.
-pub(in crate::web::browser) fn router() -> OpenApiRouter<Arc<Console>> {
+pub(crate) fn router() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(key_deletions, count_for_deletion))
         .routes(routes!(key_deletion))

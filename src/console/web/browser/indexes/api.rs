@@ -11,13 +11,13 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_console_core::Console;
+use pontoon_console_service_admin::browser::indexes::{IndexMatches, SearchIndex};
+
 use super::required_index;
-use crate::Console;
-use crate::service_admin::browser::indexes::{IndexMatches, SearchIndex};
-use crate::web::api::CommonErrors;
-use crate::web::browser::address::named;
-use crate::web::problem::{ErrorBody, Path, Problem, Query};
-use crate::web::user::TokenUser;
+use crate::browser::address::named;
+use crate::problem::{CommonErrors, ErrorBody, Path, Problem, Query};
+use crate::user::TokenUser;
 
 /// The routes of this module.
 pub(crate) fn router() -> OpenApiRouter<Arc<Console>> {

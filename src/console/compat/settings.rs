@@ -1,0 +1,47 @@
+//! The released form of the settings that the console offers.
+
+use pontoon_console_service_admin::settings::definitions;
+
+const COUNT: usize = definitions::SETTINGS.len();
+
+/// A setting that the console offers.
+pub struct Setting {
+    /// The name, as in CONFIG GET.
+    pub name: &'static str,
+    /// A description for users.
+    pub about: &'static str,
+    /// The valid values; empty if the value is free text or a number.
+    pub choices: &'static [&'static str],
+}
+
+/// The settings that the console offers.
+pub const SETTINGS: &[Setting] = &{
+    let mut all = [const { released(0) }; COUNT];
+    let mut index = 0;
+    while index < COUNT {
+        all[index] = released(index);
+        index += 1;
+    }
+    all
+};
+
+const fn released(index: usize) -> Setting {
+    let current = &definitions::SETTINGS[index];
+    Setting {
+        name: current.name,
+        about: current.about,
+        choices: current.choices,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_settings_are_the_current_ones() {
+        let released = SETTINGS.iter().map(|s| (s.name, s.about, s.choices));
+        let current = definitions::SETTINGS.iter();
+        assert!(released.eq(current.map(|s| (s.name, s.about, s.choices))));
+    }
+}

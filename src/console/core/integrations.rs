@@ -1,0 +1,57 @@
+//! The optional parts of the console, each of which needs a large library.
+//!
+//! Invariant: each part is implemented in a crate that depends on this one, never the reverse. A
+//! binary without them therefore does not compile those libraries, and needs no Cargo features.
+
+use anyhow::Context;
+
+use pontoon_console_base::Error;
+use pontoon_console_base::catalog::kubernetes::Regions;
+
+use crate::acme::AcmeIntegration;
+use crate::dns::DnsIntegration;
+use crate::kubernetes::KubernetesIntegration;
+use crate::sso::SsoIntegration;
+
+/// The optional parts that a binary includes. The default has none.
+#[derive(Clone, Copy, Default)]
+pub struct Integrations {
+    pub kubernetes: Option<KubernetesIntegration>,
+    pub sso: Option<SsoIntegration>,
+    pub dns: Option<DnsIntegration>,
+    pub acme: Option<AcmeIntegration>,
+}
+
+/// The configuration needs a part that this binary does not include.
+#[derive(Debug, Clone, Copy, thiserror::Error, strum::IntoStaticStr)]
+#[error(
+    "this build of pontoon does not include {}; build the full binary with `cargo build`",
+    <&str>::from(*self)
+)]
+pub enum NotIncluded {
+    #[strum(serialize = "Kubernetes support")]
+    Kubernetes,
+    #[strum(serialize = "single sign-on")]
+    Sso,
+    #[strum(serialize = "the DNS server")]
+    Dns,
+    #[strum(serialize = "the ACME client")]
+    Acme,
+}
+
+impl From<NotIncluded> for Error {
+    fn from(missing: NotIncluded) -> Error {
+        Error::Conflict(missing.to_string())
+    }
+}
+
+impl Integrations {
+    /// Fails if the catalog has Kubernetes `regions` that this binary cannot use.
+    pub fn check_regions(&self, regions: &Regions) -> anyhow::Result<()> {
+        match regions.keys().next() {
+            Some((cloud, region)) if self.kubernetes.is_none() => Err(NotIncluded::Kubernetes)
+                .with_context(|| format!("the catalog's region {cloud}/{region} is in Kubernetes")),
+            _ => Ok(()),
+        }
+    }
+}

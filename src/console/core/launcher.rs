@@ -1,0 +1,69 @@
+//! Starts the control loop of a service where that service runs, and assigns ports and DNS names.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use pontoon_control::model::Service;
+
+use crate::control_loop::LoopContext;
+use crate::integrations::NotIncluded;
+use crate::kubernetes::Kubernetes;
+use crate::{dns, reconciler};
+
+/// Starts services.
+pub(crate) struct Launcher {
+    context: Arc<LoopContext>,
+    /// `None` if this build does not include Kubernetes.
+    kubernetes: Option<Arc<dyn Kubernetes>>,
+    /// The DNS zone of the services, if the DNS server is enabled.
+    zone: Option<String>,
+    /// The ports reserved for forks that are not in the database yet.
+    pub reserved: Mutex<BTreeSet<u16>>,
+}
+
+impl Launcher {
+    pub(crate) fn new(
+        context: Arc<LoopContext>,
+        kubernetes: Option<Arc<dyn Kubernetes>>,
+        zone: Option<String>,
+    ) -> Launcher {
+        Launcher {
+            context,
+            kubernetes,
+            zone,
+            reserved: Mutex::default(),
+        }
+    }
+
+    /// Starts the reconciler of a service that is in the database and runs outside Kubernetes.
+    pub(crate) fn start_reconciler(&self, service: Service) {
+        let dns_name = self.dns_name(&service.id);
+        reconciler::start(self.context.clone(), service, dns_name);
+    }
+
+    /// The Kubernetes regions. Fails if this build does not include Kubernetes.
+    pub(crate) fn kubernetes(&self) -> Result<&Arc<dyn Kubernetes>, NotIncluded> {
+        self.kubernetes.as_ref().ok_or(NotIncluded::Kubernetes)
+    }
+
+    /// The name of the service `id` in the console's DNS zone, if there is one.
+    pub(crate) fn dns_name(&self, id: &str) -> Option<String> {
+        self.zone.as_ref().map(|zone| dns::name_of(id, zone))
+    }
+
+    /// Chooses a port that is neither `taken` nor reserved. `reserve` runs under the same lock, so
+    /// it can reserve the port atomically.
+    pub(crate) fn free_port(
+        &self,
+        taken: &[u16],
+        reserve: impl FnOnce(u16, &mut BTreeSet<u16>),
+    ) -> anyhow::Result<u16> {
+        let mut reserved = self.reserved.lock();
+        let taken: Vec<u16> = taken.iter().chain(reserved.iter()).copied().collect();
+        let port = self.context.services.provider.port(&taken)?;
+        reserve(port, &mut reserved);
+        Ok(port)
+    }
+}

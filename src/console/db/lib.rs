@@ -1,0 +1,25 @@
+//! The console's persistent state, in one SQLite file.
+//!
+//! Invariants:
+//! - Desired state is on disk (`synchronous=FULL`) before a request is acknowledged, so a console
+//!   that was killed resumes the work.
+//! - Observed state, such as the nodes' statuses, is not stored.
+//! - Migrations are append-only, and each runs in one transaction.
+
+pub mod accounts;
+pub mod command_events;
+mod destinations;
+mod events;
+pub mod forks;
+mod kubernetes;
+mod primary_changes;
+mod store;
+mod timelines;
+mod tombstones;
+
+pub use accounts::Denied;
+pub use destinations::{DeliveryRecord, DeliveryStatus, DestinationRow};
+pub use events::{Delivery, DetailedEvent};
+pub use primary_changes::Marker;
+pub use store::{ALERT, ARCHIVED, NewEvent, SIGN_IN, Store, automatic};
+pub use tombstones::Tombstone;

@@ -1,0 +1,194 @@
+//! The Kubernetes regions of the catalog: starts their watches and the monitors of their services,
+//! and adopts the caches that the database lacks.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use pontoon_console_base::Error;
+use pontoon_console_base::backup::Forked;
+use pontoon_console_base::catalog::kubernetes::Regions;
+use pontoon_console_base::names::MAIN;
+use pontoon_console_base::restore_target::RestoreChoice;
+use pontoon_console_core::control_loop::LoopContext;
+use pontoon_console_core::kubernetes::Kubernetes;
+use pontoon_control::model::Service;
+
+use crate::api::Watched;
+use crate::cluster::Cluster;
+use crate::manifest;
+use crate::monitor::Monitor;
+use crate::remote::Remote;
+
+/// The clusters of the Kubernetes regions.
+struct Clusters {
+    context: Arc<LoopContext>,
+    /// The directory that has a subdirectory with the admin certificate of each service.
+    dir: PathBuf,
+    clusters: Vec<Arc<Cluster>>,
+}
+
+pub(crate) fn open(
+    context: Arc<LoopContext>,
+    regions: Regions,
+    dir: PathBuf,
+) -> Arc<dyn Kubernetes> {
+    let cluster = |((cloud, region), config)| Arc::new(Cluster::new(cloud, region, config));
+    Arc::new(Clusters {
+        context,
+        dir,
+        clusters: regions.into_iter().map(cluster).collect(),
+    })
+}
+
+#[async_trait]
+impl Kubernetes for Clusters {
+    fn watch(self: Arc<Self>) {
+        for cluster in &self.clusters {
+            tokio::spawn(self.clone().run(cluster.clone()));
+        }
+    }
+
+    fn start_monitor(&self, service: Service) {
+        let remote = Arc::new(self.remote(&service));
+        let remotes = &self.context.services.remotes;
+        remotes.insert(service.id.clone(), remote.clone());
+
+        let dir = self.dir.join(&service.id);
+        tokio::spawn(Monitor::new(self.context.clone(), remote, service, dir).run());
+    }
+
+    async fn fork(
+        &self,
+        source: &Service,
+        fork: Service,
+        choice: &RestoreChoice,
+    ) -> Result<Forked, Error> {
+        let catalog = &self.context.services.catalog;
+        let forked = self.remote(source).fork(catalog, fork, choice).await?;
+        self.start_monitor(forked.service.clone());
+        Ok(forked)
+    }
+
+    fn progress(&self, id: &str) -> Option<String> {
+        let cache = self.clusters.iter().find_map(|cluster| cluster.cache(id))?;
+        Some(cache.status.message.clone()).filter(|message| !message.is_empty())
+    }
+}
+
+impl Clusters {
+    /// Creates a handle for a service, which may already have been deleted. The handle's observed
+    /// state stays empty unless a monitor is started for it.
+    fn remote(&self, service: &Service) -> Remote {
+        let mut all = self.clusters.iter();
+        let cluster = all.find(|c| c.cloud == service.cloud && c.region == service.region);
+        Remote::new(&self.context.services, service.id.clone(), cluster.cloned())
+    }
+
+    /// Mirrors a cluster's caches and events, and adopts its unknown caches. Never returns.
+    async fn run(self: Arc<Self>, cluster: Arc<Cluster>) {
+        let status_cache = &self.context.services.status_cache;
+        tokio::join!(
+            cluster.keep_watching(status_cache, Watched::Caches),
+            cluster.keep_watching(status_cache, Watched::Events),
+            self.keep_adopting(&cluster),
+        );
+    }
+
+    async fn keep_adopting(&self, cluster: &Cluster) {
+        loop {
+            let caches = cluster.next_listing().await;
+            let location = (cluster.cloud.as_str(), cluster.region.as_str());
+            for cache in caches.iter().filter(|cache| cache.place() == location) {
+                if let Err(error) = self.adopt(cluster, &cache.name).await {
+                    tracing::error!(service = cache.name, "cannot adopt the service: {error:#}");
+                }
+            }
+        }
+    }
+
+    async fn adopt(&self, cluster: &Cluster, id: &str) -> anyhow::Result<()> {
+        let store = &self.context.store;
+        // Check for a fork request, then for a service, then for the `Cache`. This order avoids
+        // races: a fork enters the database before its request is removed, and a `Cache` is deleted
+        // before its service or fork request is.
+        if store.is_being_forked(id)? || store.service(id)?.is_some() {
+            return Ok(());
+        }
+        let Some(cache) = cluster.api.cache(id).await? else {
+            return Ok(());
+        };
+
+        let mut service = manifest::service_of(&cache)?;
+        let organizations = store.organizations()?;
+        if organizations.iter().all(|org| org.id != service.org) {
+            service.org = MAIN.into();
+        }
+
+        store.add_kubernetes(&service, true)?;
+        let text = format!("adopted the existing service {id}");
+        self.context.events.note(Some(id), "adopted", &text);
+        self.start_monitor(service);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use pontoon_console_core::operations::Operations;
+    use pontoon_console_core::{Integrations, testing};
+    use pontoon_control::model::{Create, Health, Principal, Role};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_service_waits_for_a_cluster_that_cannot_be_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let kubeconfig = dir.path().join("kubeconfig");
+        std::fs::write(&kubeconfig, "users: [token: hunter2").unwrap();
+        let region = "name = \"EU (Frankfurt)\"";
+        let table = format!("kubernetes = {{ namespace = \"a\", kubeconfig = {kubeconfig:?} }}");
+        let catalog =
+            include_str!("../catalog.toml").replacen(region, &format!("{region}\n{table}"), 1);
+        std::fs::write(dir.path().join("catalog.toml"), catalog).unwrap();
+
+        let integrations = Integrations {
+            kubernetes: Some(crate::INTEGRATION),
+            ..Integrations::default()
+        };
+        let console = testing::open(dir.path(), &integrations).unwrap();
+        let principal = Principal {
+            name: "ada".into(),
+            org: "main".into(),
+            role: Role::Operator,
+        };
+        let operations = Operations::new(console.clone(), principal);
+        let create = Create {
+            name: "sessions".into(),
+            cloud: "aws".into(),
+            region: "eu-central-1".into(),
+            plan: "premium".into(),
+        };
+
+        let mut changes = console.services.changes.subscribe();
+        let services = [(); 2].map(|()| operations.create(&create).unwrap());
+        assert_eq!(console.store.services().unwrap().len(), 2);
+        let id = &services[0].id;
+        assert_eq!(console.services.service(id).unwrap(), services[0]);
+
+        let reported = async {
+            while operations.overview(id).unwrap().doing.is_empty() {
+                changes.changed().await.unwrap();
+            }
+        };
+        let reported = tokio::time::timeout(Duration::from_secs(60), reported).await;
+        reported.unwrap();
+
+        let overview = operations.overview(id).unwrap();
+        assert_eq!(overview.health, Health::Starting);
+        assert!(overview.doing.contains("not valid YAML"), "{overview:?}");
+        assert!(!overview.doing.contains("hunter2"));
+        assert!(!dir.path().join("services").join(id).exists());
+    }
+}

@@ -1,0 +1,497 @@
+//! Imports from a running Redis server. Each import is a `pontoon import` child process, which this
+//! module monitors until the cut-over.
+//!
+//! A service has at most one import at a time, which writes to it as an ordinary client. The import
+//! process exits when the console does. After a restart, the console resumes the import if the
+//! service holds a checkpoint (a saved replication offset), and otherwise reports why it cannot. It
+//! never deletes a service's data in order to resume.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use anyhow::Context;
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use serde::Serialize;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::Child;
+use utoipa::ToSchema;
+
+use pontoon_console_base::Error;
+use pontoon_console_base::limits::{IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX};
+use pontoon_console_db::Store;
+use pontoon_console_state::{EventLog, Services};
+use pontoon_control::model::{Connection, Service};
+use pontoon_net::outbound;
+use pontoon_psync::{ImportCheckpoint, Uri};
+use pontoon_supervisor::self_exec;
+
+use crate::browser::Browser;
+
+/// The per-service setting that holds the source URI of the running import.
+const IMPORT_SETTING: &str = "import";
+/// The key, in database 0, that holds an import's replication offset. During the initial copy it
+/// holds a marker instead.
+const CHECKPOINT_KEY: &str = "pontoon:import";
+
+/// A running import.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Import {
+    /// URI of the source, without its password.
+    pub source: String,
+    /// Latest progress message.
+    pub said: String,
+}
+
+/// Whether a finished import copied all of the data, with the text of the event that reports it.
+enum Outcome {
+    Complete(String),
+    Incomplete(String),
+}
+
+struct Job {
+    import: Import,
+    pid: Option<Pid>,
+    /// Whether the process has printed a line, which shows that its signal handlers are installed.
+    has_reported: bool,
+}
+
+/// The running imports, by service ID.
+#[derive(Default)]
+pub struct Imports(Mutex<BTreeMap<String, Job>>);
+
+impl Imports {
+    /// The running import of a service, if any.
+    pub fn of(&self, id: &str) -> Option<Import> {
+        self.0.lock().get(id).map(|job| job.import.clone())
+    }
+
+    fn is_starting(&self, id: &str) -> bool {
+        self.0.lock().get(id).is_some_and(|job| !job.has_reported)
+    }
+
+    fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
+        let jobs = self.0.lock();
+        let job = jobs.get(id);
+        let job =
+            job.ok_or_else(|| Error::Conflict("no import is running for this service".into()))?;
+        let pid = job
+            .pid
+            .ok_or_else(|| Error::Conflict("the import is already finishing".into()))?;
+        // The child is reaped only after `pid` is cleared under this lock, so the PID is not
+        // reused.
+        kill_process(pid, signal).map_err(|e| Error::Failed(std::io::Error::from(e).into()))
+    }
+}
+
+/// Starts, monitors and ends imports.
+pub struct Importer {
+    store: Arc<Store>,
+    services: Arc<Services>,
+    events: Arc<EventLog>,
+    browser: Arc<Browser>,
+    running: Imports,
+}
+
+impl Importer {
+    pub(crate) fn new(
+        services: Arc<Services>,
+        events: Arc<EventLog>,
+        browser: Arc<Browser>,
+    ) -> Importer {
+        Importer {
+            store: services.store.clone(),
+            services,
+            events,
+            browser,
+            running: Imports::default(),
+        }
+    }
+
+    /// Starts a live import from `source`, a `redis://` or `rediss://` URI.
+    pub fn start(
+        self: &Arc<Self>,
+        service: &Service,
+        source: &str,
+        replace: bool,
+    ) -> Result<(), Error> {
+        let id = service.id.clone();
+        let redacted = redact_source(source)?;
+        let deployment = self.services.deployment(&id)?;
+        let connection = deployment.and_then(|p| p.connection);
+        let mut connection =
+            connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
+        let tunnel = match self.services.remotes.of(&id) {
+            Some(remote) => remote.tunnel(&mut connection)?,
+            None => None,
+        };
+
+        let mut jobs = self.running.0.lock();
+        check_import_limits(&jobs, &id)?;
+        // Record the import before it changes any data, so that a restarted console knows of it.
+        let setting = setting(&id);
+        self.store.set(&setting, source)?;
+        let started = spawn_import(&connection, source, replace);
+        if started.is_err() {
+            self.store.forget_task(&setting);
+        }
+        let (child, ca) = started?;
+
+        let pid = child.id().and_then(|p| Pid::from_raw(p.cast_signed()));
+        let import = Import {
+            source: redacted,
+            said: "starting".into(),
+        };
+        let job = Job {
+            import,
+            pid,
+            has_reported: false,
+        };
+        jobs.insert(id.clone(), job);
+        drop(jobs);
+
+        let importer = self.clone();
+        tokio::spawn(async move {
+            let outcome = importer.monitor_import(&id, child).await;
+            drop((ca, tunnel));
+            importer.end_import(&id, outcome);
+        });
+        Ok(())
+    }
+
+    /// Records the outcome of an import and unregisters it.
+    fn end_import(&self, id: &str, outcome: anyhow::Result<Outcome>) {
+        // Hold the lock throughout, so that a new import's setting cannot be deleted by mistake.
+        let mut jobs = self.running.0.lock();
+        match outcome {
+            Ok(Outcome::Complete(text)) => self.events.note(Some(id), "import", &text),
+            Ok(Outcome::Incomplete(text)) => self.events.note(Some(id), "problem", &text),
+            Err(error) => {
+                let text = format!("the import stopped: {error:#}");
+                self.events.note(Some(id), "problem", &text);
+            }
+        }
+
+        self.store.forget_task(&setting(id));
+        jobs.remove(id);
+        drop(jobs);
+        self.services.status_cache.wake(id);
+    }
+
+    /// Resumes an import that a console restart interrupted, or records why it cannot. The service
+    /// must have a primary.
+    pub async fn resume(self: &Arc<Self>, service: &Service) -> Result<(), Error> {
+        let id = service.id.as_str();
+        let source = {
+            // Read the setting under the lock, because an import may be finishing concurrently.
+            let jobs = self.running.0.lock();
+            let source = self.store.setting(&setting(id))?;
+            source.filter(|_| !jobs.contains_key(id))
+        };
+        let Some(source) = source else {
+            return Ok(());
+        };
+
+        let checkpoint = match self.browser.value(id, 0, CHECKPOINT_KEY).await {
+            Ok(value) => value.into_iter().next().map(|(_, text)| text),
+            Err(Error::Missing(_)) => None,
+            Err(error) => return Err(error),
+        };
+
+        let from = redact_source(&source)?;
+        let started = match check_resumable(checkpoint.as_deref()) {
+            Ok(()) => self.start(service, &source, false),
+            Err(why) => Err(Error::Conflict(why.into())),
+        };
+        match started {
+            Ok(()) => {
+                let text = format!(
+                    "resumed the import from {from} after a console restart; if you had requested \
+                     a cut-over, request it again"
+                );
+                self.events.note(Some(id), "import", &text);
+            }
+            Err(why) => {
+                let text =
+                    format!("cannot resume the import from {from} after a console restart: {why}");
+                self.events.note(Some(id), "problem", &text);
+                // A user may have started another import in the meantime.
+                if self.running.of(id).is_none() {
+                    self.store.forget_task(&setting(id));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Signals the import process to pause writes on the source server, apply the remaining changes
+    /// and verify the imported data.
+    pub fn cut_over(&self, id: &str) -> Result<(), Error> {
+        if self.running.is_starting(id) {
+            // The process has no signal handler yet, so SIGUSR1 would kill it.
+            return Err(Error::Conflict(
+                "the import is still starting; try again in a moment".into(),
+            ));
+        }
+        self.running.signal(id, Signal::USR1)
+    }
+
+    /// Cancels the import. The data that it has copied stays.
+    pub fn stop(&self, id: &str) -> Result<(), Error> {
+        self.running.signal(id, Signal::TERM)
+    }
+
+    async fn monitor_import(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
+        let mut stderr = BufReader::new(
+            child
+                .stderr
+                .take()
+                .context("cannot read the output of the import")?,
+        );
+        let mut stdout = child
+            .stdout
+            .take()
+            .context("cannot read the output of the import")?;
+
+        let mut report = Vec::new();
+        let read_progress = async {
+            let mut last = String::new();
+            while let Some(line) = read_progress_line(&mut stderr).await? {
+                last = line.trim_start_matches("pontoon: ").to_string();
+                if let Some(job) = self.running.0.lock().get_mut(id) {
+                    job.import.said.clone_from(&last);
+                    job.has_reported = true;
+                }
+                self.services.changes.notify();
+            }
+            Ok(last)
+        };
+        // Limit how much of the report is kept in memory, because it can contain very long key
+        // names.
+        let read_report = async {
+            let mut first = (&mut stdout).take(IMPORT_REPORT_LEN_MAX);
+            first.read_to_end(&mut report).await?;
+            tokio::io::copy(&mut stdout, &mut tokio::io::sink()).await
+        };
+
+        // Drain both pipes concurrently, or the child could block on a full one.
+        let (last, _) = tokio::try_join!(read_progress, read_report)?;
+
+        // Forget the PID before reaping the child, after which another process could reuse it.
+        if let Some(job) = self.running.0.lock().get_mut(id) {
+            job.pid = None;
+        }
+        let status = child.wait().await?;
+        let report = serde_json::from_slice(&report).ok();
+        match status.code() {
+            Some(0) => Ok(Outcome::Complete(summary(report.as_ref(), true))),
+            Some(3) => Ok(Outcome::Incomplete(summary(report.as_ref(), false))),
+            Some(_) => anyhow::bail!("{last}"),
+            None => anyhow::bail!(
+                "the process was killed ({status}); the service may hold partial data; start the \
+                 import again to resume it or, if that is refused, with the option to replace the \
+                 existing data"
+            ),
+        }
+    }
+
+    /// The service's running import, if it has one.
+    pub fn of(&self, id: &str) -> Option<Import> {
+        self.running.of(id)
+    }
+}
+
+/// Summarizes an import's JSON report as the text of an event.
+fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
+    let verdict = if is_complete {
+        "imported and verified: the data is complete"
+    } else {
+        "imported, but the import is INCOMPLETE"
+    };
+    let Some(report) = report else {
+        return format!("the keys were {verdict}; the report is too long to display");
+    };
+
+    let counts = report["keys"].as_object().into_iter().flatten();
+    let keys: u64 = counts.filter_map(|(_, keys)| keys.as_u64()).sum();
+    let mut text = format!(
+        "{keys} keys and {} changes were {verdict}",
+        report["changes"]
+    );
+
+    let problems = report["problems"].as_array().into_iter().flatten();
+    // Include the notes only for an import that used SCAN. They state its consistency guarantees
+    // and whether the source's writers are paused.
+    let notes = report["notes"].as_array().into_iter().flatten();
+    let notes = notes.filter(|_| report["method"] == "scan");
+    for remark in problems.chain(notes).filter_map(serde_json::Value::as_str) {
+        text += &format!("; {remark}");
+    }
+    text
+}
+
+/// Spawns `pontoon import`. The returned CA file must be kept until the process exits.
+fn spawn_import(
+    connection: &Connection,
+    source: &str,
+    replace: bool,
+) -> Result<(Child, tempfile::NamedTempFile), Error> {
+    let spawn = || -> anyhow::Result<_> {
+        let ca = tempfile::NamedTempFile::new()?;
+        std::fs::write(ca.path(), &connection.ca)?;
+        let mut command = tokio::process::Command::new(self_exec::path()?);
+        command.args(["import", "--follow", "--attached", "--output=json"]);
+        if replace {
+            command.arg("--flush");
+        }
+
+        if let Some(list) = outbound::Policy::current().to_variable() {
+            command.env(outbound::VARIABLE, list);
+        }
+
+        // Pass passwords in the environment, because other users can read the arguments.
+        let child = command
+            .env("PONTOON_IMPORT_SOURCE", source)
+            // Passwords in the console's own environment must not be sent to a server that a user
+            // chose.
+            .env_remove("PONTOON_IMPORT_PASSWORD")
+            .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
+            .env("PONTOON_URI", &connection.uri)
+            .env("PONTOON_CA", ca.path())
+            // The import exits when this pipe closes, even if the console was killed. Its own
+            // process group shields it from a Ctrl-C meant for the console.
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        Ok((child, ca))
+    };
+    Ok(spawn()?)
+}
+
+/// Reads the next progress line. Lines are split at `IMPORT_LINE_LEN_MAX` to bound memory use,
+/// because they can quote replies from the untrusted source server.
+async fn read_progress_line(
+    reader: &mut (impl AsyncBufRead + Unpin),
+) -> std::io::Result<Option<String>> {
+    let mut line = Vec::new();
+    let mut part = reader.take(IMPORT_LINE_LEN_MAX);
+    part.read_until(b'\n', &mut line).await?;
+    let text = String::from_utf8_lossy(&line);
+    Ok((!line.is_empty()).then(|| text.trim_end().to_string()))
+}
+
+/// Fails if the service already has an import, or if `IMPORTS_MAX` imports are running. That limit
+/// bounds the total memory of the import processes.
+fn check_import_limits(jobs: &BTreeMap<String, Job>, id: &str) -> Result<(), Error> {
+    if jobs.contains_key(id) {
+        return Err(Error::Conflict(
+            "an import is already running for this service".into(),
+        ));
+    }
+    if jobs.len() >= IMPORTS_MAX {
+        return Err(Error::Conflict(format!(
+            "the console is already running its limit of {IMPORTS_MAX} imports; try again when \
+             one has finished"
+        )));
+    }
+    Ok(())
+}
+
+fn setting(id: &str) -> String {
+    format!("{IMPORT_SETTING}/{id}")
+}
+
+/// Checks that the value of [`CHECKPOINT_KEY`] allows an import to resume.
+fn check_resumable(checkpoint: Option<&str>) -> Result<(), &'static str> {
+    match checkpoint {
+        Some(checkpoint) if ImportCheckpoint::parse(checkpoint.as_bytes()).is_some() => Ok(()),
+        // A new full copy needs an empty service, and clients may have written to it since.
+        Some(_) => Err(
+            "only part of the data was copied; start the import again with the option to replace \
+             the existing data",
+        ),
+        // The import had not started, or had already finished.
+        None => Err(
+            "the service holds no import checkpoint; start the import again unless the data is \
+             already complete",
+        ),
+    }
+}
+
+/// Validates a source URI and returns it without its password.
+fn redact_source(source: &str) -> Result<String, Error> {
+    let invalid = || {
+        Error::Invalid(
+            "invalid source: expected redis://[user:password@]host:port, or rediss:// for TLS \
+             (also valkey:// and valkeys://); import files with `pontoon import`"
+                .into(),
+        )
+    };
+    let uri = Uri::parse(source).map_err(|_| invalid())?;
+    Ok(uri.shown())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_resumes_only_from_a_checkpoint() {
+        let checkpoint = "0123456789abcdef0123456789abcdef01234567 1234 0";
+        assert_eq!(check_resumable(Some(checkpoint)), Ok(()));
+        let why = check_resumable(Some("copying")).unwrap_err();
+        assert!(why.contains("replace the existing data"), "{why}");
+        let why = check_resumable(None).unwrap_err();
+        assert!(!why.contains("replace"), "it may be in use: {why}");
+    }
+
+    #[tokio::test]
+    async fn long_progress_lines_are_split() {
+        let max_len = usize::try_from(IMPORT_LINE_LEN_MAX).unwrap();
+        let output = format!("first\n{}\n", "x".repeat(max_len + 1));
+        let mut output = output.as_bytes();
+        let mut lengths = Vec::new();
+        while let Some(line) = read_progress_line(&mut output).await.unwrap() {
+            lengths.push(line.len());
+        }
+        assert_eq!(lengths, [5, max_len, 1]);
+    }
+
+    #[test]
+    fn imports_are_limited_per_service_and_per_console() {
+        let mut jobs = BTreeMap::new();
+        for n in 0..IMPORTS_MAX {
+            check_import_limits(&jobs, &n.to_string()).unwrap();
+            let import = Import {
+                source: String::new(),
+                said: String::new(),
+            };
+            let job = Job {
+                import,
+                pid: None,
+                has_reported: false,
+            };
+            jobs.insert(n.to_string(), job);
+            check_import_limits(&jobs, &n.to_string()).unwrap_err();
+        }
+
+        let why = check_import_limits(&jobs, "another")
+            .unwrap_err()
+            .to_string();
+        assert!(why.contains("when one has finished"), "{why}");
+    }
+
+    #[test]
+    fn a_source_is_shown_without_its_password() {
+        for source in ["redis://:secret@old:6379", "redis://secret@old:6379"] {
+            assert_eq!(redact_source(source).unwrap(), "redis://old:6379");
+        }
+        for invalid in ["", "old:6379", "http://old", "/dump.rdb", "redis://"] {
+            assert!(redact_source(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Applies the initial settings for the workload (database or cache) that was chosen when a service
+//! was created.
+//!
+//! Invariants:
+//! - A service is shown as `starting` until its initial settings are committed, even if the console
+//!   restarts in between.
+//! - The settings are applied once, with CONFIG SET. In Kubernetes they are not written to the
+//!   `Cache` spec, because the operator would apply them again after a restore, and undo the user's
+//!   later changes.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use pontoon_console_base::Error;
+use pontoon_console_db::Store;
+use pontoon_console_state::Services;
+use pontoon_console_state::status_cache::StatusCache;
+use pontoon_control::model::{Health, Overview, Service};
+use pontoon_control::workload::Workload;
+
+use crate::settings::Settings;
+
+/// The initial settings of a new service's workload, stored until they have been applied.
+#[derive(Serialize, Deserialize)]
+struct Pending {
+    settings: Vec<(String, String)>,
+    /// Why the last attempt to apply them failed.
+    error: Option<String>,
+}
+
+fn record_name(id: &str) -> String {
+    format!("initial-settings/{id}")
+}
+
+/// Applies the initial settings of new services.
+pub struct Workloads {
+    store: Arc<Store>,
+    status_cache: Arc<StatusCache>,
+    settings: Arc<Settings>,
+}
+
+impl Workloads {
+    pub(crate) fn new(services: &Services, settings: Arc<Settings>) -> Workloads {
+        Workloads {
+            store: services.store.clone(),
+            status_cache: services.status_cache.clone(),
+            settings,
+        }
+    }
+
+    /// Stores the workload's initial settings and then calls `create`. In this order, a crash
+    /// cannot leave a service without its pending settings.
+    pub fn create_with(
+        &self,
+        id: &str,
+        workload: Workload,
+        create: impl FnOnce() -> anyhow::Result<Service>,
+    ) -> anyhow::Result<Service> {
+        let pending = Pending {
+            settings: workload.settings(),
+            error: None,
+        };
+        if pending.settings.is_empty() {
+            return create();
+        }
+
+        self.store.set_json(&record_name(id), &pending)?;
+        create().inspect_err(|_| self.store.forget_task(&record_name(id)))
+    }
+
+    /// Applies the pending settings, if any, of a service that has a primary.
+    pub async fn apply(&self, id: &str) -> anyhow::Result<()> {
+        let name = record_name(id);
+        let Some(pending) = self.store.json::<Pending>(&name)? else {
+            return Ok(());
+        };
+
+        let result = self.settings.set(id, &pending.settings).await;
+        let error = result.err().map(|error| error.to_string());
+        if error.is_none() {
+            self.store.unset(&name)?;
+            self.status_cache.wake(id);
+        } else if error != pending.error {
+            self.store.set_json(&name, &Pending { error, ..pending })?;
+        }
+        Ok(())
+    }
+
+    /// Refuses to change a setting whose initial value is still pending, because applying that
+    /// value later would overwrite the change.
+    pub fn check_not_pending(&self, id: &str, wanted: &[(String, String)]) -> Result<(), Error> {
+        let Some(pending) = self.store.json::<Pending>(&record_name(id))? else {
+            return Ok(());
+        };
+
+        let is_pending = |name: &&String| pending.settings.iter().any(|(own, _)| own == *name);
+        match wanted.iter().map(|(name, _)| name).find(is_pending) {
+            Some(name) => Err(Error::Conflict(format!(
+                "the initial value of {name} is not in force yet; try again when the service is \
+                 running"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Reports an otherwise available service as `starting` until its workload's initial settings
+    /// have been applied.
+    pub fn show_pending(&self, overview: &mut Overview) {
+        use Health::{Changing, Degraded, Running};
+
+        let name = record_name(&overview.service.id);
+        if matches!(overview.health, Running | Changing | Degraded)
+            && let Ok(Some(pending)) = self.store.json::<Pending>(&name)
+        {
+            overview.health = Health::Starting;
+            overview.doing = match pending.error {
+                Some(error) => format!("cannot apply the initial settings yet: {error}"),
+                None => "applying the initial settings".into(),
+            };
+        }
+    }
+}

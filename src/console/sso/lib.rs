@@ -1,0 +1,73 @@
+//! Single sign-on with OpenID Connect, by the authorization code flow with PKCE.
+//!
+//! `attempts` binds a sign-in to its browser, `provider` and `http` query the identity provider,
+//! and `claims` reads its response.
+//!
+//! Invariant: the provider's tokens are never stored, logged or shown.
+
+mod attempts;
+mod claims;
+mod http;
+mod provider;
+
+use async_trait::async_trait;
+use url::Url;
+
+use pontoon_console_base::now_ms;
+use pontoon_console_core::sso::config::Config;
+use pontoon_console_core::sso::refusal::Refusal;
+use pontoon_console_core::sso::{Callback, SignInFlow, SsoIntegration, VerifiedUser};
+use pontoon_console_db::accounts::external::ExternalIdentity;
+
+use attempts::Attempts;
+use provider::Provider;
+
+/// Plugs single sign-on into the console.
+pub const INTEGRATION: SsoIntegration = SsoIntegration { open };
+
+struct CodeFlow {
+    config: Config,
+    provider: Provider,
+    attempts: Attempts,
+}
+
+fn open(config: &Config, redirect_uri: Url) -> anyhow::Result<Box<dyn SignInFlow>> {
+    Ok(Box::new(CodeFlow {
+        provider: Provider::new(config, redirect_uri)?,
+        config: config.clone(),
+        attempts: Attempts::new(),
+    }))
+}
+
+#[async_trait]
+impl SignInFlow for CodeFlow {
+    async fn start(&self, browser: &str) -> Result<Url, Refusal> {
+        let attempt = self.attempts.start(browser, now_ms());
+        self.provider.authorization_url(attempt).await
+    }
+
+    async fn finish(&self, browser: &str, callback: Callback) -> Result<VerifiedUser, Refusal> {
+        let config = &self.config;
+        let attempt = self.attempts.redeem(browser, &callback.state, now_ms())?;
+        if callback.iss.is_some_and(|issuer| issuer != config.issuer) {
+            return Err(Refusal::Issuer);
+        }
+        if let Some(code) = &callback.error {
+            return Err(Refusal::denied(code));
+        }
+
+        let wanted = [config.groups_claim.as_str(), config.name_claim.as_str()];
+        let claims = self
+            .provider
+            .claims(attempt, callback.code, &wanted)
+            .await?;
+        Ok(VerifiedUser {
+            grants: config.grants(&claims.groups(&config.groups_claim)?),
+            identity: ExternalIdentity {
+                issuer: config.issuer.clone(),
+                subject: claims.subject().into(),
+                name: claims.name(&config.name_claim).into(),
+            },
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! Looks up a service: its desired state, where it runs, and how to reach its primary.
+//!
+//! Invariant: only opening a session contacts a node. Everything else comes from the database, the
+//! provider's files and the status cache.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_console_base::catalog::kubernetes::{Regions, check_plan};
+use pontoon_console_base::catalog::{Catalog, Plan, Runtime};
+use pontoon_console_base::provider::{DeployedNode, Deployment, Provider};
+use pontoon_console_base::{Error, limits};
+use pontoon_console_db::Store;
+use pontoon_control::model::{DesiredState, Node, Overview, Service};
+use pontoon_net::tls::peer::Credentials;
+
+use crate::changes::Changes;
+use crate::durability::Durabilities;
+use crate::remote::Remotes;
+use crate::status_cache::StatusCache;
+
+/// How long the primary may take to accept an admin session.
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The desired and the observed state of all services.
+pub struct Services {
+    pub store: Arc<Store>,
+    pub catalog: Catalog,
+    /// Runs the services that are not in Kubernetes.
+    pub provider: Arc<dyn Provider>,
+    pub remotes: Remotes,
+    pub status_cache: Arc<StatusCache>,
+    pub durabilities: Durabilities,
+    pub changes: Changes,
+}
+
+impl Services {
+    /// `regions` are the Kubernetes regions of `catalog`.
+    pub fn new(
+        store: Arc<Store>,
+        catalog: Catalog,
+        regions: &Regions,
+        provider: Arc<dyn Provider>,
+    ) -> Services {
+        let changes = Changes::default();
+        Services {
+            catalog,
+            provider,
+            remotes: Remotes::new(regions),
+            status_cache: Arc::new(StatusCache::new(changes.clone())),
+            durabilities: Durabilities::new(store.clone(), changes.clone()),
+            store,
+            changes,
+        }
+    }
+
+    /// A service's desired state.
+    pub fn service(&self, id: &str) -> Result<Service, Error> {
+        self.store.existing_service(id)
+    }
+
+    /// A service's nodes, as they were last observed.
+    pub fn nodes(&self, id: &str) -> Vec<Node> {
+        let overview = self.status_cache.overview(id);
+        overview.map_or_else(Vec::new, |overview| overview.nodes)
+    }
+
+    /// Fails if the service limit has been reached.
+    pub fn check_service_limit(&self) -> Result<(), Error> {
+        match self.store.services()?.len() {
+            count if count >= limits::SERVICES_MAX => Err(Error::Conflict(format!(
+                "the console has reached its limit of {count} services; delete one first"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// The runtime of new services in this region.
+    pub fn runtime(&self, cloud: &str, region: &str) -> Runtime {
+        let found = self.catalog.region(cloud, region);
+        if self.remotes.has_region(cloud, region) {
+            Runtime::Kubernetes
+        } else if found.is_some_and(|(_, region)| region.engines.is_some()) {
+            Runtime::Docker
+        } else {
+            Runtime::Local
+        }
+    }
+
+    /// The runtime of an existing service, whose region may have been reconfigured since its
+    /// creation.
+    pub fn runtime_of(&self, overview: &Overview) -> Runtime {
+        let has_containers = match overview.nodes.first() {
+            Some(node) => !node.host.is_empty(),
+            None => self.catalog.engines(&overview.service).is_some(),
+        };
+        if self.remotes.of(&overview.service.id).is_some() {
+            Runtime::Kubernetes
+        } else if has_containers {
+            Runtime::Docker
+        } else {
+            Runtime::Local
+        }
+    }
+
+    /// Checks that nodes of `plan` can run on `runtime`.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Invalid`] if the plan is too large for the host, or is not valid in
+    /// Kubernetes.
+    pub fn check_size(&self, plan: &Plan, runtime: Runtime) -> Result<(), Error> {
+        if runtime == Runtime::Kubernetes {
+            return check_plan(plan);
+        }
+        let checked = self.provider.check_size(plan, runtime == Runtime::Docker);
+        checked.map_err(|why| Error::Invalid(format!("plan {} does not fit: {why}", plan.id)))
+    }
+
+    /// Returns notes for the user on which plan limits and guarantees the provider enforces.
+    pub fn limits(&self, containers: bool) -> Vec<String> {
+        let limits = self.provider.limits(containers).iter();
+        limits.map(ToString::to_string).collect()
+    }
+
+    /// Returns the nodes and connection details of a service, in Kubernetes or elsewhere.
+    pub fn deployment(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
+        match self.remotes.of(id) {
+            Some(remote) => Ok(remote.deployment()),
+            None => self.provider.place(id),
+        }
+    }
+
+    /// A service's deployment and its primary node.
+    pub fn primary(&self, id: &str) -> Result<(Deployment, DeployedNode), Error> {
+        let service = self.service(id)?;
+        let nodes = self.nodes(id);
+        let primary = nodes.iter().find(|n| n.role == "primary");
+        let reason = match service.wanted {
+            DesiredState::Off => "the service has no primary, because it is powered off",
+            _ => "the service has no primary",
+        };
+        let primary = primary.ok_or_else(|| Error::Conflict(reason.into()))?;
+        let deployment = self.deployment(id)?;
+        let found = deployment.and_then(|deployment| {
+            let node = deployment
+                .nodes
+                .iter()
+                .find(|n| n.id == primary.id)?
+                .clone();
+            Some((deployment, node))
+        });
+        found.ok_or_else(|| Error::Conflict("the primary node no longer exists".into()))
+    }
+
+    /// When a service's log was last archived, Unix milliseconds.
+    pub fn archived_ms(&self, id: &str) -> anyhow::Result<Option<i64>> {
+        let at = self.store.setting(&format!("archived/{id}"))?;
+        Ok(at.and_then(|t| t.parse().ok()).filter(|at| *at > 0))
+    }
+
+    /// The service's current cluster ID. The supervisor's status file is not used, because it may
+    /// date from before a restore.
+    pub fn cluster_of(&self, id: &str) -> Option<String> {
+        let found = self.provider.found().ok()?;
+        found.into_iter().find(|f| f.id == id).map(|f| f.cluster)
+    }
+
+    /// Opens an admin session at the primary of a service.
+    pub async fn admin_session(&self, id: &str) -> Result<AdminSession, Error> {
+        let (credentials, node) = self.primary_access(id)?;
+        let session =
+            AdminSession::open(&credentials, &node.address.peer, node.id, SESSION_TIMEOUT).await;
+        session.map_err(|e| Error::Conflict(e.to_string()))
+    }
+
+    /// Returns the admin credentials of a service, and its primary.
+    pub fn primary_access(&self, id: &str) -> Result<(Arc<Credentials>, DeployedNode), Error> {
+        let (deployment, node) = self.primary(id)?;
+        let credentials = Credentials::open(&deployment.cluster, deployment.operator.clone())
+            // Not an internal error: during a restore, the certificates briefly do not match the
+            // cluster ID.
+            .map_err(|e| Error::Conflict(e.to_string()))?;
+        Ok((credentials, node))
+    }
+}
