@@ -8,7 +8,7 @@ use anyhow::Context;
 
 use pontoon_admin_client::{Topology, grpc};
 use pontoon_console_backups::GRACE_MS;
-use pontoon_console_base::provider::Deployment;
+use pontoon_console_base::provider::{Deployment, Provider};
 use pontoon_console_base::{Error, now_ms};
 use pontoon_console_state::admin_client::{self, with_timeout};
 use pontoon_control::planner::Action;
@@ -31,191 +31,235 @@ impl Reconciler {
         view: &Topology,
         deployment: Option<&Deployment>,
     ) -> anyhow::Result<()> {
-        let context = self.context.clone();
-        let id = self.service.id.clone();
-        let provider = &context.services.provider;
-
         match action {
-            Action::Start => {
-                self.loading_responder = None;
-                provider
-                    .start(&self.service, &self.node_template(deployment))
-                    .await?;
-                self.note("start", "service started".into());
-            }
-            Action::Stop => {
-                // Cancel any import explicitly. An idle import would not notice that the service
-                // has stopped, and a user could no longer cancel it once the service is deleted.
-                let _ = context.admin.imports.stop(&id);
-                context.admin.rules.refresh(&id).await;
-                context.backups.archive_before_stop(&self.service).await;
-                provider.stop(&id).await?;
-                self.watch = None;
-                self.primary = None;
-
-                if provider
-                    .place(&id)?
-                    .is_some_and(|p| p.nodes.iter().any(|n| n.running))
-                {
-                    let why = "a Docker host is unreachable, so nodes of this service may \
-                               still be running there; they are stopped when the host is back, \
-                               or left to you if you remove it from the Docker hosts file";
-                    self.report_problem(why.into());
-                    self.wait(STOP_RETRY_DELAY).await;
-                    return Ok(());
-                }
-                self.note("stop", "service stopped".into());
-            }
-            Action::Delete => {
-                self.loading_responder = None;
-                provider.delete(&id).await?;
-                let kept = match context.store.timelines(&id)?.first() {
-                    None => String::new(),
-                    Some((timeline, _)) => {
-                        format!("; its backups are kept for seven days under the name {timeline}")
-                    }
-                };
-                let name = &self.service.name;
-                self.note("delete", format!("deleted {name} and its data{kept}"));
-                context.store.forget(&id, now_ms() + GRACE_MS)?;
-            }
-            Action::HandOver(to) => {
-                let mut leader = self.leader(view).await?;
-                let result = context
-                    .services
-                    .status_cache
-                    .switch_over(&id, &mut leader, to)
-                    .await;
-                result.map_err(request_failed)?;
-                let why = "requested a switchover so that the current primary can be restarted \
-                           or removed";
-                self.note("hand-over", why.into());
-            }
-            Action::Restore => {
-                context.admin.rules.refresh(&id).await;
-                provider.stop(&id).await?;
-                context.services.durabilities.set(&id, None);
-                self.watch = None;
-                self.primary = None;
-                self.password_checked_on = None;
-
-                // Publish the stopped state now, because the restore blocks this loop.
-                let stopped = provider.place(&id)?;
-                let empty_view = Topology::default();
-                let status = observe(
-                    &self.service,
-                    &self.program(stopped.as_ref()),
-                    stopped.as_ref(),
-                    &empty_view,
-                );
-                self.publish_status(
-                    stopped.as_ref(),
-                    &empty_view,
-                    &status,
-                    Some(&Action::Restore),
-                );
-
-                match provider.stand_in(&id).await {
-                    Ok(loading_responder) => self.loading_responder = Some(loading_responder),
-                    Err(error) => {
-                        tracing::warn!(%error, id, "cannot reply LOADING during the restore");
-                    }
-                }
-
-                let restored = context.backups.restore_now(&self.service).await;
-                // Clear the request even after a failure, so that the service restarts with its old
-                // data.
-                context.store.end_restore(&id, &self.service.restore)?;
-                if let Err(error) = &restored {
-                    self.fail_restore(format!("{error:#}"));
-                }
-                self.note("restore", restored?);
-            }
-            Action::SetPlan => {
-                provider
-                    .set_plan(&self.service, &self.node_template(deployment))
-                    .await?;
-                let plan = &self.service.plan;
-                let memory = self.service.memory_mib;
-                let release = &self.service.release;
-                let text = format!(
-                    "nodes now start with plan {plan}, {memory} MiB of memory and release \
-                         {release}"
-                );
-                self.note("plan", text);
-            }
+            Action::Start => self.start(deployment).await,
+            Action::Stop => self.stop().await,
+            Action::Delete => self.delete().await,
+            Action::HandOver(to) => self.switch_over(to, view).await,
+            Action::Restore => self.restore().await,
+            Action::SetPlan => self.set_plan(deployment).await,
             Action::AddNode { witness, lost } => {
-                provider.add_node(&id, witness).await?;
-                let what = if witness { "a witness" } else { "a node" };
-                match lost {
-                    Some(old) => {
-                        let why = replacement_reason(old, deployment, view);
-                        self.note(
-                            "replacement",
-                            format!("{why}; adding {what} as a replacement"),
-                        );
-                    }
-                    None => self.note("plan", format!("added {what}")),
-                }
-                self.last_replacement = lost.map(|_| Instant::now()).or(self.last_replacement);
+                self.add_node(witness, lost, view, deployment).await
             }
-            Action::Join(new) => self.join(new, view, deployment).await?,
-            Action::Restart(node) => {
-                self.restarting = context.services.status_cache.restarting(&id);
-                if self.restarting.is_none() {
-                    // Another node is restarting. Try again in the next pass.
-                    return Ok(());
-                }
-
-                provider.restart_node(&id, node).await?;
-                let memory = self.service.memory_mib;
-                let release = &self.service.release;
-                self.note(
-                    "plan",
-                    format!(
-                        "node {node} restarted with {memory} MiB of memory and release {release}"
-                    ),
-                );
+            Action::Join(new) => self.join(new, view, deployment).await,
+            Action::Restart(node) => self.restart(node).await,
+            Action::Revive(node) => self.restart_hung_node(node).await,
+            Action::Leave(node) => self.remove_member(node, view).await,
+            Action::Replace { old, new } => self.replace(old, new, view, deployment).await,
+            Action::RemoveNode(node) => self.delete_non_member(node).await,
+            Action::Alarm(why) => {
+                self.report_problem(why);
+                Ok(())
             }
-            Action::Revive(node) => self.restart_hung_node(node).await?,
-            Action::Leave(node) => {
-                let mut leader = self.leader(view).await?;
-                with_timeout(leader.remove(NodeRequest { id: node }))
-                    .await
-                    .map_err(request_failed)?;
-                provider.remove_node(&id, node).await?;
-                self.note("plan", format!("node {node} was removed from the cluster"));
-            }
-            Action::Replace { old, new } => {
-                let node = self.add_request(new, deployment)?;
-                let mut leader = self.leader(view).await?;
-                let request = ReplaceRequest {
-                    old_id: old,
-                    node: Some(node),
-                    timeout_ms: u64::try_from(CATCH_UP_TIMEOUT.as_millis())?,
-                };
-                if let Err(why) = with_timeout(leader.replace(request)).await {
-                    return match why.code() {
-                        tonic::Code::DeadlineExceeded => Ok(()),
-                        _ => Err(request_failed(why)),
-                    };
-                }
-
-                self.note(
-                    "replacement",
-                    format!("node {new} has caught up and replaced node {old}"),
-                );
-                provider.remove_node(&id, old).await?;
-            }
-            Action::RemoveNode(node) => {
-                provider.remove_node(&id, node).await?;
-                self.note(
-                    "replacement",
-                    format!("deleted node {node}, which is not a cluster member"),
-                );
-            }
-            Action::Alarm(why) => self.report_problem(why),
         }
+    }
+
+    fn provider(&self) -> &dyn Provider {
+        &*self.context.services.provider
+    }
+
+    async fn start(&mut self, deployment: Option<&Deployment>) -> anyhow::Result<()> {
+        self.loading_responder = None;
+        let template = self.node_template(deployment);
+        self.provider().start(&self.service, &template).await?;
+        self.note("start", "service started".into());
+        Ok(())
+    }
+
+    /// Archives the last writes and stops the nodes.
+    async fn stop(&mut self) -> anyhow::Result<()> {
+        let id = &self.service.id;
+        let context = &self.context;
+
+        // Cancel any import explicitly. An idle import would not notice that the service has
+        // stopped, and a user could no longer cancel it once the service is deleted.
+        let _ = context.admin.imports.stop(id);
+        context.admin.rules.refresh(id).await;
+        context.backups.archive_before_stop(&self.service).await;
+        self.provider().stop(id).await?;
+        self.watch = None;
+        self.primary = None;
+
+        let stopped = self.provider().place(id)?;
+        if stopped.is_some_and(|p| p.nodes.iter().any(|n| n.running)) {
+            let why = "a Docker host is unreachable, so nodes of this service may still be \
+                       running there; they are stopped when the host is back, or left to you if \
+                       you remove it from the Docker hosts file";
+            self.report_problem(why.into());
+            self.wait(STOP_RETRY_DELAY).await;
+            return Ok(());
+        }
+        self.note("stop", "service stopped".into());
+        Ok(())
+    }
+
+    /// Deletes the service's data and its record. Its backups are kept for the grace period.
+    async fn delete(&mut self) -> anyhow::Result<()> {
+        self.loading_responder = None;
+        let id = &self.service.id;
+        self.provider().delete(id).await?;
+
+        let store = &self.context.store;
+        let kept = match store.timelines(id)?.first() {
+            None => String::new(),
+            Some((timeline, _)) => {
+                format!("; its backups are kept for seven days under the name {timeline}")
+            }
+        };
+        let name = &self.service.name;
+        self.note("delete", format!("deleted {name} and its data{kept}"));
+        store.forget(id, now_ms() + GRACE_MS)
+    }
+
+    async fn switch_over(&self, to: u64, view: &Topology) -> anyhow::Result<()> {
+        let id = &self.service.id;
+        let mut leader = self.leader(view).await?;
+        let status_cache = &self.context.services.status_cache;
+        let result = status_cache.switch_over(id, &mut leader, to).await;
+        result.map_err(request_failed)?;
+
+        let why = "requested a switchover so that the current primary can be restarted or removed";
+        self.note("hand-over", why.into());
+        Ok(())
+    }
+
+    /// Stops the service and replaces its data. A later pass starts it again.
+    async fn restore(&mut self) -> anyhow::Result<()> {
+        self.stop_for_restore().await?;
+
+        let id = &self.service.id;
+        match self.provider().stand_in(id).await {
+            Ok(loading_responder) => self.loading_responder = Some(loading_responder),
+            Err(error) => tracing::warn!(%error, id, "cannot reply LOADING during the restore"),
+        }
+
+        let restored = self.context.backups.restore_now(&self.service).await;
+        // Clear the request even after a failure, so that the service restarts with its old data.
+        self.context.store.end_restore(id, &self.service.restore)?;
+        if let Err(error) = &restored {
+            self.fail_restore(format!("{error:#}"));
+        }
+        self.note("restore", restored?);
+        Ok(())
+    }
+
+    /// Stops the nodes, and publishes that state at once because the restore blocks this loop.
+    async fn stop_for_restore(&mut self) -> anyhow::Result<()> {
+        let id = &self.service.id;
+        self.context.admin.rules.refresh(id).await;
+        self.provider().stop(id).await?;
+        self.context.services.durabilities.set(id, None);
+        self.watch = None;
+        self.primary = None;
+        self.password_checked_on = None;
+
+        let stopped = self.provider().place(id)?;
+        let stopped = stopped.as_ref();
+        let empty_view = Topology::default();
+        let status = observe(&self.service, &self.program(stopped), stopped, &empty_view);
+        self.publish_status(stopped, &empty_view, &status, Some(&Action::Restore));
+        Ok(())
+    }
+
+    /// Changes the plan and the release with which nodes start. Running nodes are not affected.
+    async fn set_plan(&self, deployment: Option<&Deployment>) -> anyhow::Result<()> {
+        let template = self.node_template(deployment);
+        self.provider().set_plan(&self.service, &template).await?;
+
+        let plan = &self.service.plan;
+        let memory = self.service.memory_mib;
+        let release = &self.service.release;
+        let text = format!(
+            "nodes now start with plan {plan}, {memory} MiB of memory and release {release}"
+        );
+        self.note("plan", text);
+        Ok(())
+    }
+
+    /// Creates a node that is not a member yet. `lost` is the node that it will replace, if any.
+    async fn add_node(
+        &mut self,
+        witness: bool,
+        lost: Option<u64>,
+        view: &Topology,
+        deployment: Option<&Deployment>,
+    ) -> anyhow::Result<()> {
+        self.provider().add_node(&self.service.id, witness).await?;
+
+        let what = if witness { "a witness" } else { "a node" };
+        match lost {
+            Some(old) => {
+                let why = replacement_reason(old, deployment, view);
+                let text = format!("{why}; adding {what} as a replacement");
+                self.note("replacement", text);
+                self.last_replacement = Some(Instant::now());
+            }
+            None => self.note("plan", format!("added {what}")),
+        }
+        Ok(())
+    }
+
+    /// Restarts a node, so that it gets the current plan and release.
+    async fn restart(&mut self, node: u64) -> anyhow::Result<()> {
+        let id = &self.service.id;
+        self.restarting = self.context.services.status_cache.restarting(id);
+        if self.restarting.is_none() {
+            // Another node is restarting. Try again in the next pass.
+            return Ok(());
+        }
+
+        self.provider().restart_node(id, node).await?;
+        let memory = self.service.memory_mib;
+        let release = &self.service.release;
+        let text =
+            format!("node {node} restarted with {memory} MiB of memory and release {release}");
+        self.note("plan", text);
+        Ok(())
+    }
+
+    /// Removes a node from the Raft membership, and then deletes it.
+    async fn remove_member(&self, node: u64, view: &Topology) -> anyhow::Result<()> {
+        let mut leader = self.leader(view).await?;
+        let removed = with_timeout(leader.remove(NodeRequest { id: node })).await;
+        removed.map_err(request_failed)?;
+
+        self.provider().remove_node(&self.service.id, node).await?;
+        self.note("plan", format!("node {node} was removed from the cluster"));
+        Ok(())
+    }
+
+    /// Replaces the member `old` with `new`, and deletes `old`. If `new` has not caught up yet, the
+    /// next reconciliation pass tries again.
+    async fn replace(
+        &self,
+        old: u64,
+        new: u64,
+        view: &Topology,
+        deployment: Option<&Deployment>,
+    ) -> anyhow::Result<()> {
+        let node = self.add_request(new, deployment)?;
+        let mut leader = self.leader(view).await?;
+        let request = ReplaceRequest {
+            old_id: old,
+            node: Some(node),
+            timeout_ms: u64::try_from(CATCH_UP_TIMEOUT.as_millis())?,
+        };
+        if let Err(why) = with_timeout(leader.replace(request)).await {
+            return match why.code() {
+                tonic::Code::DeadlineExceeded => Ok(()),
+                _ => Err(request_failed(why)),
+            };
+        }
+
+        let text = format!("node {new} has caught up and replaced node {old}");
+        self.note("replacement", text);
+        self.provider().remove_node(&self.service.id, old).await
+    }
+
+    async fn delete_non_member(&self, node: u64) -> anyhow::Result<()> {
+        self.provider().remove_node(&self.service.id, node).await?;
+        let text = format!("deleted node {node}, which is not a cluster member");
+        self.note("replacement", text);
         Ok(())
     }
 
@@ -280,7 +324,7 @@ impl Reconciler {
     /// Connects to the primary's Admin service.
     async fn leader(&self, view: &Topology) -> anyhow::Result<grpc::Client> {
         let (id, _) = view.target().context("the service has no primary")?;
-        let deployment = self.context.services.provider.place(&self.service.id)?;
+        let deployment = self.provider().place(&self.service.id)?;
         let deployment = deployment.context("the service is not deployed")?;
         let peer = view.nodes.get(&id).context("the primary is unknown")?;
         admin_client::connect(&deployment, &peer.address.peer, id).await
