@@ -54,27 +54,60 @@ const MOVED: &[(&str, &str)] = &[
     ("tls", "pontoon_net::tls"),
 ];
 
+/// Like [`MOVED`], for the paths below `pontoon_console::`, from when the console was one crate.
+/// That name itself needs no entry, because it is a prefix of the names of all console crates.
+#[rustfmt::skip]
+const MOVED_IN_CONSOLE: &[(&str, &str)] = &[
+    ("alerts", "pontoon_console_monitoring::alerts"),
+    ("auth", "pontoon_console_core::auth"),
+    ("availability", "pontoon_console_monitoring::availability"),
+    ("backups", "pontoon_console_backups"),
+    ("backups::rules", "pontoon_console_service_admin::rules"),
+    ("db", "pontoon_console_db"),
+    ("deleted", "pontoon_console_backups::stopped"),
+    ("dns", "pontoon_console_dns"),
+    ("events", "pontoon_console_state::events"),
+    ("forks", "pontoon_console_core::forks"),
+    ("key_deletion", "pontoon_console_service_admin::key_deletion"),
+    ("kubernetes", "pontoon_console_kubernetes"),
+    ("metrics_history", "pontoon_console_monitoring::metrics_history"),
+    ("provider", "pontoon_console_base::provider"),
+    ("proxy", "pontoon_console_core::proxy"),
+    ("quorum_loss", "pontoon_console_backups::quorum_loss"),
+    ("reconciler", "pontoon_console_core::reconciler"),
+    ("reconciler::sample", "pontoon_console_monitoring::monitoring"),
+    ("reconciler::status_cache", "pontoon_console_state::status_cache"),
+    ("web", "pontoon_console_web"),
+    ("webhooks", "pontoon_console_state::webhooks"),
+];
+
 /// Returns `filter`, preceded by a directive for the current target of each old path in it.
+pub(super) fn translate(filter: &str) -> String {
+    let filter = translate_below("pontoon::", MOVED, filter);
+    translate_below("pontoon_console::", MOVED_IN_CONSOLE, &filter)
+}
+
+/// Translates the paths in `filter` that start with `root`, by the table `moved`.
 ///
 /// Of two directives for one target the later wins. So the translations are ordered from general
 /// to specific, and the user's own directives come last.
-pub(super) fn translate(filter: &str) -> String {
+fn translate_below(root: &str, moved: &[(&str, &str)], filter: &str) -> String {
     let mut old: Vec<(&str, &str)> = filter
         .split(',')
-        .filter_map(|directive| directive.trim().strip_prefix("pontoon::"))
+        .filter_map(|directive| directive.trim().strip_prefix(root))
         .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())))
         .collect();
     old.sort_by_key(|(path, _)| path.len());
 
     let mut translated = String::new();
     for (path, level) in old {
-        let mut targets = Vec::from_iter(MOVED.iter().rev().find_map(|(from, to)| {
+        let mut targets = Vec::from_iter(moved.iter().rev().find_map(|(from, to)| {
             let rest = path.strip_prefix(from)?;
             (rest.is_empty() || rest.starts_with("::")).then(|| format!("{to}{rest}"))
         }));
 
         // Also add the targets of former submodules that are no longer under this module's target.
-        for (from, to) in MOVED {
+        for (from, to) in moved {
             if from.starts_with(path) && !targets.iter().any(|target| to.starts_with(target)) {
                 targets.push(to.to_string());
             }
@@ -109,6 +142,17 @@ mod tests {
                 "pontoon::cli=info",
                 "pontoon_cli=info,pontoon_bench=info,pontoon_supervisor=info,",
             ),
+            (
+                "pontoon::console::hooks=debug",
+                "pontoon_console_state::webhooks=debug,pontoon_console::webhooks=debug,",
+            ),
+            (
+                "pontoon_console::reconciler=debug",
+                "pontoon_console_core::reconciler=debug,\
+                 pontoon_console_monitoring::monitoring=debug,\
+                 pontoon_console_state::status_cache=debug,",
+            ),
+            ("pontoon_console=debug", ""),
             ("info,pontoon=debug,pontoon_raft=warn", ""),
         ] {
             assert_eq!(translate(filter), format!("{added}{filter}"));
