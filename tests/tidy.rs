@@ -175,7 +175,7 @@ fn only_the_data_path_links_rocksdb_and_openraft() {
     for heavy in ["librocksdb-sys", "openraft"] {
         assert!(dependencies("pontoon-node").contains(heavy));
         for package in [
-            "console",
+            "console-compat",
             "supervisor",
             "gateway",
             "server",
@@ -193,7 +193,13 @@ fn only_the_data_path_links_rocksdb_and_openraft() {
 fn the_reduced_binary_leaves_out_what_is_slow_to_compile() {
     let reduced = dependencies("pontoon-cli");
     let full = dependencies("pontoon-cli-full");
-    for slow in ["kube", "openidconnect", "hickory-server", "pontoon-bench"] {
+    for slow in [
+        "k8s-openapi",
+        "openidconnect",
+        "hickory-server",
+        "instant-acme",
+        "pontoon-bench",
+    ] {
         assert!(full.contains(slow), "the full binary lacks {slow}");
         assert!(!reduced.contains(slow), "pontoon-cli depends on {slow}");
     }

@@ -6,9 +6,7 @@ pub use pontoon_server::{
     Server, Session, Stats,
 };
 pub mod access {
-    pub use pontoon_server::authorize::{
-        Identity, denial_error as fail, log_denial as note, log_denied_command as note_denied,
-    };
+    pub use pontoon_server::authorize::{Identity, log_denial as note};
     pub use pontoon_server::compat::commands::{check, fail, note_denied};
 }
 pub mod acks {
@@ -20,9 +18,7 @@ pub mod acllog {
 pub mod allow {}
 pub mod allowlist {}
 pub mod authorize {
-    pub use pontoon_server::authorize::{
-        Identity, denial_error as fail, log_denial as note, log_denied_command as note_denied,
-    };
+    pub use pontoon_server::authorize::{Identity, log_denial as note};
     pub use pontoon_server::compat::commands::{check, fail, note_denied};
 }
 pub mod buffers {

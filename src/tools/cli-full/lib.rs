@@ -8,6 +8,7 @@ mod reference;
 mod tests;
 
 use pontoon_cli::Edition;
+use pontoon_console_core::Integrations;
 use pontoon_term::ExitStatus;
 
 struct Full;
@@ -33,6 +34,15 @@ impl Edition for Full {
         return pontoon_bench::run(args);
         #[cfg(not(feature = "bench"))]
         return pontoon_cli::Reduced::bench(args);
+    }
+
+    fn console_integrations() -> Integrations {
+        Integrations {
+            kubernetes: Some(pontoon_console_kubernetes::INTEGRATION),
+            sso: Some(pontoon_console_sso::INTEGRATION),
+            dns: Some(pontoon_console_dns::INTEGRATION),
+            acme: Some(pontoon_console_acme::INTEGRATION),
+        }
     }
 }
 

@@ -7,9 +7,10 @@ use std::ffi::OsString;
 
 use anyhow::anyhow;
 
+use pontoon_console_core::Integrations;
 use pontoon_term::ExitStatus;
 
-/// The subcommands that only some binaries have.
+/// The subcommands and the parts of the console that only some binaries have.
 pub trait Edition {
     type Operator: clap::Args;
     type Pod: clap::Args;
@@ -18,6 +19,7 @@ pub trait Edition {
     fn operator(args: Self::Operator) -> anyhow::Result<ExitStatus>;
     fn pod(args: Self::Pod) -> anyhow::Result<ExitStatus>;
     fn bench(args: Self::Bench) -> anyhow::Result<ExitStatus>;
+    fn console_integrations() -> Integrations;
 }
 
 /// The edition with none of the optional parts.
@@ -38,6 +40,10 @@ impl Edition for Reduced {
 
     fn bench(_: Absent) -> anyhow::Result<ExitStatus> {
         Err(Absent::error("bench"))
+    }
+
+    fn console_integrations() -> Integrations {
+        Integrations::default()
     }
 }
 

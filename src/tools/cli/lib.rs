@@ -105,7 +105,7 @@ pub fn main<E: Edition>() -> ExitCode {
         Command::Dev(args) => dev::run(args),
         Command::Admin(args) => admin::run(args),
         Command::Gateway(args) => gateway::run(args),
-        Command::Console(args) => console::run(*args),
+        Command::Console(args) => console::run(*args, &E::console_integrations()),
         Command::Operator(args) => E::operator(args),
         Command::Pod(args) => E::pod(args),
         Command::Backup(args) => backup::run(args),
