@@ -363,9 +363,8 @@ fn strings_match_a_model_through_undo_reload_and_upgrade() {
             service.reload_standby();
 
             for key in NAMES {
-                let found = service.standby.entry(0, key);
-                let found =
-                    found.map(|e| (e.value.as_str().unwrap().as_bytes().to_vec(), e.expire_at));
+                let found = service.standby.key(0, key);
+                let found = found.map(|e| (e.string().unwrap().to_vec(), e.expire_at()));
                 assert!(found.as_ref() == model.get(key), "seed {seed}, {key:?}");
             }
         }
