@@ -343,7 +343,7 @@ mod tests {
     use crate::testing;
 
     const MISSING: &str = "this build of pontoon does not include Kubernetes support; build the \
-                           full binary with `cargo build`";
+                           full binary with `. cluster/build-env && cargo build`";
 
     fn error_without_integrations(dir: &Path) -> String {
         let error = testing::open(dir, &Integrations::default()).err();

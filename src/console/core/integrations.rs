@@ -25,7 +25,8 @@ pub struct Integrations {
 /// The configuration needs a part that this binary does not include.
 #[derive(Debug, Clone, Copy, thiserror::Error, strum::IntoStaticStr)]
 #[error(
-    "this build of pontoon does not include {}; build the full binary with `cargo build`",
+    "this build of pontoon does not include {}; build the full binary with \
+     `. cluster/build-env && cargo build`",
     <&str>::from(*self)
 )]
 pub enum NotIncluded {

@@ -59,8 +59,8 @@ impl Absent {
     /// Returns the error for a use of the missing subcommand `name`.
     pub fn error(name: &str) -> anyhow::Error {
         anyhow!(
-            "this build of pontoon does not include `pontoon {name}`; build the full binary in \
-             the checkout with `. cluster/build-env && cargo build`"
+            "this build of pontoon does not include `pontoon {name}`; build the full binary with \
+             `. cluster/build-env && cargo build`"
         )
     }
 }

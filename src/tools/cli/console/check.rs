@@ -199,7 +199,7 @@ mod tests {
         let expect = |flags: &[&str], start: &str, part: &str| {
             let expected = format!(
                 "{start}: this build of pontoon does not include {part}; build the full binary \
-                 with `cargo build`"
+                 with `. cluster/build-env && cargo build`"
             );
             assert_eq!(error_without_integrations(dir.path(), flags), expected);
         };
