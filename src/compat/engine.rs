@@ -80,7 +80,6 @@ pub mod command {
     pub mod propagate {
         pub use pontoon_engine::command::propagate::{Op, Record, Unit};
         pub use pontoon_engine::compat::command::Done;
-        pub use pontoon_engine::compat::data::Done;
     }
     pub mod random {
         pub use pontoon_engine::command::random::{Count, distinct, repeated};

@@ -118,10 +118,10 @@ pub mod dispatch {
     };
 }
 pub mod follow {
+    pub use pontoon_psync::{dropped, has_no_effect, rewrite};
     pub use pontoon_server::compat::commands::refusal;
     pub use pontoon_server::replicaof::{
-        Follow, Link, SETTING, State, Upstream as Aim, Upstream, dropped, end, has_no_effect,
-        rewrite, run, script_refusal, stale,
+        Follow, Link, SETTING, State, Upstream as Aim, Upstream, end, run, script_refusal, stale,
     };
     pub mod lease {
         pub use pontoon_psync::import_lease::{BUSY, LEASE_TTL};

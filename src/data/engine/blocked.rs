@@ -78,7 +78,7 @@ impl EngineState {
         };
 
         debug_assert!(
-            self.blocking.get(waiter.client).is_none(),
+            blocking::get(&self.blocking, waiter.client).is_none(),
             "a client is dequeued before it is served"
         );
         let started = Instant::now();

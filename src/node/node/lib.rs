@@ -25,7 +25,6 @@ use anyhow::Context as _;
 
 use pontoon_common::data_dir;
 use pontoon_config as config;
-use pontoon_raft::ext::GroupExt;
 
 use self::env::Env;
 use self::lifecycle::Running;

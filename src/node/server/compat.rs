@@ -33,7 +33,7 @@ use crate::session::{Progress, Session};
 use crate::staleness::Freshness;
 use crate::tls_policy::{UnsupportedVersion, Versions};
 use crate::wait::Acks;
-use crate::{Counters, Server, staleness};
+use crate::{Counters, Server, Stats, staleness};
 
 /// Like [`forward`], but returns only the state of the session.
 pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(

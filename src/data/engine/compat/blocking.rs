@@ -33,6 +33,7 @@ impl Waiter {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Blocking {
     /// Appends a waiter to the queue of each of its keys.
     #[doc(hidden)]
@@ -95,6 +96,7 @@ fn to_released(waiter: blocking::Waiter) -> Waiter {
 }
 
 #[cfg(test)]
+#[allow(deprecated)]
 mod tests {
     use super::*;
     use crate::command::blocking::Kind;

@@ -60,6 +60,7 @@ pub fn handler(id: CommandId) -> Option<Handler> {
     handler_of(current(id.spec()))
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Denied {
     /// The error message for the client, without the NOPERM prefix.
     #[doc(hidden)]
@@ -74,6 +75,7 @@ impl Denied {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Selector {
     /// Whether a command is allowed with these arguments, ignoring key and channel permissions.
     #[doc(hidden)]
@@ -82,6 +84,7 @@ impl Selector {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl User {
     /// Checks that at least one of the user's selectors allows the request.
     #[doc(hidden)]
@@ -96,6 +99,7 @@ impl User {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Tracking {
     /// Tracks the keys that a client's command has read.
     #[doc(hidden)]
@@ -104,6 +108,7 @@ impl Tracking {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl EngineState {
     /// Records a finished command and the mutations that it made since `mark`.
     #[doc(hidden)]
@@ -138,6 +143,7 @@ pub struct Done<'a> {
     pub expire_at: u64,
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Record {
     /// Records a finished command, in a form that a replica can run deterministically.
     #[doc(hidden)]
@@ -157,6 +163,7 @@ impl Record {
 }
 
 #[cfg(test)]
+#[allow(deprecated)]
 mod tests {
     use super::*;
     use crate::compat::table::{self, SPECS};

@@ -10,6 +10,7 @@ use crate::command::blocking::Kind;
 use crate::command::testing::Shell;
 use crate::command::{CommandError, Ctx, generic};
 
+#[cfg_attr(clippy, deprecated)]
 impl Ctx<'_> {
     /// Applies a mutation. A failed mutation changes nothing.
     pub fn apply(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
@@ -66,6 +67,7 @@ pub fn as_stream(value: &Value) -> Option<&Stream> {
     view(value).as_stream()
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Kind {
     /// Whether a value is of this type.
     pub fn is(self, value: &Value) -> bool {
@@ -73,6 +75,7 @@ impl Kind {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Shell {
     /// Applies a mutation directly, without a command.
     pub fn apply(&mut self, mutation: Mutation<'_>) {

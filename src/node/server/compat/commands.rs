@@ -183,6 +183,7 @@ fn has_property(name: &str, property: Properties) -> bool {
     spec.is_some_and(|spec| spec.full_name == name && spec.has_property(property))
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Identity {
     /// Checks a request against the user's current ACL rules.
     #[doc(hidden)]
@@ -191,6 +192,7 @@ impl Identity {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Restricted {
     /// Whether a command is restricted.
     #[doc(hidden)]
@@ -199,6 +201,7 @@ impl Restricted {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl CommandCounters {
     /// Returns the counters of a command: calls, microseconds, failed calls, rejected calls.
     #[doc(hidden)]
@@ -207,6 +210,7 @@ impl CommandCounters {
     }
 }
 
+#[cfg_attr(clippy, deprecated)]
 impl Stats {
     /// Records the latency of one command.
     #[doc(hidden)]
@@ -230,6 +234,7 @@ impl Stats {
 }
 
 #[cfg(test)]
+#[allow(deprecated)]
 mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 

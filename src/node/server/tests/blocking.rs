@@ -6,6 +6,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use pontoon_engine::command::blocking;
+
 use crate::RaftStats;
 use crate::testing::{Shell, server, server_with_raft_stats};
 
@@ -131,15 +133,8 @@ fn a_wait_ends_by_unblock_and_by_leaving() {
     assert_eq!(producer.run(&format!("client unblock {id}")), "0");
 
     let left = b.session.client.id;
-    assert!(
-        producer
-            .server
-            .engine
-            .lock()
-            .blocking
-            .remove(left)
-            .is_some()
-    );
+    let removed = blocking::remove(&mut producer.server.engine.lock().blocking, left);
+    assert!(removed.is_some());
     assert_eq!(producer.run("rpush k 1"), "1");
     assert_eq!(b.served(), "(waits)");
     assert_eq!(c.served(), "[\"k\", \"1\"]");
