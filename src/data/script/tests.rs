@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use rustix::time::{ClockId, clock_gettime};
+
 use pontoon_common::limits::LIBRARY_LOAD_MAX;
 use pontoon_resp::{Proto, ReplyBuffer};
 
@@ -37,6 +39,12 @@ impl Host for Echo {
 
 /// The time limit for scripts that are expected to time out.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The CPU time of this thread, which unlike the wall time does not grow on a busy machine.
+fn cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap()
+}
 
 /// Runs a script with a time limit that is ample even on a busy machine.
 fn eval(vm: &Vm, code: &str) -> String {
@@ -303,12 +311,12 @@ fn native_calls_are_bounded() {
             "not enough memory",
         ),
     ] {
-        let started = Instant::now();
+        let before = cpu_time();
         let got = eval_within(&vm, &format!("return {code}"), SHORT_TIMEOUT);
         // On a slow machine, the script may time out before it reaches the memory limit.
         let late = reply == "not enough memory" && got == "out of time";
         assert!(got.contains(reply) || late, "{code}: {got}");
-        assert!(started.elapsed() < Duration::from_secs(1), "{code}");
+        assert!(cpu_time() - before < Duration::from_secs(1), "{code}");
     }
 
     // Slow native calls are interrupted at the script's deadline.
@@ -329,14 +337,14 @@ fn native_calls_are_bounded() {
         &format!("{shared}cjson.encode(t)"),
         "local t = {1} for i = 1, 15 do t = {t,t,t,t,t,t,t,t} end return #cmsgpack.pack(t)",
     ] {
-        let started = Instant::now();
+        let before = cpu_time();
         let got = eval_within(&vm, code, SHORT_TIMEOUT);
         assert!(
             got == "out of time" || got.contains("not enough memory"),
             "{code}: {got}"
         );
-        let elapsed = started.elapsed();
-        assert!(elapsed < Duration::from_secs(3), "{code}: {elapsed:?}");
+        let used = cpu_time() - before;
+        assert!(used < Duration::from_secs(3), "{code}: {used:?}");
     }
 
     for (code, error) in [

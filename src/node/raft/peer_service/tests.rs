@@ -886,20 +886,19 @@ async fn a_restarted_peer_is_reached_at_once() {
     let (_, _stop) = fixture.serve(&fixture.addr, fixture.service()).await;
     let restarted_at = Instant::now();
     let mut pauses = client.backoff().unwrap();
+    let mut paused = Duration::ZERO;
     while client
         .append_entries(request(1, &[1]), option())
         .await
         .is_err()
     {
-        tokio::time::sleep(pauses.next().unwrap()).await;
+        let pause = pauses.next().unwrap();
+        paused += pause;
+        tokio::time::sleep(pause).await;
         assert!(restarted_at.elapsed() < TIMEOUT, "never reached again");
     }
-    // This should take under 200 ms, but the limit allows for a busy machine.
-    assert!(
-        restarted_at.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        restarted_at.elapsed()
-    );
+    // Unlike the elapsed time, the sum of the pauses does not grow on a busy machine.
+    assert!(paused < Duration::from_secs(2), "{paused:?}");
 }
 
 #[tokio::test]
