@@ -8,7 +8,6 @@ import pytest
 
 from harness import REPOSITORY
 from inputs import OLD_BIN, needs_second_release
-from kube import images
 from kube.api import wait_for
 from kube.caches import column, is_backup_record
 from kube.cluster import TAGS
@@ -156,7 +155,7 @@ def test_a_time_before_an_upgrade_is_restored_whole(kube, operator, namespace, t
         operator.install(tag, chart=chart)
 
     kube.run("sh", "-c", 'git archive 6c20397 cluster | tar -x -C "$0"', tmp_path, cwd=REPOSITORY)
-    kube.load(images.save_pontoon, OLD_BIN, ["old"])
+    kube.load_pontoon(OLD_BIN, ["old"])
     try:
         install(tmp_path / CHART.relative_to(REPOSITORY), "old")
         cache = namespace.new_cache("cache", "premium", backup=namespace.backup_store())

@@ -54,7 +54,7 @@ def main(args):
         command = cluster.inside(args.program)
         os.execvp(command[0], command)
     elif args.command == "load":
-        cluster.load(images.save_pontoon, args.binary, args.tags)
+        cluster.load_pontoon(args.binary, args.tags)
     else:
         with cluster.network():
             Operator(cluster).install(args.tag)

@@ -14,6 +14,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from bulk_files import memory_directory
+
 from . import images, programs
 from .api import Api, has_condition, wait_for
 from .layout import CONTEXT, MACHINES, S3_URL, SERVICE_NETWORK, State, machine_ip
@@ -89,10 +91,13 @@ class Kubernetes:
 
     def load(self, save, *args):
         """Puts an image on all machines. `save` is one of the functions in `images`."""
-        archive = self.state.dir / f"{uuid.uuid4().hex}.tar"
-        save(archive, *args)
-        self.ctr("images", "import", archive)
-        archive.unlink()
+        with tempfile.TemporaryDirectory(dir=memory_directory()) as directory:
+            archive = Path(directory, "image.tar")
+            save(archive, *args)
+            self.ctr("images", "import", archive)
+
+    def load_pontoon(self, binary, tags):
+        self.load(images.save_pontoon, binary, tags, self.state.pki / "ca.crt")
 
     def wait_machines_ready(self):
         def are_ready():
@@ -194,7 +199,7 @@ def wait_started(state, binary):
     wait_for("the machines to start", has_network)
     cluster = Kubernetes(state.dir)
     cluster.load(images.save_pause)
-    cluster.load(images.save_pontoon, binary, TAGS)
+    cluster.load_pontoon(binary, TAGS)
     cluster.load(images.save_client)
     with cluster.network():
         cluster.wait_machines_ready()

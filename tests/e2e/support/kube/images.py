@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 
-from .layout import PAUSE, State
+from .layout import PAUSE
 from .programs import busybox
 
 PONTOON = "localhost/pontoon"
@@ -94,7 +94,7 @@ def save_pause(path):
     Layer().save(path, [PAUSE], Entrypoint=["sleep", "2147483647"])
 
 
-def save_pontoon(path, binary, tags):
+def save_pontoon(path, binary, tags, mocks_ca):
     """Like the Dockerfile's image, without the symbols, which would double the time to import."""
     stripped = path.with_suffix(".stripped")
     output("strip", "-o", stripped, binary)
@@ -102,8 +102,7 @@ def save_pontoon(path, binary, tags):
     layer.add_program("/usr/local/bin/pontoon", stripped)
     layer.add_program("/usr/local/bin/openssl", shutil.which("openssl"))
     layer.files[str(ROOT_CERTIFICATES)] = ROOT_CERTIFICATES
-    # The archive is in the cluster's directory, whose CA signs the certificates of the mocks.
-    layer.files["/etc/ssl/certs/mocks.pem"] = State(path.parent).pki / "ca.crt"
+    layer.files["/etc/ssl/certs/mocks.pem"] = mocks_ca
     names = [f"{PONTOON}:{tag}" for tag in tags]
     layer.save(path, names, Entrypoint=["pontoon"], Env=["MALLOC_MMAP_THRESHOLD_=1048576"])
     stripped.unlink()
