@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import signal
 import subprocess
 import threading
@@ -11,6 +12,7 @@ import pytest
 import redis
 
 from harness import BIN, Cluster, pontoon, wait_for
+from pause_relay import PauseRelay
 
 CHECKPOINT = "pontoon:import"
 LIBRARY = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
@@ -436,9 +438,17 @@ def test_a_killed_cut_over_does_not_leave_the_source_paused(service, new_peer, f
     peer = new_peer()
     source = peer.client()
     source.eval("for i = 1, 20000 do redis.call('SET', i, i) end", 0)
-    running = follow(peer.uri, source, service, "--pause", 600, "--samples", 20000)
-    running.process.send_signal(signal.SIGUSR1)
-    while "cmdstat_client|pause" not in source.info("commandstats"):
-        assert running.process.poll() is None
-    running.kill()
+
+    # The cut-over cannot finish while the service is suspended.
+    node = service.primary()["pid"]
+    with contextlib.closing(PauseRelay(peer.port, lambda: os.kill(node, signal.SIGSTOP))) as relay:
+        running = follow(relay.uri, source, service, "--pause", 600, "--samples", 20000)
+        try:
+            running.process.send_signal(signal.SIGUSR1)
+            wait_for("the pause", lambda: "cmdstat_client|pause" in source.info("commandstats"))
+            assert running.process.poll() is None
+            running.kill()
+        finally:
+            os.kill(node, signal.SIGCONT)
+
     wait_for("the source's writers to continue", lambda: not is_paused(peer), 15)
