@@ -20,7 +20,9 @@ def run(*command):
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory):
     directory = tmp_path_factory.mktemp("packages with spaces")
-    deb, tarball = run(REPOSITORY / "cluster/package", directory).splitlines()
+    # The default levels of compression would take most of this file's time.
+    fast = ["env", "DPKG_DEB_COMPRESSOR_LEVEL=1", "GZIP=-1"]
+    deb, tarball = run(*fast, REPOSITORY / "cluster/package", directory).splitlines()
     assert sorted(map(str, directory.iterdir())) == sorted([deb, tarball])
     return deb, tarball
 
