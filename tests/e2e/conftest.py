@@ -10,9 +10,9 @@ import pytest
 from harness import Cluster, Console, Peer, pontoon
 from inputs import MISSING_INPUT
 from leftovers import no_leftovers
-from ports import STEADY
+from ports import LONG_LEASE, STEADY
 
-pytest_plugins = ["failure_logs", "guest_kernel", "lanes"]
+pytest_plugins = ["failure_logs", "guest_kernel", "installs", "resume", "scheduler"]
 
 AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
 
@@ -39,7 +39,9 @@ def pytest_runtest_setup(item):
 
     # Tests that overlap can stall each other's nodes for longer than the default lease.
     os.environ.pop("PONTOON_NODE_SETTINGS", None)
-    if not item.get_closest_marker("alone"):
+    if item.get_closest_marker("long_lease"):
+        os.environ["PONTOON_NODE_SETTINGS"] = " ".join(LONG_LEASE)
+    elif not (item.get_closest_marker("alone") or item.get_closest_marker("quiet")):
         os.environ["PONTOON_NODE_SETTINGS"] = " ".join(STEADY)
 
 

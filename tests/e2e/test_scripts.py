@@ -4,6 +4,7 @@ A script passes if it exits with status 0, skips nothing and leaves no process b
 """
 
 import contextlib
+import functools
 import os
 import re
 import resource
@@ -11,6 +12,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 
 import pytest
@@ -20,68 +22,98 @@ from harness import REPOSITORY, peer_binary
 from inputs import REDIS_CHECKOUT, needs_redis_checkout
 from leftovers import no_leftovers
 
+pytestmark = pytest.mark.separate
+
 TESTS = REPOSITORY / "tests"
+HARNESSES = {"chaos", "differential", "simulation"}
+# Scripts get this interpreter, and not a version manager's wrapper, which is slow to start.
+PATH = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
 TAIL_LINES = 60
 CLEANUP_TIMEOUT = 60
+
+
+@functools.cache
+def installer(path):
+    """A function that installs what a script downloads."""
+
+    def install():
+        command = [path, "--install"]
+        if path.parent.name == "docker":
+            if os.geteuid() != 0 or not shutil.which("debootstrap"):
+                return
+            command = [REPOSITORY / "cluster/base-image", "--tarball-only"]
+        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+
+    return install
+
+
+def builds(area):
+    """The markers of a Rust harness, which its script builds unless tests/run has done so."""
+    is_built = area not in HARNESSES or f"PONTOON_{area.upper()}_BIN" in os.environ
+    return [] if is_built else [pytest.mark.online]
 
 
 def script(step, command, markers="", minutes=15):
     """A command line below tests/. Its directory is its area; `step` is for `tests/run --only`."""
     path, *args = shlex.split(command)
     area, name = path.removeprefix("e2e/").split("/")[0], path.removesuffix("/run")
-    marks = [getattr(pytest.mark, marker) for marker in [area, *markers.split()]]
+    downloads = {"downloads": pytest.mark.downloads(install=installer(TESTS / path))}
+    marks = [downloads.get(name) or getattr(pytest.mark, name) for name in [area, *markers.split()]]
     marks += [pytest.mark.step(name=step), pytest.mark.timeout(60 * minutes)]
+    marks += builds(area)
     words = [os.path.basename(word).lstrip("-") for word in [name, *args]]
     return pytest.param([TESTS / path, *args], marks=marks, id="-".join(words))
 
 
-# A fixed seed, so that a difference found by chance does not fail an unrelated change.
+# The gate's seeds are fixed, so that a fault found by chance does not fail an unrelated change. The
+# long chaos runs choose a seed and print it.
 DIFFERENTIAL = "differential/run --seed 11 --commands"
 
 SCRIPTS = [
     script("walk", "e2e/node/walk"),
     script("walk", "e2e/node/lost"),
-    script("witness", "e2e/node/witness", "alone"),
+    script("witness", "e2e/node/witness", "quiet"),
     script("witness", "e2e/node/witness-log", "long"),
     script("admin", "e2e/node/admin cluster"),
     script("admin", "e2e/node/admin disk", "heavy root"),
     script("admin", "e2e/node/admin share", "heavy"),
-    script("admin", "e2e/node/admin leader", "alone root"),
-    script("admin", "e2e/node/admin standbys", "alone long root"),
+    script("admin", "e2e/node/admin leader", "heavy root"),
+    script("admin", "e2e/node/admin standbys", "heavy long root"),
     script("settings", "e2e/node/settings"),
     script("bounds", "e2e/node/bounds", "heavy"),
-    script("sessions", "e2e/node/sessions", "alone"),
-    script("transfers", "e2e/node/transfers", "alone"),
+    script("sessions", "e2e/node/sessions", "quiet"),
+    script("transfers", "e2e/node/transfers", "quiet"),
     script("rot", "e2e/node/rot"),
-    script("hostile", "e2e/node/hostile", "alone"),
+    script("hostile", "e2e/node/hostile", "quiet"),
     script("connections", "e2e/node/connections 1000", "heavy"),
     script("connections", "e2e/node/connections 10000", "heavy long"),
     script("console", "e2e/console/console"),
-    script("dns", "e2e/console/dns", "alone downloads"),
+    script("console", "e2e/console/console import", "long_lease"),
+    script("dns", "e2e/console/dns", "downloads"),
     script("losses", "e2e/console/losses", "long"),
     script("acme", "e2e/console/acme"),
-    script("api", "e2e/console/api", "heavy downloads"),
-    script("plans", "e2e/console/plans", "alone long"),
-    script("caps", "e2e/console/log-caps", "alone long"),
+    script("api", "e2e/console/api", "ci heavy downloads"),
+    script("plans", "e2e/console/plans", "quiet long"),
+    script("caps", "e2e/console/log-caps", "quiet long"),
     *(
-        script("managed", f"e2e/console/managed {case}", "alone long", minutes=60)
+        script("managed", f"e2e/console/managed {case}", "quiet long", minutes=60)
         for case in ("hobbyist", "premium", "forks", "killed")
     ),
     script("backup", "e2e/backup/backup"),
-    script("stores", "e2e/backup/stores --short", "heavy downloads"),
-    script("stores", "e2e/backup/stores", "heavy downloads long"),
+    script("stores", "e2e/backup/stores --short", "downloads"),
+    script("stores", "e2e/backup/stores", "downloads long"),
     script("carry", "e2e/backup/carry"),
     script("compose", "e2e/docker/compose_test", "downloads", minutes=25),
     script("engines", "e2e/docker/engines", "alone downloads long root", minutes=25),
-    script("managed", "e2e/docker/engines killed", "alone downloads long root", minutes=90),
-    script("drivers", "compat/drivers/run", "alone downloads"),
-    script("apps", "compat/apps/run", "alone downloads long"),
+    script("managed", "e2e/docker/engines killed", "quiet downloads long root", minutes=90),
+    script("drivers", "compat/drivers/run", "quiet downloads"),
+    script("apps", "compat/apps/run", "quiet downloads long"),
     script("simulation", "simulation/run --short", "heavy"),
-    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90", "alone"),
-    script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "alone"),
-    script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "alone"),
-    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --nearly-full", "alone long"),
-    script("storm", "chaos/run short", "alone root"),
+    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90", "quiet"),
+    script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "quiet"),
+    script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "quiet"),
+    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --nearly-full", "quiet long"),
+    script("storm", "chaos/run short --seed 11", "quiet root"),
     script("storm", "chaos/run storm --minutes 1", "alone long root"),
     script("storm", "chaos/run storm --minutes 1 --business", "alone long root"),
 ]
@@ -105,7 +137,7 @@ def run(tmp_path, scratch, request):
             process = subprocess.Popen(
                 command,
                 cwd=REPOSITORY,
-                env={**os.environ, "PYTHONUNBUFFERED": "1", "TMPDIR": scratch},
+                env={**os.environ, "PATH": PATH, "PYTHONUNBUFFERED": "1", "TMPDIR": scratch},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -159,10 +191,13 @@ def test(command, run):
 
 @pytest.mark.differential
 @pytest.mark.step(name="differential")
-@pytest.mark.alone
+@pytest.mark.quiet
 @pytest.mark.long
 @pytest.mark.timeout(15 * 60)
-@pytest.mark.parametrize("peer", ["redis-8.8", "valkey-9.1"])
+@pytest.mark.parametrize(
+    "peer",
+    [pytest.param(peer, marks=builds("differential")) for peer in ("redis-8.8", "valkey-9.1")],
+)
 def test_differential_with_a_later_server(peer, run):
     path, *args = shlex.split(f"{DIFFERENTIAL} 15000 --seconds 90")
     run(TESTS / path, *args, "--redis-server", peer_binary(peer))
@@ -183,6 +218,7 @@ def test_redis_suite(profile, run):
 @pytest.mark.step(name="chaos")
 @pytest.mark.alone
 @pytest.mark.long
+@pytest.mark.online
 @pytest.mark.timeout(2 * 3600)
 class TestInjectedBugs:
     """These build their own binaries, because no other build contains the injected bugs."""
@@ -191,7 +227,7 @@ class TestInjectedBugs:
         run("env", "-u", "PONTOON_BIN", "tests/chaos/run", "planted")
 
     def test_simulation_catches_them(self, run):
-        run("tests/simulation/run", "planted")
+        run("env", "-u", "PONTOON_SIMULATION_BIN", "tests/simulation/run", "planted")
 
     def test_vocabulary(self, run):
         build = "cargo build --workspace --locked --features planted-bugs --bin pontoon"

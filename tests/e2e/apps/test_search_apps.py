@@ -14,7 +14,12 @@ from environments import node_modules, python, run, variables
 
 from harness import REPOSITORY, Cluster, wait_for
 
-pytestmark = [pytest.mark.compat, pytest.mark.downloads, pytest.mark.step(name="apps")]
+
+def needs_packages(name):
+    return pytest.mark.downloads(install=lambda: python(name))
+
+
+pytestmark = [pytest.mark.compat, needs_packages("common"), pytest.mark.step(name="apps")]
 
 SCENARIOS = Path(__file__).parent / "scenarios"
 MANUAL = (REPOSITORY / "docs/search.md").read_text()
@@ -72,8 +77,10 @@ def test_the_manuals_python_runs_as_pasted(service):
     [
         ("redisvl", "common"),
         ("langchain", "common"),
-        pytest.param("litellm", "litellm", marks=pytest.mark.long),
-        pytest.param("llamaindex", "llamaindex", marks=pytest.mark.long),
+        pytest.param("litellm", "litellm", marks=[pytest.mark.long, needs_packages("litellm")]),
+        pytest.param(
+            "llamaindex", "llamaindex", marks=[pytest.mark.long, needs_packages("llamaindex")]
+        ),
     ],
 )
 def test_a_library_runs_with_the_default_settings(service, library, packages):
@@ -95,6 +102,7 @@ def test_redis_om_for_python_runs_with_its_two_settings(service):
     assert len(service.client().execute_command("FT._LIST")) == 2
 
 
+@pytest.mark.downloads(install=node_modules)
 def test_redis_om_for_node_runs(service):
     status = service.status()
     connection = {"REDIS_URL": status["uri"], "NODE_EXTRA_CA_CERTS": status["ca"]}

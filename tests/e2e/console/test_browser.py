@@ -26,7 +26,12 @@ from chromium import DESKTOP, PHONE, Browser, node_modules
 from harness import REPOSITORY, Console, wait_for
 from ports import free_port
 
-pytestmark = [pytest.mark.heavy, pytest.mark.downloads, pytest.mark.step(name="browser")]
+pytestmark = [
+    pytest.mark.browser,
+    pytest.mark.heavy,
+    pytest.mark.downloads(install=node_modules),
+    pytest.mark.step(name="browser"),
+]
 
 # Markup that escapes from text and from attributes. It has no space at which a line could break.
 HOSTILE = "'\"></textarea></title><img/src=x/onerror=alert(1)>&amp;"

@@ -251,7 +251,6 @@ def test_the_page_downloads_a_snapshot_once(data, browser):
 
 
 @pytest.mark.long
-@pytest.mark.downloads
 def test_redis_loads_an_export(new_console, new_peer, tmp_path):
     data = Data(new_console())
     data.fill("k", 1000)

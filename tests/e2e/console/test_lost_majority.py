@@ -9,7 +9,7 @@ import pytest
 from harness import wait_for
 
 
-@pytest.mark.alone
+@pytest.mark.quiet
 @pytest.mark.long
 def test_a_primary_without_a_majority_is_offered_for_recovery(new_console):
     console = new_console()

@@ -12,12 +12,12 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 import pytest
 import redis
 
-from chromium import DESKTOP, PHONE, Browser
+from chromium import DESKTOP, PHONE, Browser, node_modules
 from harness import Console, pontoon, wait_for
 from nginx import Nginx
 from oidc import CLIENT_SECRET, Provider, Visitor
 
-pytestmark = [pytest.mark.heavy, pytest.mark.downloads, pytest.mark.step(name="browser")]
+pytestmark = [pytest.mark.downloads(install=node_modules), pytest.mark.step(name="browser")]
 
 STAFF = {"ada": ["staff"]}
 # Each visitor has its own address, by which its events are found.
@@ -128,6 +128,7 @@ def create_limited_user(me, service):
     return service.client(username="app", password=me.text(".notice.success code"))
 
 
+@pytest.mark.browser
 def test_a_team_member_works_behind_nginx_until_removed(site, me, destination):
     console = site.console
     status, created = console.api("POST", "/organizations", {"name": "Payments", "admin": "lead"})

@@ -15,7 +15,19 @@ TIMEOUT = 900
 KEPT_LOG_LINES = 10_000
 
 
+def install_programs():
+    with contextlib.suppress(programs.Unavailable):
+        programs.install()
+
+
+def install_helm():
+    with contextlib.suppress(programs.Unavailable):
+        programs.helm()
+
+
 def pytest_itemcollected(item):
+    install = install_programs if "kube" in item.fixturenames else install_helm
+    item.add_marker(pytest.mark.downloads(install=install))
     item.add_marker(pytest.mark.step(name="kubernetes"))
     item.add_marker(pytest.mark.timeout(TIMEOUT))
 

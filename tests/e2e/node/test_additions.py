@@ -5,6 +5,8 @@ import redis
 
 from harness import wait_for
 
+pytestmark = pytest.mark.long_lease
+
 
 def strings(client):
     run = client.execute_command

@@ -3,6 +3,8 @@
 import pytest
 import redis
 
+pytestmark = pytest.mark.long_lease
+
 INT32_MAX = 2**31 - 1
 NAMES = {b"n%d" % n for n in range(2000)}
 

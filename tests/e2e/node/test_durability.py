@@ -37,7 +37,7 @@ def test_a_single_node_reports_a_crash_but_not_a_shutdown(new_cluster):
 
 
 @pytest.mark.long
-@pytest.mark.alone
+@pytest.mark.quiet
 def test_a_switchover_keeps_connections_and_their_mode(new_cluster):
     cluster = new_cluster("premium")
     with contextlib.closing(Connections(cluster)) as connections:
@@ -52,7 +52,7 @@ def test_a_switchover_keeps_connections_and_their_mode(new_cluster):
 
 
 @pytest.mark.long
-@pytest.mark.alone
+@pytest.mark.quiet
 def test_a_crash_closes_only_the_asynchronous_forwarded_connection(new_cluster):
     cluster = new_cluster("premium")
     primary, standby = cluster.primary(), cluster.standby()

@@ -6,11 +6,7 @@ import re
 import signal
 from pathlib import Path
 
-import pytest
-
 from harness import wait_for
-
-pytestmark = pytest.mark.alone
 
 # Lines of the Raft and HTTP/2 libraries, Rust debug output, and warnings about routine retries.
 NOISE = re.compile(

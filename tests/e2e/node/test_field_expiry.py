@@ -7,6 +7,8 @@ import redis
 
 from harness import metrics, wait_for
 
+pytestmark = pytest.mark.long_lease
+
 DISTANT = 4_102_444_800_000
 
 

@@ -7,6 +7,8 @@ import pytest
 from harness import Cluster, wait_for
 from resp import CLOSED, Connection, Connections, encode, listed
 
+pytestmark = pytest.mark.long_lease
+
 MIB = 1 << 20
 
 

@@ -55,7 +55,6 @@ BLOCKING = [
 ]
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "hung"])
 def test_requests_in_flight_when_the_primary_is_lost(cluster, connections, fault):
     first = cluster.primary()
@@ -106,7 +105,6 @@ def is_stopped(pid):
     return all(state(thread) == "T" for thread in os.listdir(f"/proc/{pid}/task"))
 
 
-@pytest.mark.alone
 def test_forwarded_session_is_closed_when_no_primary_is_elected(cluster, connections):
     node, other = cluster.nodes("standby")
     client, direct = connections.open(node), connections.open(cluster.primary())
@@ -119,6 +117,7 @@ def test_forwarded_session_is_closed_when_no_primary_is_elected(cluster, connect
         assert client.call("GET", "key") == CLOSED
 
 
+@pytest.mark.long_lease
 def test_client_kill_finds_sessions_that_were_idle_during_a_switchover(cluster, connections):
     clients = [connections.open(node) for node in cluster.status()["nodes"]]
     cluster.switch_over(cluster.standby())
@@ -129,6 +128,7 @@ def test_client_kill_finds_sessions_that_were_idle_during_a_switchover(cluster, 
         assert client.remaining() == []
 
 
+@pytest.mark.long_lease
 def test_slow_reader_gets_all_replies_across_a_switchover(cluster, connections):
     primary, (node, successor) = cluster.primary(), cluster.nodes("standby")
     admin, clients = connections.open(primary), [connections.open(n) for n in (primary, node)]
@@ -145,6 +145,7 @@ def test_slow_reader_gets_all_replies_across_a_switchover(cluster, connections):
         assert replies == [MIB] * 40 + [f":{count}"]
 
 
+@pytest.mark.long_lease
 def test_migrate_in_flight_is_closed_by_a_switchover(cluster, connections):
     client = connections.open(cluster.primary())
     assert client.call("SET", "key", "value") == "+OK"

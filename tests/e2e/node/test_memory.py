@@ -17,7 +17,7 @@ from redis.exceptions import OutOfMemoryError
 from cgroups import memory_limit
 from harness import Cluster, wait_for
 
-pytestmark = pytest.mark.heavy
+pytestmark = [pytest.mark.heavy, pytest.mark.long_lease]
 
 MIB = 1 << 20
 PLAN_MIB = 256
@@ -50,9 +50,6 @@ def outcome(call):
 def limited(tmp_path_factory):
     flags = ["--memory", PLAN_MIB, "--unrestricted", "--set=maxmemory_policy=allkeys-lru"]
     cluster = Cluster(tmp_path_factory.mktemp("memory") / "cluster", "premium", flags)
-    # Nothing here fails over, and copying 30 MiB can stall a busy machine for seconds.
-    cluster.args = [arg for arg in cluster.args if "election_timeout" not in str(arg)]
-    cluster.args += ["--set=election_timeout_min_ms=4000", "--set=election_timeout_max_ms=4500"]
     with contextlib.ExitStack() as stack:
         limits = [stack.enter_context(memory_limit(n, CONTAINER_MIB * MIB)) for n in range(3)]
         stack.callback(cluster.stop)

@@ -21,7 +21,7 @@ from cgroups import memory_limit
 from harness import Cluster, wait_for
 from resp import encode
 
-pytestmark = pytest.mark.heavy
+pytestmark = [pytest.mark.heavy, pytest.mark.long_lease]
 
 MIB = 1 << 20
 

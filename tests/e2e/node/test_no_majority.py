@@ -62,7 +62,7 @@ def test_sessions_are_released(new_cluster):
     wait_for("an admin command", lambda: cluster.command("SET", "key", "value"))
 
 
-@pytest.mark.alone
+@pytest.mark.quiet
 @pytest.mark.long
 def test_a_membership_change_returns(new_cluster):
     cluster = new_cluster("business")

@@ -11,6 +11,8 @@ import pytest
 from harness import Cluster, wait_for
 from resp import Connections, encode
 
+pytestmark = pytest.mark.long_lease
+
 ROUNDS = 100
 
 

@@ -19,6 +19,8 @@ from cgroups import cgroup_dir, counter, memory_limit, oom_kills, remove_when_em
 from harness import Cluster, wait_for
 from resp import encode
 
+pytestmark = pytest.mark.long_lease
+
 MIB = 1 << 20
 MESSAGE = b"x" * 64_000
 # On a busy host, the guest kernel needs minutes to deliver a message to every subscriber.

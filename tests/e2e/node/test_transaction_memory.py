@@ -16,7 +16,7 @@ from redis.exceptions import OutOfMemoryError, ResponseError
 from harness import Cluster, wait_for
 from resp import Connections
 
-pytestmark = pytest.mark.heavy
+pytestmark = [pytest.mark.heavy, pytest.mark.long_lease]
 
 MIB = 1 << 20
 PLAN_MIB = 64

@@ -257,7 +257,7 @@ def test_each_fault_once(new_cluster, plan, faults):
 
 
 @pytest.mark.long
-@pytest.mark.alone
+@pytest.mark.quiet
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("plan", "fault", "count"),

@@ -1,6 +1,7 @@
 """What tests of a cluster that `pontoon dev` runs share: its processes, clients over TLS, and the end of all of it."""
 import http.client, json, os, shutil, socket, ssl, subprocess, sys, tempfile, time, venv
 
+from polling import pause_since
 from ports import STEADY, free_port
 
 BIN = os.environ["PONTOON_BIN"]
@@ -28,7 +29,7 @@ def until(what, test, seconds=30):
             last = e
         if last and not isinstance(last, Exception):
             return last
-        time.sleep(0.02)
+        pause_since(end - seconds)
     raise AssertionError(f"{what} did not come in {seconds} s; last: {last}")
 
 

@@ -127,6 +127,12 @@ def run_pytest(*args):
     return run([sys.executable, "-m", "pytest", "--color=no", *args])
 
 
+def pytest_itemcollected(item):
+    """A guest needs minutes of CPU time."""
+    if item.get_closest_marker("cgroup_v2") and not is_v2():
+        item.add_marker("ci")
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem):
     """The test's fixtures are set up on the host too, so they should start nothing themselves."""

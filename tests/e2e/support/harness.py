@@ -22,6 +22,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from polling import pause_since
 from ports import STEADY, free_port
 
 BIN = os.environ["PONTOON_BIN"]
@@ -43,7 +44,7 @@ TRANSIENT = (AssertionError, OSError, LookupError, ValueError, redis.RedisError)
 
 def wait_for(what, probe, seconds=60):
     """Polls `probe` until it returns a true value, and returns that value."""
-    deadline = time.monotonic() + seconds
+    started = time.monotonic()
     while True:
         try:
             last = probe()
@@ -51,9 +52,9 @@ def wait_for(what, probe, seconds=60):
                 return last
         except TRANSIENT as error:
             last = error
-        if time.monotonic() > deadline:
+        if time.monotonic() > started + seconds:
             raise AssertionError(f"timed out after {seconds} s waiting for {what}; last: {last!r}")
-        time.sleep(0.05)
+        pause_since(started)
 
 
 def pontoon(*args, check=True, timeout=120, **options):
@@ -163,7 +164,8 @@ class Cluster(Service):
     def __init__(self, directory, plan, flags):
         super().__init__(directory)
         # Long election timeouts keep the primary in its role on a busy machine.
-        steady = [f"--set={setting}" for setting in STEADY]
+        settings = os.environ.get("PONTOON_NODE_SETTINGS", "").split() or STEADY
+        steady = [f"--set={setting}" for setting in settings]
         port = [] if (self.dir / "cluster.json").exists() else ["--port", free_port()]
         self.args = ["--plan", plan, "--dir", self.dir, *port, *steady, *flags]
         self.log = self.dir.with_suffix(".log")

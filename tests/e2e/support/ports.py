@@ -3,6 +3,8 @@ import random, socket, sys
 
 # Settings of nodes whose test is none of elections: who leads is to go on leading, however busy the machine is.
 STEADY = ["election_timeout_min_ms=900", "election_timeout_max_ms=1000"]
+# For tests without a failover: a lease that outlasts the stalls of a shared disk, which can last three seconds.
+LONG_LEASE = ["election_timeout_min_ms=5000", "election_timeout_max_ms=5500"]
 
 # With each a name that this process has for as long as it runs, so that no other test takes the port before it is used.
 given = {}
