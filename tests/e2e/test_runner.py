@@ -220,6 +220,12 @@ def test_the_tests_of_a_crashed_worker_fail(checkout):
     assert "end-to-end tests: 1 passed, 2 failed" in checkout.output
 
 
+def test_a_test_times_out_in_its_worker(checkout):
+    checkout.variables["PYTEST_TIMEOUT"] = "1"
+    checkout.run("--only", "e2e", faults=["hang-b"], status=1)
+    assert "test[b] - Failed: Timeout" in checkout.output
+
+
 @pytest.mark.parametrize(
     ("pending", "running", "idle_cores", "expected"),
     [

@@ -133,6 +133,13 @@ class Worker:
         return time.monotonic() - self.started, usage.ru_utime + usage.ru_stime
 
 
+class Terminal:
+    """Replaces a worker's terminal reporter. pytest-timeout cannot fail a test without a writer."""
+
+    def __init__(self, writer):
+        self._tw = writer
+
+
 class Runner:
     """Runs tests in the worker, and is the plugin that sends their reports to the parent."""
 
@@ -143,8 +150,10 @@ class Runner:
 
     def run(self, items, directory):
         plugins = self.config.pluginmanager
+        terminal = Terminal(self.config.get_terminal_writer())
         for name in filter(plugins.has_plugin, REPORTERS):
             plugins.unregister(name=name)
+        plugins.register(terminal, "terminalreporter")
         plugins.register(self)
 
         # Otherwise all workers would share one directory, and one file for captured output.
