@@ -29,6 +29,8 @@ from ports import free_port
 pytestmark = [
     pytest.mark.browser,
     pytest.mark.heavy,
+    # Only one test waits for a failover, and it does not measure the time.
+    pytest.mark.long_lease,
     pytest.mark.downloads(install=node_modules),
     pytest.mark.step(name="browser"),
 ]

@@ -79,7 +79,10 @@ class Browser:
             options.add_argument("--" + flag)
         # The language decides the order in which a date is typed.
         environment = {**os.environ, "LANGUAGE": "en_US"}
-        service = webdriver.ChromeService(shutil.which("chromedriver"), env=environment)
+        # As root, Chromium raises its priority, which would starve the nodes in its session.
+        service = webdriver.ChromeService(
+            shutil.which("chromedriver"), env=environment, popen_kw={"start_new_session": True}
+        )
         self.driver = webdriver.Chrome(options=options, service=service)
         # On a busy machine, axe-core can take longer than the default of 30 seconds.
         self.driver.set_script_timeout(240)

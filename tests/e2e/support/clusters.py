@@ -20,7 +20,7 @@ def check(what, ok, *detail):
     print(f"  ok: {what}", flush=True)
 
 
-def until(what, test, seconds=30):
+def until(what, test, seconds=120):
     end, last = time.monotonic() + seconds, None
     while time.monotonic() < end:
         try:

@@ -8,8 +8,9 @@ Kubernetes cluster. A stand-alone script is a job of its own. Each job runs in a
 2. `quiet` jobs. One starts beside another only while a whole core is idle.
 3. `alone` jobs, one at a time.
 
-Most tests wait more than they compute, so the first phase has several workers for each core. Half
-of them start only while there is idle time, which leaves CPU time for low-priority work.
+Most tests wait about as much as they compute, so the first phase has two workers for each core.
+Beyond one more than there are cores, they start only while there is idle time. More workers would
+finish no sooner, but would lengthen every round trip and starve low-priority work.
 """
 
 import argparse
@@ -25,7 +26,7 @@ import pytest
 from installs import install_for
 from workers import Worker, can_isolate
 
-WORKERS_PER_CORE = 5
+WORKERS_PER_CORE = 2
 # More would need too much memory and disk bandwidth, however many cores there are.
 WORKERS_MAX = 24
 LOAD_INTERVAL = 1
@@ -91,7 +92,7 @@ def next_job(pending, running, workers, cores, idle_cores):
     """The first of the pending jobs that may start beside the running ones, if any."""
     phase = min(PHASES[job.kind] for job in [*pending, *running])
     limits = {
-        1: workers if idle_cores >= IDLE_CORES_MIN else (workers + 1) // 2,
+        1: workers if idle_cores >= IDLE_CORES_MIN else min(cores + 1, workers),
         2: min(cores, workers) if idle_cores >= 1 else 1,
         3: 1,
     }
