@@ -182,8 +182,8 @@ pub(super) fn restore(
     let limits = ctx.ks.limits;
     let decoded = payload::read_body(rdb_version, body, &limits);
     let value = decoded.map_err(|error| decoding_failed(&error))?.value;
-    if value.view().module_value().is_some() {
-        ctx.require_cluster_version(version::MODULES)?;
+    if let Some((_, value)) = value.view().module_value() {
+        ctx.require_cluster_version(Mutation::ModuleSet { db, key, value }.min_version())?;
     }
 
     // Like the times in the payload, `expire_at` is in cluster time.
