@@ -237,7 +237,7 @@ def test_a_test_times_out_in_its_worker(checkout):
         ("heavy quiet", "heavy heavy", 1, None),
         ("quiet", "ordinary", 1, None),
         ("quiet alone", "quiet", 1, "quiet"),
-        ("quiet", "quiet", 0.9, None),
+        ("quiet", "quiet", 0.5, None),
         ("quiet", "quiet quiet", 1, None),
         ("alone", "quiet", 1, None),
         ("alone", "alone", 1, None),

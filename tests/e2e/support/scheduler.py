@@ -5,7 +5,7 @@ Kubernetes cluster. A stand-alone script is a job of its own. Each job runs in a
 (workers.py), and the jobs run in three phases:
 
 1. Ordinary and `heavy` jobs, with at most one heavy job for each core.
-2. `quiet` jobs. One starts beside another only while a whole core is idle.
+2. `quiet` jobs. One starts beside another only while most of a core is idle.
 3. `alone` jobs, one at a time.
 
 Most tests wait about as much as they compute, so the first phase has two workers for each core.
@@ -32,6 +32,8 @@ WORKERS_MAX = 24
 LOAD_INTERVAL = 1
 # The number of cores that must have been idle for an additional worker of the first phase.
 IDLE_CORES_MIN = 0.2
+# The same for an additional quiet job. Most of them need a little more than one core.
+QUIET_IDLE_CORES_MIN = 0.6
 
 DURATIONS = Path(__file__).resolve().parents[1] / "durations.txt"
 DURATIONS_HEADER = """\
@@ -93,7 +95,7 @@ def next_job(pending, running, workers, cores, idle_cores):
     phase = min(PHASES[job.kind] for job in [*pending, *running])
     limits = {
         1: workers if idle_cores >= IDLE_CORES_MIN else min(cores + 1, workers),
-        2: min(cores, workers) if idle_cores >= 1 else 1,
+        2: min(cores, workers) if idle_cores >= QUIET_IDLE_CORES_MIN else 1,
         3: 1,
     }
     if len(running) >= limits[phase]:
