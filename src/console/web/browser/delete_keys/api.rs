@@ -31,8 +31,8 @@ struct NewKeyDeletion {
     /// The database number. Defaults to 0.
     #[serde(default)]
     db: u32,
-    /// A glob pattern, in which `\xHH` is a byte. Surrounding spaces are ignored, and an empty
-    /// pattern is refused.
+    /// A glob pattern, in which `\xHH` is a byte. A pattern that is empty, or starts or ends with a
+    /// space, is refused.
     pattern: String,
 }
 
