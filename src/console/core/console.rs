@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use url::Url;
 
 use pontoon_console_backups::deletion::{self, Deletions};
@@ -77,7 +77,6 @@ impl Console {
         integrations: &Integrations,
     ) -> anyhow::Result<Arc<Console>> {
         let console = Console::connect(config, integrations)?;
-        console.check_kubernetes_services()?;
 
         console.events.webhooks.start()?;
         console.adopt()?;
@@ -103,7 +102,7 @@ impl Console {
         let store = Arc::new(Store::open(&dir.join("console.db"))?);
         auth::prepare(&store, dir)?;
         let (catalog, regions) = catalog::read(config.catalog, config.engines)?;
-        integrations.check_regions(&regions)?;
+        integrations.check_kubernetes(&regions, dir)?;
 
         let services = Arc::new(Services::new(
             store.clone(),
@@ -159,20 +158,6 @@ impl Console {
             sso: OnceLock::new(),
             proxy: OnceLock::new(),
         })
-    }
-
-    /// Fails if a service is in Kubernetes and this build cannot monitor it. Such a service can
-    /// outlive its region in the catalog.
-    fn check_kubernetes_services(&self) -> anyhow::Result<()> {
-        let Err(missing) = self.launcher.kubernetes() else {
-            return Ok(());
-        };
-        for Service { id, .. } in self.store.services()? {
-            if self.store.is_in_kubernetes(&id)? {
-                return Err(missing).context(format!("service {id} is in Kubernetes"));
-            }
-        }
-        Ok(())
     }
 
     fn start_control_loops(&self) -> anyhow::Result<()> {

@@ -3,10 +3,13 @@
 //! Invariant: each part is implemented in a crate that depends on this one, never the reverse. A
 //! binary without them therefore does not compile those libraries, and needs no Cargo features.
 
+use std::path::Path;
+
 use anyhow::Context;
 
 use pontoon_console_base::Error;
 use pontoon_console_base::catalog::kubernetes::Regions;
+use pontoon_console_db::Store;
 
 use crate::acme::AcmeIntegration;
 use crate::dns::DnsIntegration;
@@ -47,12 +50,22 @@ impl From<NotIncluded> for Error {
 }
 
 impl Integrations {
-    /// Fails if the catalog has Kubernetes `regions` that this binary cannot use.
-    pub fn check_regions(&self, regions: &Regions) -> anyhow::Result<()> {
-        match regions.keys().next() {
-            Some((cloud, region)) if self.kubernetes.is_none() => Err(NotIncluded::Kubernetes)
-                .with_context(|| format!("the catalog's region {cloud}/{region} is in Kubernetes")),
-            _ => Ok(()),
+    /// Fails if this binary lacks Kubernetes support, and the catalog has Kubernetes `regions` or
+    /// the console in `dir` has a service there. A service can outlive its region in the catalog.
+    pub fn check_kubernetes(&self, regions: &Regions, dir: &Path) -> anyhow::Result<()> {
+        if self.kubernetes.is_some() {
+            return Ok(());
         }
+
+        if let Some((cloud, region)) = regions.keys().next() {
+            return Err(NotIncluded::Kubernetes).with_context(|| {
+                format!("the catalog's region {cloud}/{region} is in Kubernetes")
+            });
+        }
+        if let Some(id) = Store::find_kubernetes_service(&dir.join("console.db"))? {
+            return Err(NotIncluded::Kubernetes)
+                .with_context(|| format!("service {id} is in Kubernetes"));
+        }
+        Ok(())
     }
 }

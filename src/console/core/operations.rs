@@ -297,7 +297,9 @@ impl Operations {
                 service.name
             )));
         }
-        self.check_managed_here(id, "start and stop it there")
+        let advice = "start and stop it there, with `pontoon cluster start` and `pontoon cluster \
+                      stop`, and remove its directory to delete it";
+        self.check_managed_here(id, advice)
     }
 
     /// Fails if the console cannot start or stop the service, because the service's supervisor is

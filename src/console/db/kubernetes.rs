@@ -4,8 +4,10 @@
 //! negative number. Invariant: an earlier release without Kubernetes support fails to read that
 //! row, and therefore cannot mistake it for a local service and start that with no data.
 
+use std::path::Path;
+
 use anyhow::ensure;
-use rusqlite::params;
+use rusqlite::{OptionalExtension, params};
 
 use pontoon_console_base::limits;
 use pontoon_control::model::Service;
@@ -18,6 +20,15 @@ const PENDING: &str = "pending";
 const CREATED: &str = "created";
 
 impl Store {
+    /// The ID of a service that runs in Kubernetes, if the database at `path` has one. Changes
+    /// nothing.
+    pub fn find_kubernetes_service(path: &Path) -> anyhow::Result<Option<String>> {
+        let sql = "SELECT id FROM services WHERE port < 0 LIMIT 1";
+        Store::inspect(path, |db| {
+            db.query_row(sql, [], |row| row.get(0)).optional()
+        })
+    }
+
     /// Adds a service that runs in Kubernetes.
     pub fn add_kubernetes(&self, service: &Service, has_cache: bool) -> anyhow::Result<()> {
         let mut db = self.writer.lock();

@@ -184,11 +184,19 @@ impl Store {
     /// # Errors
     /// Fails if the file is not a database, or its schema is newer than this binary.
     pub fn check(path: &Path) -> anyhow::Result<()> {
+        Store::inspect(path, |_| Ok(Some(()))).map(drop)
+    }
+
+    /// Runs `query` without changing the file. Returns `None` if there are no tables yet.
+    pub(crate) fn inspect<T>(
+        path: &Path,
+        query: impl FnOnce(&Connection) -> rusqlite::Result<Option<T>>,
+    ) -> anyhow::Result<Option<T>> {
         if !path.exists() {
-            return Ok(());
+            return Ok(None);
         }
 
-        let check = || {
+        let inspect = || {
             // Choose the mode that leaves the files as they are. On closing, a writable connection
             // would merge and remove an existing journal, and a read-only connection would leave
             // behind a journal that it had to create.
@@ -201,9 +209,12 @@ impl Store {
             };
             let db = Connection::open_with_flags(path, flags)?;
             db.pragma_update(None, "query_only", true)?;
-            schema_version(&db, path).map(drop)
+            if schema_version(&db, path)? == 0 {
+                return Ok(None);
+            }
+            anyhow::Ok(query(&db)?)
         };
-        check().with_context(|| format!("cannot use the database {}", path.display()))
+        inspect().with_context(|| format!("cannot use the database {}", path.display()))
     }
 
     /// Writes a consistent copy of the database to `to`, which must not exist.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use clap::Subcommand;
 use pontoon_common::{input, preflight, telemetry};
+use pontoon_console_core::Integrations;
 use pontoon_control::colocation::sharing;
 use pontoon_supervisor::{
     Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, Status,
@@ -293,9 +294,9 @@ impl Target {
     }
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args, integrations: &Integrations) -> anyhow::Result<ExitStatus> {
     match args.command {
-        Command::Start(start) => start.run(),
+        Command::Start(start) => start.run(integrations),
         Command::Manage(manage) => manage.run(),
     }
 }
@@ -323,10 +324,13 @@ impl Start {
         }
     }
 
-    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(&self, integrations: &Integrations) -> anyhow::Result<ExitStatus> {
         let dir = self.dir.clone().map_or_else(default_dir, Ok)?;
         if let Some(file) = &self.log_file {
             preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
+        }
+        if self.console.is_some_and(|port| port != 0) {
+            super::console::check::bundled_console(&dir, integrations)?;
         }
 
         if self.check {

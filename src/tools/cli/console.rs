@@ -2,7 +2,7 @@
 //! plane.
 
 pub(super) mod address;
-mod check;
+pub(super) mod check;
 mod destinations;
 pub(super) mod https;
 mod sso;

@@ -101,8 +101,8 @@ pub fn main<E: Edition>() -> ExitCode {
 
     let result = match cli.command {
         Command::Node(args) => node::run(args),
-        Command::Cluster(args) => cluster::run(args),
-        Command::Dev(args) => dev::run(args),
+        Command::Cluster(args) => cluster::run(args, &E::console_integrations()),
+        Command::Dev(args) => dev::run(args, &E::console_integrations()),
         Command::Admin(args) => admin::run(args),
         Command::Gateway(args) => gateway::run(args),
         Command::Console(args) => console::run(*args, &E::console_integrations()),

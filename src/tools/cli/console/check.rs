@@ -68,7 +68,7 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
         ensure!(path.is_file(), "--catalog {} is not a file", path.display());
     }
     let (_, regions) = catalog::read(&args.catalog_file(), args.engines_file()?.as_deref())?;
-    integrations.check_regions(&regions)?;
+    integrations.check_kubernetes(&regions, &args.dir)?;
     let default_key = Some(args.dir.join(MASTER_KEY)).filter(|path| path.exists());
     if let Some(path) = args.master_key.clone().or(default_key) {
         let what = || format!("cannot read the master key {}", path.display());
@@ -104,6 +104,22 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
         }
     }
     Ok(())
+}
+
+/// Fails if this binary lacks a part that the console of the cluster in `cluster_dir` needs. The
+/// supervisor would otherwise announce that console, and restart it forever.
+pub(crate) fn bundled_console(
+    cluster_dir: &Path,
+    integrations: &Integrations,
+) -> anyhow::Result<()> {
+    // No other fault of the console may keep a cluster from starting.
+    if integrations.kubernetes.is_some() {
+        return Ok(());
+    }
+
+    let dir = cluster_dir.join("console");
+    let (_, regions) = catalog::read(&dir.join(catalog::CATALOG), None)?;
+    integrations.check_kubernetes(&regions, &dir)
 }
 
 /// Checks the options that only some services or clients need. At startup, a failure is only a
@@ -181,6 +197,13 @@ mod tests {
 
     use super::*;
 
+    const KUBERNETES_CATALOG: &str = r#"
+        [[cloud]]
+        id = "own"
+        name = "Own"
+        region = [{ id = "one", name = "One", kubernetes = { namespace = "a" } }]
+    "#;
+
     /// The error of `pontoon console --check` with `flags`, in a build without integrations.
     fn error_without_integrations(dir: &Path, flags: &[&str]) -> String {
         let command = Args::augment_args(clap::Command::new("console"));
@@ -216,18 +239,25 @@ mod tests {
             "the ACME client",
         );
 
-        let catalog = r#"
-            [[cloud]]
-            id = "own"
-            name = "Own"
-            region = [{ id = "one", name = "One", kubernetes = { namespace = "a" } }]
-        "#;
-        std::fs::write(dir.path().join(catalog::CATALOG), catalog).unwrap();
+        std::fs::write(dir.path().join(catalog::CATALOG), KUBERNETES_CATALOG).unwrap();
         expect(
             &[],
             "the catalog's region own/one is in Kubernetes",
             "Kubernetes support",
         );
+    }
+
+    #[test]
+    fn a_bundled_console_that_needs_kubernetes_is_refused() {
+        let cluster = tempfile::tempdir().unwrap();
+        let none = Integrations::default();
+        bundled_console(cluster.path(), &none).unwrap();
+
+        let dir = cluster.path().join("console");
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join(catalog::CATALOG), KUBERNETES_CATALOG).unwrap();
+        let error = bundled_console(cluster.path(), &none).unwrap_err();
+        assert!(error.is::<NotIncluded>(), "{error:#}");
     }
 
     #[test]
