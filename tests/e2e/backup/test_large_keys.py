@@ -10,7 +10,7 @@ import redis
 from datasets import FAR, raw
 from harness import pontoon, wait_for
 
-pytestmark = pytest.mark.heavy
+pytestmark = [pytest.mark.ci, pytest.mark.heavy]
 long = pytest.mark.long
 
 KEY_LEN = 125_000_000

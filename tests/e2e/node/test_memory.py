@@ -17,7 +17,7 @@ from redis.exceptions import OutOfMemoryError
 from cgroups import memory_limit
 from harness import Cluster, wait_for
 
-pytestmark = [pytest.mark.heavy, pytest.mark.long_lease]
+pytestmark = [pytest.mark.ci, pytest.mark.heavy, pytest.mark.long_lease]
 
 MIB = 1 << 20
 PLAN_MIB = 256

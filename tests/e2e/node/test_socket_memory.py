@@ -29,7 +29,12 @@ CLOSED = (ConnectionError, ssl.SSLError)
 
 
 def in_cgroup_v2(test):
-    for mark in (pytest.mark.cgroup_v2, pytest.mark.heavy, pytest.mark.timeout(6 * STEP_TIMEOUT)):
+    for mark in (
+        pytest.mark.cgroup_v2,
+        pytest.mark.heavy,
+        pytest.mark.ci,
+        pytest.mark.timeout(6 * STEP_TIMEOUT),
+    ):
         test = mark(test)
     return test
 
