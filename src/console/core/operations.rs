@@ -297,8 +297,7 @@ impl Operations {
                 service.name
             )));
         }
-        let advice = "start and stop it there, with `pontoon cluster start` and `pontoon cluster \
-                      stop`, and remove its directory to delete it";
+        let advice = "start and stop it with `pontoon cluster start` and `pontoon cluster stop`";
         self.check_managed_here(id, advice)
     }
 
