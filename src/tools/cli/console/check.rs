@@ -112,14 +112,15 @@ pub(crate) fn bundled_console(
     cluster_dir: &Path,
     integrations: &Integrations,
 ) -> anyhow::Result<()> {
-    // No other fault of the console may keep a cluster from starting.
-    if integrations.kubernetes.is_some() {
-        return Ok(());
-    }
-
     let dir = cluster_dir.join("console");
-    let (_, regions) = catalog::read(&dir.join(catalog::CATALOG), None)?;
-    integrations.check_kubernetes(&regions, &dir)
+    let checked = catalog::read(&dir.join(catalog::CATALOG), None)
+        .and_then(|(_, regions)| integrations.check_kubernetes(&regions, &dir));
+
+    match checked {
+        Err(error) if error.is::<NotIncluded>() => Err(error),
+        // No other fault of the console may keep a cluster from starting.
+        _ => Ok(()),
+    }
 }
 
 /// Checks the options that only some services or clients need. At startup, a failure is only a
@@ -258,6 +259,17 @@ mod tests {
         std::fs::write(dir.join(catalog::CATALOG), KUBERNETES_CATALOG).unwrap();
         let error = bundled_console(cluster.path(), &none).unwrap_err();
         assert!(error.is::<NotIncluded>(), "{error:#}");
+    }
+
+    #[test]
+    fn a_damaged_bundled_console_does_not_stop_its_cluster() {
+        for file in [catalog::CATALOG, "console.db"] {
+            let cluster = tempfile::tempdir().unwrap();
+            let dir = cluster.path().join("console");
+            std::fs::create_dir(&dir).unwrap();
+            std::fs::write(dir.join(file), "neither TOML nor a database").unwrap();
+            bundled_console(cluster.path(), &Integrations::default()).unwrap();
+        }
     }
 
     #[test]
