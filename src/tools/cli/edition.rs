@@ -47,9 +47,14 @@ impl Edition for Reduced {
     }
 }
 
+const BUILD_FULL_BINARY: &str = ". cluster/build-env && cargo build";
+
 /// Not included in this build
 #[derive(Debug, clap::Args)]
-#[command(disable_help_flag = true)]
+#[command(
+    disable_help_flag = true,
+    after_help = format!("Build the full binary with `{BUILD_FULL_BINARY}`.")
+)]
 pub struct Absent {
     #[arg(allow_hyphen_values = true, hide = true, trailing_var_arg = true)]
     ignored: Vec<OsString>,
@@ -60,7 +65,7 @@ impl Absent {
     pub fn error(name: &str) -> anyhow::Error {
         anyhow!(
             "this build of pontoon does not include `pontoon {name}`; build the full binary with \
-             `. cluster/build-env && cargo build`"
+             `{BUILD_FULL_BINARY}`"
         )
     }
 }
