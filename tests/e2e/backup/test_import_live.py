@@ -528,8 +528,9 @@ def test_a_cluster_import_resumes_after_a_failover(service, new_shards, new_peer
         meet(standby, peer)
     wait_for("a replica", lambda: cluster(standby, "REPLICATE", old_id))
     wait_for("its link", lambda: standby.client().info()["master_link_status"] == "up")
+    # Gossip can tell a node the role alone, but a failover needs it to know the primary too.
     for peer in peers:
-        wait_for("its role to be known", lambda p=peer: "slave" in cluster(p, "NODES"))
+        wait_for("its primary to be known", lambda p=peer: f"slave {old_id}" in cluster(p, "NODES"))
     running = follow(standby.uri)
     for peer, tag in zip(peers, TAGS, strict=True):
         fill(peer.client(), tag)
