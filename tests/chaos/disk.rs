@@ -59,6 +59,12 @@ impl Disks {
         Ok(disks)
     }
 
+    /// Makes everything that has been written to the disks so far survive a power cut.
+    pub(crate) fn sync(&self) -> anyhow::Result<()> {
+        let mut mounts = self.mounts.iter();
+        mounts.try_for_each(|(_, mount)| run("sync", &["--file-system"], mount))
+    }
+
     /// Cuts the power of these nodes' disks. Unsynced data is lost, and further I/O fails.
     pub(crate) fn cut(&self, nodes: &[u64], flag: u8) -> anyhow::Result<()> {
         ensure!(matches!(flag, 1 | 2), "flag {flag} is no power cut");

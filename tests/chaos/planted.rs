@@ -150,6 +150,11 @@ fn run_rounds(
         ..Setup::default()
     };
     let mut testbed = Testbed::open(bin, &setup, disks)?;
+    if let Some(disks) = &testbed.disks {
+        // A bug that skips syncs could also lose the entries that form the cluster. No node would
+        // then lead again, and no check could find the lost writes.
+        disks.sync()?;
+    }
 
     for round in 1..=rounds_max {
         // A cluster that fails to recover is an error, and does not count as catching the bug.
