@@ -168,6 +168,16 @@ impl Pipe {
         self.accepted && !self.mid_reply && !self.state.blocked && self.state.consumed == self.sent
     }
 
+    /// Whether the primary owes no reply: all that it has not answered is, at most, the start of a
+    /// request.
+    pub(super) fn awaits_no_reply(&self) -> bool {
+        let is_incomplete = |tail: &BytesMut| retry::has_no_complete_request(tail);
+        self.accepted
+            && !self.mid_reply
+            && !self.state.blocked
+            && self.tail.as_ref().is_some_and(is_incomplete)
+    }
+
     /// Whether the primary has answered none of the session's input. An idle session that the
     /// primary has accepted does not count.
     fn is_unanswered(&self) -> bool {
@@ -397,7 +407,7 @@ async fn primary_replaced(server: &Server, node: u64, pipe: &Mutex<Pipe>) {
         // If the client has seen uncommitted writes, keep waiting until the timeout: after a
         // switchover, the former primary still reports that those writes were committed.
         let is_exposed = pipe.lock().state.capabilities.exposed;
-        if timed_out || !is_exposed && pipe.lock().is_fully_answered() {
+        if timed_out || !is_exposed && pipe.lock().awaits_no_reply() {
             return;
         }
         tokio::time::sleep(FORMER_PRIMARY_TIMEOUT / 10).await;

@@ -28,6 +28,11 @@ fn all_requests(mut input: &[u8], mut visit: impl FnMut(Args<'_>) -> bool) -> bo
     }
 }
 
+/// Whether `input` is empty or only the start of a request.
+pub(super) fn has_no_complete_request(input: &[u8]) -> bool {
+    all_requests(input, |_| false)
+}
+
 /// Whether the first request of `input` is one that can block.
 pub(crate) fn starts_with_blocking(input: &[u8]) -> bool {
     let mut blocks = false;

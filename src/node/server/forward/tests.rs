@@ -86,6 +86,21 @@ fn a_write_that_may_have_run_is_not_sent_again() {
 }
 
 #[test]
+fn a_former_primary_owes_no_reply_to_an_incomplete_request() {
+    let mut session = pipe(INCR);
+    assert!(!session.awaits_no_reply());
+    session.answered(INCR.len() as u64, false).unwrap();
+    assert!(session.awaits_no_reply());
+
+    session.send(&INCR[..9]);
+    assert!(session.awaits_no_reply());
+    session.send(&INCR[9..]);
+    assert!(!session.awaits_no_reply(), "it may run now");
+
+    assert!(!blocked("BLPOP k 0\r\n").awaits_no_reply());
+}
+
+#[test]
 fn only_reads_are_run_again() {
     for reads in [
         "GET k\r\n",
