@@ -85,7 +85,9 @@ def test_a_rolling_upgrade_loses_nothing(operator, namespace, figure):
     try:
         for cache, _ in loaded:
             cache.wait_ready(lambda status: versions(status) == {new})
-            images = {pod["spec"]["containers"][0]["image"] for pod in cache.pods().values()}
+            # The pod of a replaced node may still be stopping.
+            pods = [p for p in cache.pods().values() if "deletionTimestamp" not in p["metadata"]]
+            images = {pod["spec"]["containers"][0]["image"] for pod in pods}
             assert {image.split(":")[1] for image in images} == {new}
         reports = [finish(writer, figure, cache.name) for cache, writer in loaded]
         namespace.assert_nothing_left_over()
