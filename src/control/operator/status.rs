@@ -144,7 +144,10 @@ impl Pass<'_> {
     async fn report_outage(&self, old: &CacheStatus, new: &CacheStatus) {
         match (&old.down_since, &new.down_since) {
             (None, Some(start)) => {
-                let text = format!("the cache has been down since {start}: {}", new.message);
+                let text = match new.message.as_str() {
+                    "" => format!("the cache has been down since {start}"),
+                    message => format!("the cache has been down since {start}: {message}"),
+                };
                 self.ctx
                     .warn_with_cause(self.cache, reason::OUTAGE, self.outage_cause(), text)
                     .await;
