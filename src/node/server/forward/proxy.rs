@@ -163,19 +163,21 @@ impl Pipe {
         UPSTREAM_BYTES + self.names_bytes + requests + replies
     }
 
+    /// Whether the primary has answered all the input that it has reported as consumed.
+    fn is_between_requests(&self) -> bool {
+        self.accepted && !self.mid_reply && !self.state.blocked
+    }
+
     /// Whether every request has been answered completely.
     pub(super) fn is_fully_answered(&self) -> bool {
-        self.accepted && !self.mid_reply && !self.state.blocked && self.state.consumed == self.sent
+        self.is_between_requests() && self.state.consumed == self.sent
     }
 
     /// Whether the primary owes no reply: all that it has not answered is, at most, the start of a
     /// request.
     pub(super) fn awaits_no_reply(&self) -> bool {
         let is_incomplete = |tail: &BytesMut| retry::has_no_complete_request(tail);
-        self.accepted
-            && !self.mid_reply
-            && !self.state.blocked
-            && self.tail.as_ref().is_some_and(is_incomplete)
+        self.is_between_requests() && self.tail.as_ref().is_some_and(is_incomplete)
     }
 
     /// Whether the primary has answered none of the session's input. An idle session that the
