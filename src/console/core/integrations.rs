@@ -25,11 +25,13 @@ pub struct Integrations {
     pub acme: Option<AcmeIntegration>,
 }
 
+/// The command that builds a binary with every integration and subcommand.
+pub const BUILD_FULL_BINARY: &str = ". cluster/build-env && cargo build";
+
 /// The configuration needs a part that this binary does not include.
 #[derive(Debug, Clone, Copy, thiserror::Error, strum::IntoStaticStr)]
 #[error(
-    "this build of pontoon does not include {}; build the full binary with \
-     `. cluster/build-env && cargo build`",
+    "this build of pontoon does not include {}; build the full binary with `{BUILD_FULL_BINARY}`",
     <&str>::from(*self)
 )]
 pub enum NotIncluded {

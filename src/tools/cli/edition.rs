@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use anyhow::anyhow;
 
 use pontoon_console_core::Integrations;
+use pontoon_console_core::integrations::BUILD_FULL_BINARY;
 use pontoon_term::ExitStatus;
 
 /// The subcommands and the parts of the console that only some binaries have.
@@ -46,8 +47,6 @@ impl Edition for Reduced {
         Integrations::default()
     }
 }
-
-const BUILD_FULL_BINARY: &str = ". cluster/build-env && cargo build";
 
 /// Not included in this build
 #[derive(Debug, clap::Args)]
