@@ -45,10 +45,9 @@ COPY pontoo[n] prot[o] /usr/local/bin/
 FROM ${RUST} AS manifests
 COPY . /manifests
 RUN cd /manifests \
-    && find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -path './src/third-party/*' \
-        ! -path './.cargo/*' \
+    && find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -path './.cargo/*' \
         ! -name lib.rs ! -name main.rs ! -name build.rs ! -path './tests/*' -delete \
-    && find . -name '*.rs' ! -path './src/third-party/*' -exec truncate -s 0 {} + \
+    && find . -name '*.rs' -exec truncate -s 0 {} + \
     && find . -name main.rs -o -name build.rs | while read -r f; do echo 'fn main() {}' >"$f"; done
 
 FROM ${RUST} AS compile

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
     use std::collections::{BTreeMap, BTreeSet};
 
-    fn entry(payload: EntryPayload<Payload, u64, Member>) -> Entry {
+    fn entry(payload: EntryPayload<Payload, Membership>) -> Entry {
         Entry {
             log_id: LogId::new_term_index(3, 1 << 40),
             payload,

@@ -116,9 +116,7 @@ impl Group {
                 && self.started.elapsed()
                     < self.options.election_timeout_max * LISTEN_ELECTION_TIMEOUTS;
             if bootstraps && !must_listen && all(|r| r.blank && r.admitted) {
-                self.bootstrap(members).await?;
-                // openraft before 0.10.2 returns before the first entry is on disk.
-                return self.flush_log().await;
+                return self.bootstrap(members).await;
             }
             admits = bootstraps && all(|r| r.blank);
 
@@ -155,13 +153,6 @@ impl Group {
         Ok(())
     }
 
-    /// Waits until everything given to the log so far is on disk.
-    async fn flush_log(&self) -> anyhow::Result<()> {
-        let (done, flushed) = tokio::sync::oneshot::channel();
-        self.log.flush(Box::new(|result| drop(done.send(result))))?;
-        Ok(flushed.await??)
-    }
-
     /// Builds the fatal error for a lost log: this node's log is empty, but node `by` knows it as
     /// an existing member.
     fn log_lost(&self, by: NodeId) -> anyhow::Error {
@@ -195,7 +186,9 @@ impl Group {
                 let membership = m.membership_config.membership();
                 let addr = |id| Some((id, membership.get_node(&id)?.peer_addr.clone()));
                 match m.state {
-                    ServerState::Leader => membership.learner_ids().filter_map(addr).collect(),
+                    ServerState::Leader => {
+                        membership.non_write_voter_ids().filter_map(addr).collect()
+                    }
                     _ => Vec::new(),
                 }
             };

@@ -2,16 +2,18 @@
 //! the leader.
 //!
 //! **Why it is sound.** A read at the leader is linearizable if no other leader can have committed
-//! anything by then. The argument refers to openraft 0.10.0-alpha.37:
+//! anything by then. The argument refers to openraft 0.10.2:
 //!
 //! 1. A follower that processes an AppendEntries with the leader's committed vote calls
 //!    `Leased::touch(now)` on its vote (`VoteHandler::update_vote`, called first by
 //!    `Engine::append_entries`, also for heartbeats). `now` is the follower's monotonic clock *at
 //!    processing*, which is after the leader sent the message. The follower's lease lasts for its
 //!    `election_timeout_max`.
-//! 2. Until that lease expires, `Engine::handle_vote_req` and `handle_pre_vote_req` reject every
-//!    request that does not carry `leadership_transfer`, and the follower starts no election
-//!    (`Engine::pre_elect` returns, and the tick waits for the lease plus an election timeout).
+//! 2. Until that lease expires, the follower starts no election (`Engine::pre_elect` returns, and
+//!    its timer waits for the lease plus an election timeout) and grants no pre-vote.
+//!    `Engine::handle_vote_req` grants only two kinds of request: one for a transfer that this
+//!    leader authorized (rule 6), and one from this leader itself. Either vote ends the follower's
+//!    lease. The leader therefore revokes its own before it asks for a vote (`network.rs`).
 //! 3. Hence, if every member of a quorum acknowledged a message that was sent at `s` or later, no
 //!    other node can collect a quorum before `s + election_timeout_max`, measured on any of their
 //!    clocks. The leader claims only `0.9 * election_timeout_min` from `s`, so clock rates may
@@ -30,8 +32,9 @@
 //! 6. A leadership transfer lifts rule 2 on every node, and openraft does not restore it in that
 //!    term (`Leased::disable_lease`). The lease is therefore revoked before the transfer message is
 //!    sent (`network.rs`), and stays revoked for the rest of the term.
-//! 7. A restarted voter has forgotten the lease of rule 1. `peer_service::VoteGate` makes it refuse
-//!    votes for a whole `election_timeout_max`, and it starts no election in that time either. If
+//! 7. The lease of rule 1 is not stored, but the leader's committed vote is, before the follower
+//!    replies. `Engine::startup` renews the lease of a stored committed vote for a whole
+//!    `election_timeout_max`, so rule 2 holds across a restart, as it does by `VoteGate`. If
 //!    the voter restarted with a shorter timeout, that wait may end before the lease that it had
 //!    granted. Every other voter either still honors the longer lease, or has already reported the
 //!    shorter timeout, which made the leader shorten its lease (rule 3). Timeouts must therefore be
@@ -192,6 +195,18 @@ impl Lease {
         let mut state = self.state.lock();
         state.held = false;
         self.refresh(&state);
+    }
+
+    /// Invalidates the lease of every term before `term`, in which this node is about to ask for
+    /// votes. A request that is sent late, after this node has won, leaves the new lease alone.
+    pub(crate) fn revoke_before(&self, term: u64) {
+        let mut state = self.state.lock();
+        if term > state.term {
+            // Raise the term too, so that a late call of `begin` for an earlier one has no effect.
+            state.term = term - 1;
+            state.held = false;
+            self.refresh(&state);
+        }
     }
 
     /// Records a message from the leader of `term`, which revokes a lease of any earlier term.
@@ -437,6 +452,25 @@ mod tests {
         assert!(!lease.valid(), "another leads");
         lease.begin(3, &group);
         assert!(!lease.valid(), "an older term does not come back");
+    }
+
+    #[test]
+    fn a_campaign_revokes_the_leases_of_earlier_terms() {
+        let (_clock, lease) = lease();
+        let group = members(1, &[&[1, 2, 3]]);
+        let lead = |term| {
+            lease.begin(term, &group);
+            lease.acknowledged(2, term, lease.send_time(), PROMISE);
+        };
+        lead(2);
+        lease.revoke_before(4);
+        assert!(!lease.valid());
+        lead(3);
+        assert!(!lease.valid(), "the term was noticed late");
+
+        lead(4);
+        lease.revoke_before(4);
+        assert!(lease.valid(), "the request to a slow voter was sent late");
     }
 
     #[test]

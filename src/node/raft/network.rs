@@ -6,7 +6,7 @@
 //!
 //! Invariant: the leader's lease (`lease.rs`) is updated before a message is sent, never after.
 //! Before an append is sent, its send time is recorded and any membership entry in it is passed to
-//! the lease. Before a leadership transfer is sent, the lease is revoked.
+//! the lease. Before a leadership transfer or a vote request is sent, the lease is revoked.
 
 mod append_stream;
 
@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
@@ -244,7 +244,7 @@ impl RaftNetworkV2<Config> for Client {
         &mut self,
         rpc: AppendEntriesRequest<Config>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config>, RpcError> {
+    ) -> Result<AppendResult<Config>, RpcError> {
         let timeout = option.soft_ttl();
         self.shared.note_memberships(&rpc);
         let term = rpc.vote.leader_id.term;
@@ -279,12 +279,14 @@ impl RaftNetworkV2<Config> for Client {
 
         let reply = reply
             .and_then(|r| wire::decode_append_reply(r.into_inner().body).map_err(invalid_reply));
+        let reply = reply.and_then(|reply| {
+            let impossible =
+                || Status::internal("invalid reply: a conflict before the first entry");
+            reply.into_result(&rpc).ok_or_else(impossible)
+        });
         let reply =
             reply.map_err(|status| self.rpc_error(RPCTypes::AppendEntries, &status, timeout))?;
-        if matches!(
-            reply,
-            AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)
-        ) {
+        if reply.is_ok() {
             let lease = &self.shared.lease;
             lease.acknowledged(self.target, term, sent, promise_ms);
         }
@@ -295,7 +297,7 @@ impl RaftNetworkV2<Config> for Client {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Config>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Config>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
@@ -332,9 +334,9 @@ impl RaftNetworkV2<Config> for Client {
             body: wire::encode_vote(&rpc),
         };
         let term = rpc.vote.leader_id.term;
-        self.shared
-            .events
-            .vote_requested(term, rpc.leadership_transfer);
+        self.shared.lease.revoke_before(term);
+        let is_transfer = rpc.leadership_transfer_from.is_some();
+        self.shared.events.vote_requested(term, is_transfer);
 
         let reply = with_timeout(timeout, self.grpc.vote(frame)).await;
         self.record(&reply);

@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, ReadPolicy};
@@ -37,6 +37,7 @@ use pontoon_proto::{
 };
 use pontoon_store::Backend;
 
+use super::append_reply::AppendReply;
 use super::follower_delay::{FollowerDelay, READ_SUSPENSION};
 use super::lease::Lease;
 use super::listener::Caller;
@@ -68,7 +69,7 @@ pub trait RaftHandle: Clone + Send + Sync + 'static {
     fn append(
         &self,
         request: AppendEntriesRequest<Config>,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<Config>, String>> + Send;
+    ) -> impl Future<Output = Result<AppendReply, String>> + Send;
     /// Handles AppendEntries requests in order, until one is rejected.
     fn stream_append(
         &self,
@@ -104,23 +105,31 @@ impl<SM> RaftHandle for Raft<Config, SM>
 where
     SM: RaftStateMachine<Config, SnapshotData = SnapshotDir>,
 {
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<Config>,
-    ) -> Result<AppendEntriesResponse<Config>, String> {
-        self.append_entries(request)
-            .await
-            .map_err(|e| e.to_string())
+    async fn append(&self, request: AppendEntriesRequest<Config>) -> Result<AppendReply, String> {
+        let result = self.append_entries(request).await;
+        result.map(AppendReply::from).map_err(|e| e.to_string())
     }
 
     fn stream_append(
         &self,
         input: BoxStream<AppendEntriesRequest<Config>>,
     ) -> BoxStream<Result<StreamAppendResult<Config>, String>> {
-        Box::pin(Raft::stream_append(self, input).map(|r| r.map_err(|e| e.to_string())))
+        Box::pin(Raft::stream_append(self, input).map(|result| match result {
+            Ok(result) => Ok(result.map_err(StreamAppendError::from)),
+            Err(stopped) => Err(stopped.to_string()),
+        }))
     }
 
-    async fn vote(&self, request: VoteRequest<Config>) -> Result<VoteResponse<Config>, String> {
+    async fn vote(&self, mut request: VoteRequest<Config>) -> Result<VoteResponse<Config>, String> {
+        // The wire gives only the term of the leader that authorized a transfer. A term has at most
+        // one leader, so that is the one which this node follows in the same term.
+        if let Some(from) = &mut request.leadership_transfer_from {
+            let own = self.with_raft_state(|state| *state.vote_ref()).await;
+            let own = own.map_err(|e| e.to_string())?;
+            if own.committed && own.leader_id.term == from.leader_id.term {
+                *from = own;
+            }
+        }
         Raft::vote(self, request).await.map_err(|e| e.to_string())
     }
 
@@ -144,25 +153,8 @@ where
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<Config>, String> {
-        let heartbeat = AppendEntriesRequest {
-            vote,
-            prev_log_id: snapshot.meta.last_log_id,
-            entries: Vec::new(),
-            leader_commit: None,
-        };
         let response = self.install_full_snapshot(vote, snapshot).await;
-        let mut response = response.map_err(|e| e.to_string())?;
-
-        // openraft before 0.10.2 immediately acknowledges a snapshot that this node's committed
-        // entries already cover. The leader would count those entries as durable here, although
-        // they may not be on disk yet. Process a heartbeat too, whose reply does wait for the disk.
-        if response.vote == vote {
-            match self.append(heartbeat).await? {
-                AppendEntriesResponse::Success => {}
-                AppendEntriesResponse::HigherVote(higher) => response.vote = higher,
-                other => return Err(format!("the log does not match the snapshot: {other}")),
-            }
-        }
+        let response = response.map_err(|e| e.to_string())?;
 
         // This waits until the state machine has loaded the data. After the reply, the leader
         // assumes that this node could take over.
@@ -413,7 +405,7 @@ impl<R: RaftHandle> Peer for Service<R> {
         self.lease.observe_term(append.vote.leader_id.term);
         let response = self.raft.append(append).await.map_err(raft_unavailable)?;
         if let Some(watchdog) = &self.watchdog
-            && !matches!(response, AppendEntriesResponse::HigherVote(_))
+            && !matches!(response, AppendReply::HigherVote(_))
         {
             watchdog.reset();
         }

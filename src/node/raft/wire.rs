@@ -4,17 +4,21 @@
 //! them. Decoding never panics, allocates no memory on the basis of a declared length, rejects
 //! trailing bytes, and returns an entry's body as a slice of the received buffer.
 
+use super::append_reply::AppendReply;
 use super::codec::{self, ENTRY_HEADER_LEN};
-use super::types::{Config, Entry, LogId, SnapshotMeta, StoredMembership, Vote};
+use super::types::{Config, Entry, LogId, NodeId, SnapshotMeta, StoredMembership, Vote};
 use bytes::{Buf, BufMut, Bytes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 /// The message version that this binary writes, and the only one that it reads.
 pub const VERSION: u8 = 1;
+
+/// Stands for the leader that authorized a leadership transfer, which a vote request does not name.
+/// No node has this id.
+const UNNAMED_LEADER: NodeId = 0;
 
 /// Why a message could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -204,16 +208,16 @@ pub fn decode_append(body: Bytes) -> Result<AppendEntriesRequest<Config>, Error>
 }
 
 /// Encodes the reply to one AppendEntries.
-pub fn encode_append_reply(reply: &AppendEntriesResponse<Config>) -> Bytes {
+pub fn encode_append_reply(reply: &AppendReply) -> Bytes {
     let mut out = start_message(Kind::AppendReply, 32);
     match reply {
-        AppendEntriesResponse::Success => out.put_u8(0),
-        AppendEntriesResponse::PartialSuccess(matched) => {
+        AppendReply::Success => out.put_u8(0),
+        AppendReply::PartialSuccess(matched) => {
             out.put_u8(1);
             codec::encode_log_id_option(matched, &mut out);
         }
-        AppendEntriesResponse::Conflict => out.put_u8(2),
-        AppendEntriesResponse::HigherVote(vote) => {
+        AppendReply::Conflict => out.put_u8(2),
+        AppendReply::HigherVote(vote) => {
             out.put_u8(3);
             codec::encode_vote(vote, &mut out);
         }
@@ -222,13 +226,13 @@ pub fn encode_append_reply(reply: &AppendEntriesResponse<Config>) -> Bytes {
 }
 
 /// Decodes the reply to one AppendEntries.
-pub fn decode_append_reply(body: Bytes) -> Result<AppendEntriesResponse<Config>, Error> {
+pub fn decode_append_reply(body: Bytes) -> Result<AppendReply, Error> {
     let mut buf = strip_header(body, Kind::AppendReply)?;
     let reply = match decode_tag(&mut buf, "an append reply")? {
-        0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(codec::decode_log_id_option(&mut buf)?),
-        2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(codec::decode_vote(&mut buf)?),
+        0 => AppendReply::Success,
+        1 => AppendReply::PartialSuccess(codec::decode_log_id_option(&mut buf)?),
+        2 => AppendReply::Conflict,
+        3 => AppendReply::HigherVote(codec::decode_vote(&mut buf)?),
         tag => {
             return Err(Error::Tag {
                 what: "an append reply",
@@ -281,16 +285,23 @@ pub fn encode_vote(request: &VoteRequest<Config>) -> Bytes {
     let mut out = start_message(Kind::Vote, 40);
     codec::encode_vote(&request.vote, &mut out);
     codec::encode_log_id_option(&request.last_log_id, &mut out);
-    out.put_u8(request.leadership_transfer as u8);
+    out.put_u8(request.leadership_transfer_from.is_some() as u8);
     out.into()
 }
 
 /// Decodes RequestVote or PreVote.
+///
+/// The message says only whether it belongs to a leadership transfer. A successor campaigns in the
+/// term after its leader's, so that term is known. The receiver must fill in the leader's id.
 pub fn decode_vote(body: Bytes) -> Result<VoteRequest<Config>, Error> {
     let mut buf = strip_header(body, Kind::Vote)?;
     let vote = codec::decode_vote(&mut buf)?;
     let mut request = VoteRequest::new(vote, codec::decode_log_id_option(&mut buf)?);
-    request.leadership_transfer = decode_flag(&mut buf, "the transfer flag")?;
+
+    let is_transfer = decode_flag(&mut buf, "the transfer flag")?;
+    let term_before = vote.leader_id.term.saturating_sub(1);
+    request.leadership_transfer_from =
+        is_transfer.then(|| Vote::new_committed(term_before, UNNAMED_LEADER));
     ensure_consumed(&buf, request)
 }
 

@@ -272,7 +272,7 @@ fn a_restarted_learner_of_a_single_voter_does_not_vote_at_once() {
             entries: vec![entry],
             leader_commit: None,
         };
-        group.raft.append_entries(request).await.unwrap();
+        group.raft.append_entries(request).await.unwrap().unwrap();
         group.stop().await;
     });
 

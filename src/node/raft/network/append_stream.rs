@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::network::RPCTypes;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, StreamAppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -68,7 +68,7 @@ impl ReplyReader {
         self,
         replies: Streaming<Frame>,
         promise_ms: u64,
-    ) -> BoxStream<'static, Result<StreamAppendResult<Config>, RpcError>> {
+    ) -> BoxStream<'static, Result<AppendResult<Config>, RpcError>> {
         let initial = Some((replies, self));
         Box::pin(stream::unfold(initial, move |state| async move {
             let (mut replies, reader) = state?;
@@ -354,7 +354,7 @@ impl Session {
         &self,
         replies: &mut Streaming<Frame>,
         promise_ms: u64,
-    ) -> Option<Result<StreamAppendResult<Config>, RpcError>> {
+    ) -> Option<Result<AppendResult<Config>, RpcError>> {
         let status = loop {
             match tokio::time::timeout(STALL_POLL_INTERVAL, replies.message()).await {
                 Err(_) if self.is_stalled() => {
@@ -364,7 +364,7 @@ impl Session {
                 Ok(Ok(Some(frame))) => match wire::decode_stream_reply(frame.body) {
                     Ok(reply) => {
                         self.record_reply(&reply, promise_ms);
-                        return Some(Ok(reply));
+                        return Some(Ok(reply.map_err(AppendError::from)));
                     }
                     Err(error) => break invalid_reply(error),
                 },

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use hyper_util::rt::TokioIo;
 use openraft::EntryPayload;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::AppendError;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -68,11 +69,9 @@ impl MockRaft {
 }
 
 impl RaftHandle for MockRaft {
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<Config>,
-    ) -> Result<AppendEntriesResponse<Config>, String> {
-        Ok(self.handle_append(&request).into())
+    async fn append(&self, request: AppendEntriesRequest<Config>) -> Result<AppendReply, String> {
+        let result = self.handle_append(&request);
+        Ok(result.map_err(AppendError::from).into())
     }
 
     fn stream_append(
@@ -517,13 +516,13 @@ async fn a_conflict_ends_the_stream_and_is_no_acknowledgement() {
         .collect()
         .await;
     assert_eq!(answers.len(), 1);
-    assert!(matches!(answers[0], Ok(Err(StreamAppendError::Conflict(at))) if at == id(2)));
+    assert!(matches!(answers[0], Ok(Err(AppendError::Conflict { log_id, .. })) if log_id == id(2)));
 
     let answer = client
         .append_entries(request(2, &[1]), option())
         .await
         .unwrap();
-    assert!(answer.is_conflict());
+    assert!(matches!(answer, Err(AppendError::Conflict { .. })));
     assert!(!lease.valid());
 
     fixture.raft.0.lock().conflict_at = None;
@@ -532,7 +531,7 @@ async fn a_conflict_ends_the_stream_and_is_no_acknowledgement() {
             .append_entries(request(2, &[1]), option())
             .await
             .unwrap()
-            .is_success()
+            .is_ok()
     );
     assert!(lease.valid());
 }
@@ -610,7 +609,11 @@ async fn a_message_of_a_newer_leader_ends_the_lease() {
                 .unwrap();
             assert_eq!(answers.count().await, 1);
         } else {
-            client.append_entries(append, option()).await.unwrap();
+            client
+                .append_entries(append, option())
+                .await
+                .unwrap()
+                .unwrap();
         }
         assert!(!fixture.lease.valid());
     }
@@ -745,6 +748,7 @@ async fn a_transfer_revokes_the_lease_before_it_is_sent() {
     client
         .append_entries(request(1, &[1]), option())
         .await
+        .unwrap()
         .unwrap();
     assert!(lease.valid());
 
@@ -759,6 +763,7 @@ async fn a_transfer_revokes_the_lease_before_it_is_sent() {
     client
         .append_entries(request(2, &[1]), option())
         .await
+        .unwrap()
         .unwrap();
     assert!(!lease.valid(), "for the rest of the term");
 }
@@ -868,6 +873,7 @@ async fn a_restarted_peer_is_reached_at_once() {
     client
         .append_entries(request(1, &[1]), option())
         .await
+        .unwrap()
         .unwrap();
 
     fixture.stop.send(true).unwrap();

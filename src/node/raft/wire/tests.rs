@@ -61,15 +61,14 @@ type Decoder = fn(Bytes) -> Result<String, Error>;
 fn sample_messages() -> Vec<(Bytes, Decoder)> {
     let vote = Vote::new(5, 2);
     let mut transfer = VoteRequest::new(vote, None);
-    transfer.leadership_transfer = true;
+    transfer.leadership_transfer_from = Some(vote);
     vec![
         (encode_append(&append()), |b| {
             decode_append(b).map(|m| format!("{m:?}"))
         }),
-        (
-            encode_append_reply(&AppendEntriesResponse::HigherVote(vote)),
-            |b| decode_append_reply(b).map(|m| format!("{m:?}")),
-        ),
+        (encode_append_reply(&AppendReply::HigherVote(vote)), |b| {
+            decode_append_reply(b).map(|m| format!("{m:?}"))
+        }),
         (encode_stream_reply(&Ok(Some(id(1, 1)))), |b| {
             decode_stream_reply(b).map(|m| format!("{m:?}"))
         }),
@@ -128,11 +127,11 @@ fn an_append_round_trips_without_copying_bodies() {
 fn replies_round_trip() {
     let vote = Vote::new_committed(9, 1);
     for reply in [
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::PartialSuccess(None),
-        AppendEntriesResponse::PartialSuccess(Some(id(2, 3))),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(vote),
+        AppendReply::Success,
+        AppendReply::PartialSuccess(None),
+        AppendReply::PartialSuccess(Some(id(2, 3))),
+        AppendReply::Conflict,
+        AppendReply::HigherVote(vote),
     ] {
         assert_eq!(
             decode_append_reply(encode_append_reply(&reply)).unwrap(),
@@ -171,7 +170,9 @@ fn replies_round_trip() {
 
     for transfer in [false, true] {
         let mut request = VoteRequest::new(vote, Some(id(1, 1)));
-        request.leadership_transfer = transfer;
+        let term = vote.leader_id.term - 1;
+        request.leadership_transfer_from =
+            transfer.then(|| Vote::new_committed(term, UNNAMED_LEADER));
         assert_eq!(decode_vote(encode_vote(&request)).unwrap(), request);
     }
     let reply = VoteResponse::new(vote, None, false);

@@ -1,5 +1,5 @@
 //! Tests that a bootstrap and a snapshot installation are acknowledged only once the log is on
-//! disk. openraft before 0.10.2 acknowledges them earlier.
+//! disk.
 
 use std::fs::File;
 use std::io;
