@@ -29,15 +29,15 @@
 //!    measure (its own send times) whether the leader grants a vote. The lease is therefore
 //!    suspended while a vote request is being answered, and revoked once a vote is granted: see
 //!    [`Lease::suspend`].
-//! 6. A leadership transfer lifts rule 2 on every node, and openraft does not restore it in that
-//!    term (`Leased::disable_lease`). The lease is therefore revoked before the transfer message is
-//!    sent (`network.rs`), and stays revoked for the rest of the term.
+//! 6. A leadership transfer lifts rule 2 on every node that learns of it (`Leased::disable_lease`).
+//!    The lease is therefore revoked before the transfer message is sent (`network.rs`), and stays
+//!    revoked for the rest of the term. If nobody takes over, the leader campaigns for a new term.
 //! 7. The lease of rule 1 is not stored, but the leader's committed vote is, before the follower
-//!    replies. `Engine::startup` renews the lease of a stored committed vote for a whole
-//!    `election_timeout_max`, so rule 2 holds across a restart, as it does by `VoteGate`. If
-//!    the voter restarted with a shorter timeout, that wait may end before the lease that it had
-//!    granted. Every other voter either still honors the longer lease, or has already reported the
-//!    shorter timeout, which made the leader shorten its lease (rule 3). Timeouts must therefore be
+//!    replies. `Engine::startup` renews the lease of such a vote for `election_timeout_max`, so rule
+//!    2 holds across a restart. `VoteGate` also withholds votes for that long. If the voter
+//!    restarted with a shorter timeout, the wait may end before the lease that it had granted.
+//!    Every other voter either still honors the longer lease, or has already reported the shorter
+//!    timeout, which made the leader shorten its lease (rule 3). Timeouts must therefore be
 //!    shortened one node at a time, while all nodes are reachable.
 //! 8. The quorum is that of the newest membership in the leader's log. A member can act on a newer
 //!    membership only after the leader has sent it, and `network.rs` passes every membership to the

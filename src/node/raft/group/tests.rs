@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use tonic::Request;
 
 mod flush;
+mod lease;
 
 use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
@@ -34,7 +35,7 @@ use crate::admin;
 use crate::codec;
 use crate::force_recover::Survivor;
 use crate::log_claims::matched;
-use crate::peer_service::{RaftHandle as _, Snapshot};
+use crate::peer_service::{RaftHandle, Snapshot};
 use crate::snapshot_stream::SnapshotDir;
 use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 

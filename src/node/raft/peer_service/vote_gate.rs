@@ -17,10 +17,10 @@ use crate::types::NodeId;
 /// Keeps a node from voting for a while after a restart, or, if its log is empty, until it is
 /// confirmed to be a new member.
 ///
-/// Raft keeps a voter's promise not to elect another leader only in memory. A restarted voter has
-/// forgotten it, but a leader's lease may still depend on it. The gate is therefore *closed* for
-/// one `election_timeout_max`, in which the node grants no votes or pre-votes and starts no
-/// election. A sole voter has made no promise, and does not wait.
+/// A leader's lease may depend on a promise that a voter made before it restarted. Raft renews that
+/// promise from the stored vote, but would still obey a request to campaign. The gate is therefore
+/// *closed* for one `election_timeout_max`, in which the node grants no votes or pre-votes and
+/// starts no election. A sole voter has made no promise, and does not wait.
 ///
 /// The gate is *shut* while the log is empty and the node has not been admitted (`join_guard.rs`).
 /// The node then refuses entries too.

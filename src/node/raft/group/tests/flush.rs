@@ -12,19 +12,19 @@ use super::*;
 
 /// A disk whose syncs can be stalled.
 #[derive(Default)]
-struct StallingDisk {
+pub(super) struct StallingDisk {
     stalled: Mutex<bool>,
     resumed: Condvar,
 }
 
 impl StallingDisk {
-    fn stall(&self, stalled: bool) {
+    pub(super) fn stall(&self, stalled: bool) {
         *self.stalled.lock() = stalled;
         self.resumed.notify_all();
     }
 
     /// Checks that `reply` is pending while the disk is stalled, and completes once it is not.
-    async fn delays<T>(&self, reply: impl Future<Output = T>) -> T {
+    pub(super) async fn delays<T>(&self, reply: impl Future<Output = T>) -> T {
         tokio::pin!(reply);
         let early = tokio::time::timeout(ELECTION_TIMEOUT_MAX, &mut reply).await;
         self.stall(false);
@@ -56,7 +56,7 @@ impl Disk for StallingDisk {
     }
 }
 
-async fn start_empty(dir: &Path) -> (Arc<Group>, Arc<StallingDisk>) {
+pub(super) async fn start_empty(dir: &Path) -> (Arc<Group>, Arc<StallingDisk>) {
     let disk = Arc::new(StallingDisk::default());
     let options = wal::Options {
         disk: disk.clone(),
