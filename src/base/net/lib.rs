@@ -6,6 +6,7 @@ pub mod ext;
 pub mod fd_passing;
 pub mod http;
 pub mod limits;
+pub mod link;
 pub mod outbound;
 pub mod socket;
 pub mod tls;

@@ -6,3 +6,10 @@ pub const PEER_WRITE_LEN: usize = 256 * 1024;
 /// Maximum number of addresses and CIDR blocks in a service's allow-list. A longer list is
 /// rejected.
 pub const ALLOWED_MAX: usize = 256;
+/// Maximum bytes that one channel of a link has sent and its reader has not consumed. At the limit,
+/// the channel's writer waits.
+pub const LINK_WINDOW_LEN: usize = 256 * 1024;
+/// Number of bytes queued for a link's connection at which the writers of all its channels wait.
+pub const LINK_QUEUE_LEN: usize = 128 * 1024;
+/// Maximum number of channels on one link. Further ones are refused.
+pub const LINK_CHANNELS_MAX: usize = pontoon_common::limits::RELAYS_MAX;

@@ -1,7 +1,7 @@
 //! Attributes the kernel memory of sockets to the connections that they serve.
 //!
 //! The task of each connection has an [`Account`], and every `Metered` socket that the task creates
-//! or takes over belongs to it. A forwarded session has two sockets.
+//! or takes over belongs to it. A link has an account of its own.
 //!
 //! Invariant: a socket stays in its account until the kernel has freed its queues. If the node
 //! closed a socket with undelivered replies, they would stay charged to its cgroup for minutes,
@@ -48,6 +48,9 @@ struct State {
     /// Whether undelivered bytes are to be discarded.
     discards: AtomicBool,
     was_reset: AtomicBool,
+    /// The bytes that the connection's channel on a link has buffered.
+    buffered: AtomicUsize,
+    is_shared: AtomicBool,
 }
 
 enum Socket {
@@ -73,6 +76,26 @@ impl Account {
     /// Returns the account of the calling task, if that serves a connection.
     pub fn current() -> Option<Account> {
         CURRENT.try_with(Account::clone).ok()
+    }
+
+    /// Records that the calling task's socket carries the sessions of many clients.
+    pub fn mark_current_as_shared() {
+        let _ = CURRENT.try_with(|account| account.0.is_shared.store(true, Relaxed));
+    }
+
+    /// Whether resetting the socket would disconnect many clients.
+    pub fn is_shared(&self) -> bool {
+        self.0.is_shared.load(Relaxed)
+    }
+
+    /// Returns the bytes that the connection's channel on a link has buffered. Unlike
+    /// [`Account::queued`], they are part of the process's own memory.
+    pub fn buffered(&self) -> usize {
+        self.0.buffered.load(Relaxed)
+    }
+
+    pub(crate) fn set_buffered(&self, bytes: usize) {
+        self.0.buffered.store(bytes, Relaxed);
     }
 
     /// Returns the accounts of all connections.
