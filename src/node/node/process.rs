@@ -6,9 +6,8 @@
 use anyhow::anyhow;
 
 use pontoon_common::memory;
-use pontoon_common::rlimit::ensure_open_files;
 use pontoon_config as config;
-use pontoon_config::open_files::{self, OWN_FILES};
+use pontoon_config::open_files;
 
 /// Raises the open file limit, sets the memory budget and logs the start of the node.
 ///
@@ -20,14 +19,6 @@ pub fn prepare(config: &config::Node) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
 
-    let clients = open_files::clients(config.memory_mib);
-    // A failure here is only a warning, because it is rare for all clients to connect to the same
-    // standby.
-    let purpose =
-        format!("{clients} clients on a standby, which uses two files per forwarded client");
-    if let Err(why) = ensure_open_files(2 * clients + OWN_FILES, &purpose) {
-        tracing::warn!("{why}");
-    }
     if let Some(addr) = config.insecure_plaintext {
         tracing::warn!(
             %addr,

@@ -37,7 +37,8 @@ pub(crate) fn create(
     });
     let options = options(config)?;
     let clients = Clients::new(config.node_id);
-    let dialer = Arc::new(GroupDialer(group.clone()));
+    let direct = Arc::new(GroupDialer(group.clone()));
+    let dialer = Arc::new(forward::Links::new(direct, view.clone()));
 
     let server = Arc::new(Server {
         freshness: Arc::new(staleness::Freshness::with_clock(env.clock())),

@@ -319,6 +319,8 @@ pub struct Clients {
     pub bounds: Arc<OutputLimits>,
     /// Limits the requests to other nodes to disconnect a client that are in progress.
     pub(crate) disconnects: Semaphore,
+    /// When a primary last handed a forwarded session back to this node.
+    pub(crate) handed_back_at: Mutex<Option<Instant>>,
 }
 
 impl Clients {
@@ -332,6 +334,7 @@ impl Clients {
             names: Arc::default(),
             bounds: Arc::default(),
             disconnects: Semaphore::new(DISCONNECTS_MAX),
+            handed_back_at: Mutex::default(),
         }
     }
 

@@ -1,13 +1,14 @@
 //! Forwarding: a standby passes a client's session on to the primary.
 //!
-//! The standby authenticates the client. It connects to the primary with mutual TLS and sends the
-//! client's identity and session state ahead of the client's bytes. The primary's replies come back
-//! with updates of the session state (`frames`), so the session can continue on the next primary if
-//! this one is lost (`proxy`). Reads that were in flight are retried (`retry`); a write that may
-//! have run is never sent twice.
+//! The standby authenticates the client. It opens a channel to the primary (`links`) and sends
+//! the client's identity and session state ahead of the client's bytes. The primary's replies come
+//! back with updates of the session state (`frames`), so the session can continue on the next
+//! primary if this one is lost (`proxy`). Reads that were in flight are retried (`retry`); a write
+//! that may have run is never sent twice.
 
 mod close;
 mod frames;
+mod links;
 mod proxy;
 mod retry;
 #[cfg(test)]
@@ -39,6 +40,7 @@ use crate::durability::Choice;
 use crate::limits::{PRIMARY_CONNECT_TIMEOUT, PRIMARY_WAIT_SECONDS_MAX};
 
 pub use frames::{Framed, StateSender};
+pub use links::Links;
 pub use proxy::{ForwardOutcome, ReturnedSession, forward};
 
 pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};
@@ -299,35 +301,37 @@ impl Preamble {
 /// Encodes the first message of a connection between two nodes: a big-endian `u32` length, followed
 /// by JSON.
 fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
-    let json = serde_json::to_vec(message).unwrap_or_default();
-    let mut bytes = (json.len() as u32).to_be_bytes().to_vec();
-    bytes.extend_from_slice(&json);
-    bytes
+    with_length(&serde_json::to_vec(message).unwrap_or_default())
 }
 
-/// Reads the first message from another node. If it is a request to disconnect a client instead of
-/// a preamble, disconnects that client and returns `None`.
-async fn read_preamble(
-    server: &Server,
-    stream: &mut Stream,
-) -> std::io::Result<Option<(Preamble, Capabilities)>> {
-    let len = stream.read_u32().await?;
-    if len > PREAMBLE_MAX {
-        return Err(std::io::Error::other(format!(
-            "the forwarding preamble has {len} bytes; the limit is {PREAMBLE_MAX}"
-        )));
-    }
+fn with_length(json: &[u8]) -> Vec<u8> {
+    [&(json.len() as u32).to_be_bytes(), json].concat()
+}
 
-    let mut json = vec![0; len as usize];
-    stream.read_exact(&mut json).await?;
-    if let Ok(message) = serde_json::from_slice::<close::Disconnect>(&json) {
-        message.apply(server);
-        return Ok(None);
-    }
+/// Reads the first message of a connection or channel. Logs a failure and returns `None`.
+async fn read_opening(stream: &mut Stream) -> Option<Vec<u8>> {
+    let read = async {
+        let len = stream.read_u32().await?;
+        if len > PREAMBLE_MAX {
+            return Err(std::io::Error::other(format!(
+                "the forwarding preamble has {len} bytes; the limit is {PREAMBLE_MAX}"
+            )));
+        }
 
-    let preamble = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
-    let capabilities = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
-    Ok(Some((preamble, capabilities)))
+        let mut json = vec![0; len as usize];
+        stream.read_exact(&mut json).await?;
+        Ok(json)
+    };
+
+    match tokio::time::timeout(Duration::from_secs(PRIMARY_WAIT_SECONDS_MAX), read).await {
+        Ok(Ok(json)) => return Some(json),
+        // A former primary opens a channel and drops it, to check the new primary before it hands
+        // a session back.
+        Ok(Err(e)) if e.kind() == std::io::ErrorKind::UnexpectedEof => {}
+        Ok(Err(e)) => tracing::warn!(error = %e, "forwarded connection refused"),
+        Err(_) => tracing::warn!("forwarded connection timed out before its preamble"),
+    }
+    None
 }
 
 /// Rejects a forwarded session with `reply`, which may be empty.
@@ -353,20 +357,44 @@ pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::So
     Conn::new(stream, server, session).run().await;
 }
 
-/// Serves a session that another node forwards to this one.
+/// Serves a connection on which another node forwards one session, or a link with many.
 pub async fn accept(server: Arc<Server>, mut stream: Stream) {
-    let read = tokio::time::timeout(
-        Duration::from_secs(PRIMARY_WAIT_SECONDS_MAX),
-        read_preamble(&server, &mut stream),
-    )
-    .await;
-    let (preamble, capabilities) = match read {
-        Ok(Ok(Some(opening))) => opening,
-        Ok(Ok(None)) => return,
-        Ok(Err(e)) => return tracing::warn!(error = %e, "forwarded connection refused"),
-        Err(_) => return tracing::warn!("forwarded connection timed out before its preamble"),
-    };
+    match read_opening(&mut stream).await {
+        Some(opening) if opening == links::GREETING => links::serve(server, stream).await,
+        Some(opening) => serve_opening(server, stream, opening).await,
+        None => {}
+    }
+}
 
+/// Serves one channel of a link.
+async fn accept_session(server: Arc<Server>, mut stream: Stream) {
+    if let Some(opening) = read_opening(&mut stream).await {
+        serve_opening(server, stream, opening).await;
+    }
+}
+
+/// Acts on the first message from another node: a preamble, or a request to disconnect a client.
+async fn serve_opening(server: Arc<Server>, stream: Stream, json: Vec<u8>) {
+    if let Ok(message) = serde_json::from_slice::<close::Disconnect>(&json) {
+        return message.apply(&server);
+    }
+
+    let opening = (serde_json::from_slice(&json), serde_json::from_slice(&json));
+    drop(json);
+    match opening {
+        (Ok(preamble), Ok(capabilities)) => {
+            serve_session(server, stream, preamble, capabilities).await;
+        }
+        (Err(e), _) | (_, Err(e)) => tracing::warn!(error = %e, "forwarded connection refused"),
+    }
+}
+
+async fn serve_session(
+    server: Arc<Server>,
+    stream: Stream,
+    preamble: Preamble,
+    capabilities: Capabilities,
+) {
     let max = crate::memory_guard::client_limit(&server);
     let addr = preamble.addr.clone();
     let laddr = preamble.laddr.clone();

@@ -43,8 +43,11 @@ pub const FORWARD_FRAME_LEN_MAX: usize = 64 * 1024;
 /// Maximum bytes of state that the primary sends for a forwarded session. A session with more,
 /// which takes thousands of subscriptions, does not survive a failover.
 pub const SESSION_STATE_LEN_MAX: usize = 256 * 1024;
-/// Maximum number of connections that a primary opens at a time to have forwarded clients
-/// disconnected. Further requests wait, because thousands of TLS handshakes would time out.
+/// Maximum number of concurrent TLS handshakes for sessions that are forwarded to nodes without
+/// support for links. Further sessions wait, because thousands of handshakes would time out.
+pub(crate) const SESSION_HANDSHAKES_MAX: usize = 32;
+/// Maximum number of requests to disconnect a forwarded client that a primary has in progress.
+/// Further requests wait.
 pub(crate) const DISCONNECTS_MAX: usize = 32;
 /// Maximum bytes of unsent replies, and separately of waiting input, for an unauthenticated client.
 /// At the reply limit its requests stop running. At the input limit its socket is no longer read.

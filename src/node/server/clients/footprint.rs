@@ -121,6 +121,7 @@ impl Client {
 
         let footprint = &self.footprint;
         let tables = footprint.blocked.get() + footprint.prefixes.get() + self.names.bytes();
-        footprint.buffers.get() + inbox + labels + tables
+        let channel = footprint.sockets().map_or(0, Account::buffered);
+        footprint.buffers.get() + channel + inbox + labels + tables
     }
 }

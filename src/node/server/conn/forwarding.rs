@@ -31,8 +31,8 @@ const RETRIES_MAX: u32 = 3;
 /// How long an idle session that has lost its primary waits before it is forwarded to the new one.
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
 /// The interval between the reconnects of this node's idle sessions, added to `REJOIN_DELAY`. It
-/// spreads their TLS handshakes over time.
-const REJOIN_SPACING: Duration = Duration::from_millis(1);
+/// leaves most of both nodes' time to the clients that have requests.
+const REJOIN_SPACING: Duration = Duration::from_micros(250);
 
 const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try again";
 

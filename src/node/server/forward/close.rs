@@ -54,7 +54,7 @@ impl Disconnect {
     }
 }
 
-/// Asks the forwarding node, over a new connection, to close a client's socket. While the client is
+/// Asks the forwarding node, over a new channel, to close a client's socket. While the client is
 /// not reading, that node does not read the session's stream either, so it would not notice that
 /// the stream was closed.
 pub(crate) async fn disconnect(server: &Server, client: &Client) {

@@ -241,10 +241,36 @@ impl AsyncWrite for Framed {
     }
 }
 
+/// The size of a session's next read. It starts small, because most of thousands of sessions never
+/// need more, and doubles whenever a read fills it.
+#[derive(Clone, Copy)]
+pub(super) struct ReadLen(usize);
+
+impl Default for ReadLen {
+    fn default() -> ReadLen {
+        ReadLen(1024)
+    }
+}
+
+impl ReadLen {
+    pub(super) const MAX: usize = 8 * 1024;
+
+    pub(super) fn get(self) -> usize {
+        self.0
+    }
+
+    pub(super) fn record(&mut self, len: usize) {
+        if len >= self.0 {
+            self.0 = ReadLen::MAX.min(2 * self.0);
+        }
+    }
+}
+
 /// Reads frames.
 pub(super) struct FrameReader<R> {
     inner: R,
     buffer: BytesMut,
+    read_len: ReadLen,
     /// The bytes that remain of the current data frame.
     data_left: usize,
     /// Nothing was read yet.
@@ -259,6 +285,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         FrameReader {
             inner,
             buffer: BytesMut::new(),
+            read_len: ReadLen::default(),
             data_left: 0,
             at_start: true,
             is_unframed: false,
@@ -274,9 +301,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.parse()? {
                 return Ok(Some(frame));
             }
-            self.buffer.reserve(8 * 1024);
-            if self.inner.read_buf(&mut self.buffer).await? == 0 {
-                return Ok(None);
+            self.buffer.reserve(self.read_len.get());
+            match self.inner.read_buf(&mut self.buffer).await? {
+                0 => return Ok(None),
+                len => self.read_len.record(len),
             }
         }
     }

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use pontoon_common::memory::pressure;
 use pontoon_net::transport::Stream;
 
-use super::frames::{Frame, FrameReader, SessionState};
+use super::frames::{Frame, FrameReader, ReadLen, SessionState};
 use super::retry::{self, BlockedRead};
 use super::{Capabilities, Preamble};
 use crate::Server;
@@ -34,9 +34,8 @@ use crate::limits::UNANSWERED_BYTES_MAX;
 /// How long a former primary with outstanding replies may send nothing before it counts as lost.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Estimated memory of one connection to the primary, in bytes: its TLS state and a buffer for each
-/// direction.
-const UPSTREAM_BYTES: usize = 22 * 1024;
+/// Estimated memory of one channel to the primary, in bytes, with a buffer for each direction.
+const UPSTREAM_BYTES: usize = 4 * 1024 + 2 * ReadLen::MAX;
 /// Estimated bytes that a name in a forwarded session's state takes apart from its text.
 const NAME_OVERHEAD: usize = 64;
 
@@ -80,6 +79,8 @@ pub(super) struct Pipe {
     /// When data from the primary was last written to the client; `None` while such a write is in
     /// progress.
     heard_at: Option<Instant>,
+    /// When input was last sent while all earlier input had been answered.
+    asked_at: Instant,
 }
 
 impl Pipe {
@@ -100,11 +101,15 @@ impl Pipe {
             client_closed: false,
             blocked_read: None,
             heard_at: Some(Instant::now()),
+            asked_at: Instant::now(),
         }
     }
 
     /// Records input that is being sent to the primary.
     pub(super) fn send(&mut self, bytes: &[u8]) {
+        if self.state.consumed == self.sent {
+            self.asked_at = Instant::now();
+        }
         self.sent += bytes.len() as u64;
         match &mut self.tail {
             Some(tail) if tail.len() + bytes.len() <= UNANSWERED_BYTES_MAX => {
@@ -178,6 +183,13 @@ impl Pipe {
     pub(super) fn awaits_no_reply(&self) -> bool {
         let is_incomplete = |tail: &BytesMut| retry::has_no_complete_request(tail);
         self.is_between_requests() && self.tail.as_ref().is_some_and(is_incomplete)
+    }
+
+    /// Whether a former primary has left this session waiting for too long since `alive_at`.
+    pub(super) fn has_timed_out(&self, alive_at: Instant) -> bool {
+        let since = |heard_at: Instant| heard_at.max(self.asked_at).max(alive_at);
+        self.heard_at
+            .is_some_and(|at| since(at).elapsed() >= FORMER_PRIMARY_TIMEOUT)
     }
 
     /// Whether the primary has answered none of the session's input. An idle session that the
@@ -266,7 +278,9 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     let reason = {
         let mut forwarding = std::pin::pin!(async {
             tokio::select! {
-                reason = copy_requests(first, from, writing, &pipe) => reason,
+                // Frames that have arrived count before a timeout does. Input is read last, because a
+                // write that is sent to a lost primary costs the client its connection.
+                biased;
                 reason = copy_replies(FrameReader::new(reading), to, &pipe) => reason,
                 () = poll_fn(|cx| {
                     // Drain the inbox, because `receive` registers the waker only when it is empty.
@@ -274,6 +288,7 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
                     if client.killed() { Poll::Ready(()) } else { Poll::Pending }
                 }) => StopReason::Session,
                 () = primary_replaced(server, node, &pipe) => StopReason::Lost,
+                reason = copy_requests(first, from, writing, &pipe) => reason,
             }
         });
 
@@ -294,7 +309,10 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
             super::close(&mut stream).await;
             (ForwardOutcome::Over, false)
         }
-        StopReason::Back(blocked_request) => (pipe.end(Some(blocked_request)), false),
+        StopReason::Back(blocked_request) => {
+            *server.clients.handed_back_at.lock() = Some(Instant::now());
+            (pipe.end(Some(blocked_request)), false)
+        }
         StopReason::Lost => {
             let unanswered = pipe.is_unanswered();
             (pipe.end(None), unanswered)
@@ -314,8 +332,10 @@ async fn copy_requests<C: AsyncRead + AsyncWrite + Unpin>(
     }
     drop(first);
 
-    let mut buffer = vec![0; 8 * 1024];
+    let mut buffer = Vec::new();
+    let mut read_len = ReadLen::default();
     loop {
+        buffer.resize(read_len.get(), 0);
         let len = match from.read(&mut buffer).await {
             Ok(0) => break,
             Ok(len) => len,
@@ -324,6 +344,7 @@ async fn copy_requests<C: AsyncRead + AsyncWrite + Unpin>(
             Err(_) => return StopReason::Client,
         };
 
+        read_len.record(len);
         pipe.lock().send(&buffer[..len]);
         pressure::resumed().await;
         if to.write_all(&buffer[..len]).await.is_err() || to.flush().await.is_err() {
@@ -403,9 +424,9 @@ async fn primary_replaced(server: &Server, node: u64, pipe: &Mutex<Pipe>) {
         }
 
         let since = *since.get_or_insert_with(Instant::now);
-        let heard_at = pipe.lock().heard_at;
-        let timed_out =
-            heard_at.is_some_and(|at| at.max(since).elapsed() >= FORMER_PRIMARY_TIMEOUT);
+        // A former primary that is still handing back other sessions has not reached this one yet.
+        let alive_at = server.clients.handed_back_at.lock().unwrap_or(since);
+        let timed_out = pipe.lock().has_timed_out(alive_at.max(since));
         // If the client has seen uncommitted writes, keep waiting until the timeout: after a
         // switchover, the former primary still reports that those writes were committed.
         let is_exposed = pipe.lock().state.capabilities.exposed;

@@ -177,7 +177,7 @@ fn candidates(clients: &Clients) -> Vec<Candidate> {
         client: owners.remove(&account.id()),
         account,
     });
-    all.filter(|candidate| candidate.bytes >= QUEUED_BYTES_MIN)
+    all.filter(|candidate| candidate.bytes >= QUEUED_BYTES_MIN && !candidate.account.is_shared())
         .filter(|candidate| candidate.client.as_deref().is_none_or(super::may_close))
         .collect()
 }

@@ -6,13 +6,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
+use tokio::sync::mpsc;
 
-use pontoon_net::transport::Stream;
+use pontoon_net::transport::{BoxFuture, Stream};
 
 use crate::Server;
 use crate::forward::{self, Dial};
@@ -240,10 +241,30 @@ fn moving_a_session_invalidates_its_cache() {
 }
 
 /// Connects the nodes of this process by id. A missing node accepts connections and never reads.
-#[derive(Default)]
 struct Network {
     nodes: Mutex<BTreeMap<u64, Arc<Server>>>,
     hung: Mutex<Vec<DuplexStream>>,
+    connections: AtomicUsize,
+    /// Links are dialed by tasks that cannot spawn the local task of a connection.
+    accepted: mpsc::UnboundedSender<(Arc<Server>, DuplexStream)>,
+}
+
+impl Default for Network {
+    fn default() -> Network {
+        let (accepted, mut incoming) = mpsc::unbounded_channel();
+        tokio::task::spawn_local(async move {
+            while let Some((server, stream)) = incoming.recv().await {
+                tokio::task::spawn_local(forward::accept(server, Box::new(stream)));
+            }
+        });
+
+        Network {
+            nodes: Mutex::default(),
+            hung: Mutex::default(),
+            connections: AtomicUsize::new(0),
+            accepted,
+        }
+    }
 }
 
 impl Dial for Network {
@@ -251,11 +272,10 @@ impl Dial for Network {
         &self,
         node: u64,
     ) -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>> {
+        self.connections.fetch_add(1, Relaxed);
         let (near, far) = tokio::io::duplex(1 << 10);
         match self.nodes.lock().get(&node) {
-            Some(server) => {
-                tokio::task::spawn_local(forward::accept(server.clone(), Box::new(far)));
-            }
+            Some(server) => drop(self.accepted.send((server.clone(), far))),
             None => self.hung.lock().push(far),
         }
         Box::pin(async { Ok(Box::new(near) as Stream) })
@@ -564,5 +584,73 @@ fn without_a_new_primary_only_a_new_session_gets_an_error() {
         for client in &mut clients {
             assert_eq!(line(client).await, "", "it is disconnected");
         }
+    });
+}
+
+/// Makes node 3 forward its sessions over links.
+fn linked_standby(direct: Arc<dyn Dial>) -> TestNode {
+    let view = tokio::sync::watch::channel(Default::default()).1;
+    TestNode::member(3, Arc::new(forward::Links::new(direct, view)))
+}
+
+#[test]
+fn all_sessions_share_one_link_to_each_primary() {
+    run(async {
+        let (network, [first, second, _]) = three_nodes();
+        let nodes = [first, second, linked_standby(network.clone())];
+        let mut clients = [&nodes[2]; 8].map(TestNode::client);
+        for client in &mut clients {
+            send(client, "BLPOP k 0\r\n").await;
+        }
+        wait_for_blocked(&nodes[0], 8).await;
+        assert_eq!(network.connections.load(Relaxed), 1);
+
+        switch_over(&nodes);
+        wait_for_blocked(&nodes[1], 8).await;
+        let mut producer = nodes[2].client();
+        assert_eq!(ask(&mut producer, "RPUSH k a a a a a a a a").await, ":8");
+        for client in &mut clients {
+            assert_eq!(ask(client, "LLEN k").await, "*2 $1 k $1 a :0");
+        }
+
+        // Node 1 has no links here, and dials the new primary before it hands a session back.
+        assert_eq!(network.connections.load(Relaxed), 2 + 8);
+    });
+}
+
+/// A node of release 0.3, which takes a link's greeting for a request to disconnect a client.
+struct OlderNode {
+    network: Arc<Network>,
+    greetings: AtomicUsize,
+}
+
+impl Dial for OlderNode {
+    fn dial(&self, node: u64) -> BoxFuture<'_, std::io::Result<Stream>> {
+        Box::pin(async move {
+            if self.greetings.swap(1, Relaxed) == 0 {
+                return Ok(Box::new(tokio::io::duplex(1).0) as Stream);
+            }
+            self.network.dial(node).await
+        })
+    }
+
+    fn read_index(&self) -> BoxFuture<'_, Result<u64, String>> {
+        self.network.read_index()
+    }
+}
+
+#[test]
+fn an_older_primary_gets_one_connection_per_session() {
+    run(async {
+        let (network, _nodes) = three_nodes();
+        let standby = linked_standby(Arc::new(OlderNode {
+            network: network.clone(),
+            greetings: AtomicUsize::new(0),
+        }));
+
+        for (count, mut client) in (1..).zip([&standby; 3].map(TestNode::client)) {
+            assert_eq!(ask(&mut client, "INCR k").await, format!(":{count}"));
+        }
+        assert_eq!(network.connections.load(Relaxed), 3);
     });
 }
