@@ -20,7 +20,7 @@ use super::state::EngineState;
 use crate::budget;
 use crate::command::acl::{self, Denied};
 use crate::command::batch::Savepoint;
-use crate::command::blocking::{self, BlockedReply, Kind, Ran, Waiter};
+use crate::command::blocking::{self, BlockedReply, Kind, Ran, ReadyKey, Waiter};
 use crate::command::tracking::track_reads;
 use crate::command::{self, CommandError};
 use crate::propagate::record_command;
@@ -32,19 +32,30 @@ const SMALL_REPLY_LEN: usize = 4096;
 impl EngineState {
     /// Reruns the commands of clients that are blocked on keys that have changed. Called after each
     /// command, transaction or script, so that the resulting mutations join the same batch.
+    #[inline]
     pub fn serve_blocked(&mut self) {
-        while let Some((db, key, clients)) = self.blocking.next_ready() {
+        if self.blocking.has_ready() {
+            self.serve_ready_keys();
+        }
+    }
+
+    fn serve_ready_keys(&mut self) {
+        while let Some(mut ready) = self.blocking.take_ready() {
             // Each client is tried once per change. One that blocks again moves to the back of the
             // queue.
-            for client in clients {
-                if !self.should_wake(client, db, &key) {
-                    continue;
-                }
-                if let Some(waiter) = blocking::remove(&mut self.blocking, client) {
+            while let Some(client) = self.next_blocked_client(&mut ready) {
+                if self.should_wake(client, ready.db(), ready.key())
+                    && let Some(waiter) = blocking::remove(&mut self.blocking, client)
+                {
                     self.serve(waiter);
                 }
             }
         }
+    }
+
+    fn next_blocked_client(&self, ready: &mut ReadyKey) -> Option<u64> {
+        let exists = self.ks.key(ready.db(), ready.key()).is_some();
+        self.blocking.next_client(ready, exists)
     }
 
     /// Serves the blocked XREADGROUP CLAIM requests for which an entry has become idle long enough.
@@ -63,10 +74,9 @@ impl EngineState {
         let now = self.now_ms();
         let present = |e: &EntryRef<'_>| !e.expired(now) || self.ks.is_expiry_suspended(now);
         let entry = self.ks.entry_ref(db, key).filter(present);
-        blocking::get(&self.blocking, client).is_some_and(|waiter| {
-            let is_ready =
-                waiter.block.on_gone || entry.is_some_and(|e| waiter.block.kind.matches(e.value()));
-            is_ready && !waiter.gone.load(Ordering::Acquire)
+        self.blocking.waiters.get(&client).is_some_and(|blocked| {
+            blocked.is_ready(entry.map(|e| e.value()))
+                && !blocked.waiter.gone.load(Ordering::Acquire)
         })
     }
 

@@ -12,6 +12,7 @@
 //! reply to its [`ReplySlot`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -193,26 +194,23 @@ impl Waiter {
         })
     }
 
-    /// Returns what a blocked XREADGROUP CLAIM waits for on each of its keys. The result is empty
-    /// for any other command.
-    fn claims(&self) -> Vec<Claim> {
+    fn group_read(&self) -> Option<GroupRead> {
         if self.command.spec().full_name != "xreadgroup" {
-            return Vec::new();
+            return None;
         }
 
         let args: Vec<&[u8]> = self.args.iter().map(|arg| &arg[..]).collect();
-        let Some((group, min_idle)) = stream::parse_claim(&args) else {
-            return Vec::new();
-        };
-
-        let claims = self.block.keys.iter().map(|key| Claim {
-            db: self.db,
-            key: key.clone(),
-            group: group.into(),
-            min_idle,
-        });
-        claims.collect()
+        let (group, min_idle) = stream::parse_group(&args)?;
+        let group = group.into();
+        Some(GroupRead { group, min_idle })
     }
+}
+
+/// The options of a blocked XREADGROUP that determine when it can be served.
+struct GroupRead {
+    group: Box<[u8]>,
+    /// The argument of CLAIM.
+    min_idle: Option<u64>,
 }
 
 /// What a blocked XREADGROUP CLAIM waits for: a pending entry of `group` that has been idle for
@@ -225,15 +223,79 @@ struct Claim {
     min_idle: u64,
 }
 
-/// The clients blocked on one key, in FIFO order: maps an arrival sequence number to a client ID.
-type Queue = BTreeMap<u64, u64>;
+/// The clients blocked on one key.
+#[derive(Default)]
+struct Queue {
+    /// Maps each arrival sequence number to a client ID.
+    clients: BTreeMap<u64, u64>,
+    /// The number of clients that are also unblocked if the key is deleted.
+    on_gone: usize,
+}
+
+/// A changed key, and a position among the clients that were blocked on it at that time.
+pub(crate) struct ReadyKey {
+    id: (u32, Box<[u8]>),
+    /// The arrival sequence numbers that remain. A client that blocks again gets a later one.
+    arrivals: Range<u64>,
+}
+
+impl ReadyKey {
+    pub(crate) fn db(&self) -> u32 {
+        self.id.0
+    }
+
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.id.1
+    }
+}
 
 pub(crate) struct Entry {
     /// The waiter's sequence number in the order of arrival.
     arrival: u64,
     pub(crate) waiter: Waiter,
+    group_read: Option<GroupRead>,
     /// Stays empty, unless the released `Blocking::get` has to return a reference.
     pub(crate) released_view: OnceLock<Box<crate::compat::blocking::Waiter>>,
+}
+
+impl Entry {
+    /// Whether to rerun the command, now that one of its keys has changed to `value`.
+    pub(crate) fn is_ready(&self, value: Option<ValueRef<'_>>) -> bool {
+        // A group's consumers take turns. Rerunning those for which nothing is left would log a
+        // change to each of them for every entry added.
+        if let Some(GroupRead {
+            group,
+            min_idle: None,
+        }) = &self.group_read
+            && let Some(stream) = value.and_then(|value| value.as_stream())
+            && let Some(group) = stream.group(group)
+        {
+            return stream.top().is_some_and(|top| top > group.last);
+        }
+
+        let block = &self.waiter.block;
+        block.on_gone || value.is_some_and(|value| block.kind.matches(value))
+    }
+
+    /// Returns what a blocked XREADGROUP CLAIM waits for on each of its keys. The result is empty
+    /// for any other command.
+    fn claims(&self) -> Vec<Claim> {
+        let Some(GroupRead {
+            group,
+            min_idle: Some(min_idle),
+        }) = &self.group_read
+        else {
+            return Vec::new();
+        };
+
+        let claims = self.waiter.block.keys.iter().map(|key| Claim {
+            db: self.waiter.db,
+            key: key.clone(),
+            group: group.clone(),
+            min_idle: *min_idle,
+        });
+        claims.collect()
+    }
 }
 
 /// All blocked clients.
@@ -276,14 +338,8 @@ impl Blocking {
 
     /// Returns the number of keys whose deletion would unblock a client (XREADGROUP).
     pub fn keys_on_gone(&self) -> usize {
-        let on_gone = |queue: &&Queue| {
-            queue.values().any(|c| {
-                self.waiters
-                    .get(c)
-                    .is_some_and(|entry| entry.waiter.block.on_gone)
-            })
-        };
-        self.queues.values().filter(on_gone).count()
+        let queues = self.queues.values();
+        queues.filter(|queue| queue.on_gone > 0).count()
     }
 
     pub fn contains(&self, client: u64) -> bool {
@@ -339,7 +395,7 @@ impl Blocking {
             .filter(|((d, _), _)| *d == db)
             .map(|(id, queue)| {
                 (
-                    queue.first_key_value().map(|(arrival, _)| *arrival),
+                    queue.clients.first_key_value().map(|(arrival, _)| *arrival),
                     id.clone(),
                 )
             })
@@ -352,13 +408,35 @@ impl Blocking {
 
     /// Takes the next ready key, and returns it with its clients in arrival order.
     pub fn next_ready(&mut self) -> Option<(u32, Box<[u8]>, Vec<u64>)> {
+        let mut ready = self.take_ready()?;
+        let clients = std::iter::from_fn(|| self.next_client(&mut ready, true)).collect();
+        Some((ready.id.0, ready.id.1, clients))
+    }
+
+    #[inline]
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(crate) fn take_ready(&mut self) -> Option<ReadyKey> {
         let id = self.ready.pop_front()?;
         self.ready_set.remove(&id);
-        let clients = self
-            .queues
-            .get(&id)
-            .map_or_else(Vec::new, |queue| queue.values().copied().collect());
-        Some((id.0, id.1, clients))
+        let arrivals = 0..self.arrivals + 1;
+        Some(ReadyKey { id, arrivals })
+    }
+
+    /// Returns the next client that is blocked on a ready key. Returns `None` early if the key no
+    /// longer `exists` and no client waits for that, so one element wakes one of thousands in
+    /// constant time.
+    pub(crate) fn next_client(&self, ready: &mut ReadyKey, exists: bool) -> Option<u64> {
+        let queue = self.queues.get(&ready.id)?;
+        if !exists && queue.on_gone == 0 {
+            return None;
+        }
+
+        let (arrival, client) = queue.clients.range(ready.arrivals.clone()).next()?;
+        ready.arrivals.start = arrival + 1;
+        Some(*client)
     }
 }
 
@@ -366,45 +444,49 @@ impl Blocking {
 pub fn add(blocking: &mut Blocking, waiter: Waiter) {
     blocking.arrivals += 1;
     for key in &waiter.block.keys {
-        blocking
-            .queues
-            .entry((waiter.db, key.clone()))
-            .or_default()
-            .insert(blocking.arrivals, waiter.client);
-    }
-    for claim in waiter.claims() {
-        *blocking.claims.entry(claim).or_default() += 1;
+        let queue = blocking.queues.entry((waiter.db, key.clone())).or_default();
+        // A command can name a key twice.
+        let is_new = queue
+            .clients
+            .insert(blocking.arrivals, waiter.client)
+            .is_none();
+        queue.on_gone += usize::from(is_new && waiter.block.on_gone);
     }
 
     let entry = Entry {
         arrival: blocking.arrivals,
+        group_read: waiter.group_read(),
         waiter,
         released_view: OnceLock::new(),
     };
+    for claim in entry.claims() {
+        *blocking.claims.entry(claim).or_default() += 1;
+    }
     blocking.waiters.insert(entry.waiter.client, entry);
 }
 
 /// Removes a client from all queues. Returns `None` if it is not blocked.
 pub fn remove(blocking: &mut Blocking, client: u64) -> Option<Waiter> {
-    let Entry {
-        arrival, waiter, ..
-    } = blocking.waiters.remove(&client)?;
+    let entry = blocking.waiters.remove(&client)?;
+    let waiter = &entry.waiter;
     for key in &waiter.block.keys {
         let id = (waiter.db, key.clone());
-        if let Some(queue) = blocking.queues.get_mut(&id) {
-            queue.remove(&arrival);
-            if queue.is_empty() {
+        if let Some(queue) = blocking.queues.get_mut(&id)
+            && queue.clients.remove(&entry.arrival).is_some()
+        {
+            queue.on_gone -= usize::from(waiter.block.on_gone);
+            if queue.clients.is_empty() {
                 blocking.queues.remove(&id);
             }
         }
     }
 
-    for claim in waiter.claims() {
+    for claim in entry.claims() {
         if let Some(count @ 2..) = blocking.claims.remove(&claim) {
             blocking.claims.insert(claim, count - 1);
         }
     }
-    Some(waiter)
+    Some(entry.waiter)
 }
 
 /// Returns a client's blocked request, if it has one.
@@ -500,6 +582,28 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_is_gone_concerns_only_the_clients_that_wait_for_that() {
+        let mut blocking = Blocking::default();
+        add(&mut blocking, waiter(1, &["x"]));
+        blocking.touch(0, b"x");
+        let mut ready = blocking.take_ready().unwrap();
+        assert_eq!(blocking.next_client(&mut ready, false), None);
+
+        let mut consumer = waiter(2, &["x", "x"]);
+        consumer.block.on_gone = true;
+        add(&mut blocking, consumer);
+        assert_eq!(blocking.next_client(&mut ready, false), Some(1));
+        assert_eq!(
+            blocking.next_client(&mut ready, true),
+            None,
+            "it came later"
+        );
+
+        remove(&mut blocking, 2);
+        assert_eq!((blocking.keys(), blocking.keys_on_gone()), (1, 0));
+    }
+
+    #[test]
     fn a_stream_is_ready_while_a_waiter_can_claim_an_entry() {
         let mut shell = crate::command::testing::Shell::new();
         shell.run("xadd s 1 a b");
@@ -527,6 +631,33 @@ mod tests {
         assert_eq!(ready(&mut blocking, 100), Some(vec![2]));
         remove(&mut blocking, 2);
         assert!(blocking.claims.is_empty());
+    }
+
+    #[test]
+    fn a_consumer_is_rerun_only_if_its_group_has_an_entry_left_or_is_gone() {
+        let mut shell = crate::command::testing::Shell::new();
+        shell.run("xgroup create s g 0 mkstream");
+
+        let mut blocking = Blocking::default();
+        let line = "xreadgroup group g d block 0 streams s >";
+        let mut consumer = waiter(1, &["s"]);
+        consumer.command = by_name(b"xreadgroup").unwrap().id;
+        consumer.args = line.split(' ').map(Bytes::from).collect();
+        consumer.block.on_gone = true;
+        add(&mut blocking, consumer);
+
+        for (command, is_ready) in [
+            ("xadd s 1 a b", true),
+            ("xreadgroup group g c streams s >", false),
+            ("xgroup setid s g 0", true),
+            ("xgroup setid s g $", false),
+            ("xgroup destroy s g", true),
+            ("del s", true),
+        ] {
+            shell.run(command);
+            let value = shell.ks.entry_ref(0, b"s").map(|entry| entry.value());
+            assert_eq!(blocking.waiters[&1].is_ready(value), is_ready, "{command}");
+        }
     }
 
     #[test]

@@ -171,10 +171,10 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Returns the group name and the minimum idle time, if the request is an XREADGROUP with CLAIM.
-pub(crate) fn parse_claim(args: Args<'_>) -> Option<(&[u8], u64)> {
+/// Returns the group name of an XREADGROUP request, and the minimum idle time if it has CLAIM.
+pub(crate) fn parse_group(args: Args<'_>) -> Option<(&[u8], Option<u64>)> {
     let request = Request::parse(args, true).ok()?;
-    Some((request.group?.0, request.claim?))
+    Some((request.group?.0, request.claim))
 }
 
 pub(super) const XREAD: Command = command! {
