@@ -205,6 +205,12 @@ pub fn fits(bytes: usize) -> bool {
     plan().is_none_or(|plan| plan.fits(bytes, CREDIT.get()))
 }
 
+/// Whether `bytes` of data would fit the budget if all of it were resident. The zeros with which a
+/// value is padded are not resident until they are used, so [`fits`] does not see them.
+pub fn could_hold(bytes: usize) -> bool {
+    plan().is_none_or(|plan| bytes <= plan.ceiling().saturating_sub(MARGIN))
+}
+
 /// Deducts `bytes` from the running request's reservation, and returns whether the reservation
 /// covered them. This keeps a request that has already waited for its memory from being refused
 /// because other memory has grown since.

@@ -531,6 +531,13 @@ impl Keyspace {
             return Some(());
         }
 
+        // The code below hashes and stores every byte, whereas a write in place skips the padding.
+        // So first make the value just long enough for that.
+        if offset > 2 * STR_ROW_MAX && self.has_partial_writes() {
+            self.write_string_range(db, key, STR_ROW_MAX, &[0], effects)?;
+            return self.write_in_place(db, key, offset, bytes, effects);
+        }
+
         let old = self.take_entry(db, key);
         let value = match old.as_ref().map(|e| &e.value) {
             None => self.new_byte_string(patched(Str::new(b""), offset, bytes), offset),

@@ -8,6 +8,7 @@
 use pontoon_module::ValueType;
 
 use crate::strings::ByteString;
+use crate::types::size::zero_padded;
 use crate::types::{Small, View, alloc_size};
 use crate::value::{Coll, Entry, Value};
 use crate::{Effects, Keys, Keyspace};
@@ -43,6 +44,11 @@ impl ModuleValue {
     /// Pads the value with zeros, or shortens it. It keeps no spare capacity: the allocator moves a
     /// block only when its size class changes, and those grow geometrically.
     fn resize(&mut self, len: usize) {
+        if len > 2 * self.0.len() {
+            self.0 = zero_padded(&self.0, len).into();
+            return;
+        }
+
         let mut bytes = std::mem::take(&mut self.0).into_vec();
         bytes.reserve_exact(len.saturating_sub(bytes.len()));
         bytes.resize(len, 0);

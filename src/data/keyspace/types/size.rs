@@ -42,6 +42,14 @@ pub fn shrink_class<T>(v: &mut Vec<T>) {
     }
 }
 
+/// Returns `bytes` followed by zeros, `len` bytes in all. The kernel supplies large amounts of zeros
+/// page by page when they are first used, whereas writing them takes a millisecond per few MiB.
+pub(crate) fn zero_padded(bytes: &[u8], len: usize) -> Vec<u8> {
+    let mut padded = vec![0; len];
+    padded[..bytes.len()].copy_from_slice(bytes);
+    padded
+}
+
 /// Moves a vector's items to a new block of the same capacity, for defragmentation.
 pub(crate) fn relocate<T>(v: &mut Vec<T>) {
     let mut moved = Vec::with_capacity(v.capacity());

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use pontoon_common::prefetch::prefetch;
 
-use super::size::{alloc_size, vec_bytes};
+use super::size::{alloc_size, vec_bytes, zero_padded};
 use super::view::{View, parse_int};
 use crate::modules::ModuleValue;
 use crate::strings::ByteString;
@@ -221,7 +221,10 @@ impl Str {
 
         let end = offset + bytes.len();
         let buffer = self.buffer_mut();
-        if end > buffer.len() {
+        if end > buffer.capacity() && end > 2 * buffer.len() {
+            *buffer = zero_padded(buffer, alloc_size(end));
+            buffer.truncate(end);
+        } else if end > buffer.len() {
             reserve(buffer, end - buffer.len());
             buffer.resize(end, 0);
         }

@@ -143,6 +143,11 @@ impl Ctx<'_> {
             return Ok(());
         }
 
+        let pads = cost >= STEP && matches!(mutation, Mutation::StrRange { .. });
+        if pads && !memory::could_hold(cost.saturating_add(self.ks.bytes() as usize)) {
+            return Err(CommandError::NO_MEMORY);
+        }
+
         let log = &mut self.turn.mutations;
         let needed = payload_len(mutation) + STEP;
         // Reallocating a buffer briefly needs a second copy of it. Only one of the batch's buffers
