@@ -267,7 +267,7 @@ impl Log {
             Some(recovered) => recovered,
             None => {
                 let first_len = len.min(limits::LOG_FIRST_SEGMENT_LEN);
-                let (file, header) = segment::create(&*disk, &dir, 1, first_len, || ())
+                let (file, header) = segment::create(&*disk, &dir, 1, first_len, || false)
                     .map_err(|e| Error::io("create", &segment::path(&dir, 1), e))?;
                 recover::Recovered::new(file, header)
             }

@@ -108,13 +108,14 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(seqs)
 }
 
-/// Creates segment `seq`, filled with zeros and synced. Calls `pause` after each [`SYNC_STEP`].
+/// Creates segment `seq`, filled with zeros and synced. Calls `pause` after each [`SYNC_STEP`],
+/// which returns whether clients are waiting for the segment.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
     seq: u32,
     len: u32,
-    pause: impl FnMut(),
+    pause: impl FnMut() -> bool,
 ) -> io::Result<(File, Header)> {
     let header = Header {
         seq,
@@ -139,7 +140,12 @@ pub(super) fn create(
     Ok((file, header))
 }
 
-fn fill(disk: &dyn Disk, path: &Path, header: Header, mut pause: impl FnMut()) -> io::Result<File> {
+fn fill(
+    disk: &dyn Disk,
+    path: &Path,
+    header: Header,
+    mut pause: impl FnMut() -> bool,
+) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -148,6 +154,7 @@ fn fill(disk: &dyn Disk, path: &Path, header: Header, mut pause: impl FnMut()) -
         .open(path)?;
     let len = u64::from(header.len);
     disk.allocate(&file, path, len)?;
+    let is_allocated = file.metadata()?.len() == len;
 
     // Write zeros instead of only allocating. The first write to an allocated extent changes
     // metadata, which would slow a sync that clients wait for.
@@ -161,7 +168,10 @@ fn fill(disk: &dyn Disk, path: &Path, header: Header, mut pause: impl FnMut()) -
         if at - synced >= u64::from(SYNC_STEP) {
             disk.sync(&file, path)?;
             synced = at;
-            pause();
+            // Allocated space also reads as zeros, and slower syncs are better than a long stall.
+            if pause() && is_allocated {
+                break;
+            }
         }
     }
 
@@ -213,7 +223,8 @@ mod tests {
     #[test]
     fn a_new_segment_loads_and_any_flipped_header_bit_is_detected() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, header) = create(&super::super::disk::Os, dir.path(), 3, LEN_MIN, || ()).unwrap();
+        let (_, header) =
+            create(&super::super::disk::Os, dir.path(), 3, LEN_MIN, || false).unwrap();
         let (_, loaded, data) = load(dir.path(), 3).unwrap();
         assert_eq!(loaded, header);
         assert!(super::super::record::is_zero(
@@ -253,6 +264,30 @@ mod tests {
             ),
             "{e}"
         );
+    }
+
+    #[test]
+    fn a_segment_that_clients_wait_for_is_complete_after_one_step() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut steps = 0;
+        let is_awaited = || {
+            steps += 1;
+            true
+        };
+        create(
+            &super::super::disk::Os,
+            dir.path(),
+            3,
+            4 * SYNC_STEP,
+            is_awaited,
+        )
+        .unwrap();
+
+        let (_, _, data) = load(dir.path(), 3).unwrap();
+        assert!(super::super::record::is_zero(
+            &data[FIRST_RECORD as usize..]
+        ));
+        assert_eq!(steps, 1);
     }
 
     #[test]

@@ -151,15 +151,17 @@ impl SegmentManager {
         }
     }
 
-    /// Pauses between two of the `steps` of preallocation, unless the writer is waiting.
-    fn pause(&self, steps: u32, hurry: bool) {
+    /// Pauses between two of the `steps` of preallocation, unless the writer is waiting. Returns
+    /// whether it is.
+    fn pause(&self, steps: u32, hurry: bool) -> bool {
         let mut state = self.state.lock();
         let deadline = Instant::now() + state.step_delay(steps, hurry);
         while !state.writer_waiting && !state.closing {
             if self.wake.wait_until(&mut state, deadline).timed_out() {
-                return;
+                break;
             }
         }
+        state.writer_waiting
     }
 
     /// Schedules these segments for deletion.
@@ -285,13 +287,13 @@ fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<(
         let mut checked_at = Instant::now();
         segment::create(disk, &shared.dir, seq, len, || {
             if shared.options.pace.is_some() {
-                return;
+                return false;
             }
             // Skip the pause if the writer has sped up, or if space is low: obsolete segments
             // cannot be deleted until this thread is free.
             let hurry = shared.counters.half_used.load(Ordering::Relaxed)
                 || shared.options.space.get() != Space::Ok;
-            shared
+            let is_awaited = shared
                 .segment_manager
                 .pause(len / segment::SYNC_STEP, hurry);
             if checked_at.elapsed() >= SPACE_POLL_INTERVAL {
@@ -301,6 +303,7 @@ fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<(
                 // afterwards.
                 space::create_ballast(shared);
             }
+            is_awaited
         })
     };
 
