@@ -20,6 +20,7 @@ use pontoon_keyspace::undo::retained;
 use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Mutate, evict, lazyfree};
 
 use super::command::ctx::payload_len;
+use super::lock_times::{self, Cause};
 use super::state::{EngineState, InFlight, Role};
 
 /// The number of mutations whose keys are prefetched together. Cache misses dominate the time that
@@ -76,6 +77,7 @@ pub fn last_change(state: &EngineState) -> u64 {
 impl EngineState {
     /// Applies the committed entry at `index`.
     pub fn apply(&mut self, index: u64, term: u64, payload: &Bytes) -> Result<Applied, ApplyError> {
+        lock_times::attribute(self, Cause::Apply);
         self.applied = (index, term);
         let applied = match decode(payload)? {
             Entry::Open {

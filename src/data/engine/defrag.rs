@@ -17,6 +17,7 @@ use pontoon_common::memory;
 use pontoon_keyspace::DefragPass;
 
 use crate::Engine;
+use crate::lock_times::{self, Cause};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SLICE: Duration = Duration::from_micros(500);
@@ -104,6 +105,8 @@ fn run_pass(engine: &Weak<Engine>) {
 /// Defragments under the engine's lock for about `SLICE`. Returns whether the pass has more to do.
 fn run_slice(engine: &Engine, pass: &mut DefragPass) -> bool {
     let mut state = engine.lock();
+    lock_times::attribute(&mut state, Cause::Defrag);
+
     let deadline = Instant::now() + SLICE;
     while pass.step(&mut state.ks) {
         if Instant::now() >= deadline {

@@ -6,11 +6,15 @@ use pontoon_keyspace::mutation::Mutation;
 
 use super::state::{EngineState, Role};
 use crate::command::settings::notify;
-use crate::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
+use crate::limits::{EVICT_PER_COMMAND_MAX, EVICT_PER_SLICE_MAX, EXPIRE_PER_TICK_MAX};
+use crate::lock_times::{self, Cause};
 
 /// Maximum number of bytes that a command must evict to catch up with recent writes, when the
 /// previous command's eviction stopped above maxmemory.
 const CATCH_UP_MAX: u64 = 2 << 20;
+/// The number of keys that each command adds to an eviction that continues in the background. It is
+/// small because every waiting client has a command.
+const CONTINUED_PER_COMMAND: usize = 16;
 
 /// Updates the eviction state, including the hit-ratio estimator, to match the current settings and
 /// whether this node is the primary.
@@ -33,6 +37,15 @@ impl EngineState {
     /// write may proceed, which is false if the data is still too large and no key can be evicted.
     /// During REPLICAOF, eviction is left to the external primary.
     pub fn make_room(&mut self) -> bool {
+        self.make_room_within(match self.evicted_to {
+            0 => EVICT_PER_COMMAND_MAX,
+            _ => CONTINUED_PER_COMMAND,
+        })
+    }
+
+    /// Like [`Self::make_room`], with a limit of `keys_max` keys.
+    #[inline]
+    fn make_room_within(&mut self, keys_max: usize) -> bool {
         self.update_indexes();
         let max = self.data_limit();
         if self.memory() <= max || !self.may_evict() {
@@ -47,7 +60,7 @@ impl EngineState {
             0 => u64::MAX,
             last => last.max(self.memory().saturating_sub(CATCH_UP_MAX)),
         };
-        let fits = self.evict_down_to(max, catch_up_target);
+        let fits = self.evict_down_to(max, keys_max, catch_up_target);
 
         let unfinished = fits && self.memory() > max;
         self.evicted_to = if unfinished { self.memory() } else { 0 };
@@ -74,7 +87,8 @@ impl EngineState {
             return false;
         }
 
-        self.make_room();
+        lock_times::attribute(self, Cause::Eviction);
+        self.make_room_within(EVICT_PER_SLICE_MAX);
         self.serve_blocked();
         self.evicted_to > 0
     }
@@ -95,7 +109,8 @@ impl EngineState {
             return true;
         }
 
-        self.evict_down_to(target, u64::MAX);
+        lock_times::attribute(self, Cause::Eviction);
+        self.evict_down_to(target, EVICT_PER_COMMAND_MAX, u64::MAX);
         self.serve_blocked();
         self.memory() < before
     }
@@ -105,10 +120,9 @@ impl EngineState {
         self.settings.maxmemory != 0 && !paused && !self.settings.follows
     }
 
-    /// Evicts keys until the data fits in `max` bytes. Stops early once `EVICT_PER_COMMAND_MAX`
-    /// keys are evicted and the data fits in `catch_up_target` bytes. Returns false if no further
-    /// key can be evicted.
-    fn evict_down_to(&mut self, max: u64, catch_up_target: u64) -> bool {
+    /// Evicts keys until the data fits in `max` bytes. Stops early once `keys_max` keys are evicted
+    /// and the data fits in `catch_up_target` bytes. Returns false if no further key can be evicted.
+    fn evict_down_to(&mut self, max: u64, keys_max: usize, catch_up_target: u64) -> bool {
         let mut evicted = 0;
         while self.memory() > max {
             let now_ms = self.now_ms();
@@ -131,7 +145,7 @@ impl EngineState {
 
             self.stats.evicted += 1;
             evicted += 1;
-            if evicted >= EVICT_PER_COMMAND_MAX && self.memory() <= catch_up_target {
+            if evicted >= keys_max && self.memory() <= catch_up_target {
                 // Let this command proceed, since the excess is shrinking. The next one continues
                 // the eviction.
                 return true;
@@ -177,6 +191,7 @@ impl EngineState {
             return false;
         }
 
+        lock_times::attribute(self, Cause::Expiry);
         let started_us = self.boottime_us();
         let due = self.ks.due(now, EXPIRE_PER_TICK_MAX);
         for (db, key) in &due {

@@ -16,6 +16,7 @@ use std::task::Poll;
 use super::{Engine, EngineState, Outcome};
 use crate::command::ctx::Stats;
 use crate::limits::{EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_SLICES_PER_BATCH_MAX};
+use crate::lock_times::{self, Cause};
 use pontoon_keyspace::Keys;
 
 impl Engine {
@@ -53,7 +54,7 @@ impl Engine {
     }
 
     /// Waits until a batch has committed or this node has stopped leading.
-    async fn wait_for_outcome(&self, era: u64, batch: u64) {
+    pub(crate) async fn wait_for_outcome(&self, era: u64, batch: u64) {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         {
             let mut state = self.locked().await;
@@ -89,6 +90,7 @@ impl EngineState {
             return 0;
         }
 
+        lock_times::attribute(self, Cause::Expiry);
         let started_us = self.boottime_us();
         let mut deleted = 0;
         for (db, key) in &due {
@@ -115,6 +117,7 @@ impl EngineState {
     pub fn reset_stats(&mut self) {
         self.stats = Stats::default();
         self.record.expired_fields = 0;
+        self.lock_times.reset();
         pontoon_keyspace::evict::reset_estimate(&mut self.ks);
     }
 

@@ -34,10 +34,12 @@ mod field_expiry;
 mod group_commit;
 pub mod indexes;
 pub mod limits;
+pub mod lock_times;
 pub mod pause;
 mod pipeline;
 pub mod propagate;
 pub mod state;
+pub mod sweeper;
 #[cfg(test)]
 mod tests;
 
@@ -384,6 +386,7 @@ pub struct Guard<'a> {
     engine: &'a Engine,
     /// The mutex guard; `None` only during `drop`.
     state: Option<MutexGuard<'a, EngineState>>,
+    locked_at: Instant,
 }
 
 impl<'a> Guard<'a> {
@@ -391,6 +394,7 @@ impl<'a> Guard<'a> {
         Guard {
             engine,
             state: Some(state),
+            locked_at: Instant::now(),
         }
     }
 }
@@ -491,9 +495,14 @@ impl Drop for Guard<'_> {
         self.engine.publish_role(state);
         let wakes_proposer = self.engine.publish_batch(state);
         let wakers = std::mem::take(&mut state.wake);
+        let cause = state.lock_times.record(self.locked_at.elapsed());
 
         // Unlock first, because the woken tasks need the lock.
-        drop(guard);
+        if cause.is_sliced() {
+            MutexGuard::unlock_fair(guard);
+        } else {
+            drop(guard);
+        }
         if wakes_proposer {
             self.engine.propose.notify_one();
         }

@@ -19,8 +19,13 @@ pub const ERAS_REMEMBERED: usize = 64;
 /// during writes.
 pub const DIGESTS_REMEMBERED: usize = 8192;
 /// Number of evicted keys after which a command may proceed although the data still exceeds
-/// maxmemory. The next command continues the eviction.
+/// maxmemory. The eviction continues in the background.
 pub const EVICT_PER_COMMAND_MAX: usize = 1000;
+/// Maximum number of keys that background eviction deletes before releasing the engine's lock.
+pub(crate) const EVICT_PER_SLICE_MAX: usize = 200;
+/// Number of keys that background expiry and eviction add to a batch, beyond one for each change by
+/// a client, before they wait for its commit.
+pub(crate) const SWEEP_PER_BATCH_MAX: u64 = 2000;
 /// Maximum number of expired keys that background expiry deletes before releasing the engine's
 /// lock.
 pub const EXPIRE_PER_TICK_MAX: usize = 200;

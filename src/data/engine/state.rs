@@ -27,6 +27,7 @@ use super::clock::{self, ClusterClock};
 use super::durability::AsyncWrites;
 use super::group_commit::GroupCommit;
 use super::indexes::Indexes;
+use super::lock_times::{self, Cause, LockTimes};
 use super::pipeline::{BatchSize, Pipeline};
 use super::{EventSink, LatencySink, Outcome, SettingsSink, UsersSink};
 use crate::command::acl::{Operator, Users};
@@ -152,6 +153,7 @@ pub struct EngineState {
     pipeline: Pipeline,
     pub(super) async_writes: AsyncWrites,
     pub(super) indexes: Indexes,
+    pub(super) lock_times: LockTimes,
     /// The maximum bytes of mutations in one log entry.
     piece_len: usize,
     /// Whether the proposer task must be woken to start a timeout, because the pending batch is
@@ -246,6 +248,7 @@ impl EngineState {
             pipeline: Pipeline::default(),
             async_writes: AsyncWrites::default(),
             indexes: Indexes::default(),
+            lock_times: LockTimes::default(),
             piece_len: PIECE_LEN_MAX,
             needs_hold_timer: false,
             freed: Arc::default(),
@@ -287,6 +290,7 @@ impl EngineState {
     /// Installs data loaded from the store, and makes this node a standby. `applied` is the index
     /// and term of the last log entry that the data includes.
     pub fn reset(&mut self, mut ks: Keyspace, sequence: Sequence, applied: (u64, u64)) {
+        lock_times::attribute(self, Cause::RoleChange);
         self.end_epoch();
         evict::inherit(&mut ks, &self.ks);
         self.ks = ks;
@@ -308,6 +312,7 @@ impl EngineState {
     /// Enters `Role::Loading`, in which the node serves no data until [`Self::reset`]. Returns the
     /// old data, which can take seconds to free and should be dropped outside the lock.
     pub fn begin_loading(&mut self) -> Keyspace {
+        lock_times::attribute(self, Cause::RoleChange);
         self.end_epoch();
         self.role = Role::Loading;
 

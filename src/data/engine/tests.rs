@@ -667,3 +667,41 @@ fn messages_keep_their_order_across_overlapping_batches_without_a_lease() {
     let delivered: Vec<_> = delivered.try_iter().collect();
     assert_eq!(delivered, ["between the batches", "in the second"]);
 }
+
+#[test]
+fn a_mass_expiry_adds_a_limited_number_of_deletions_to_each_batch() {
+    use std::task::Context;
+
+    use crate::limits::SWEEP_PER_BATCH_MAX;
+
+    let (engine, _) = leader(1);
+    for number in 0..3 * SWEEP_PER_BATCH_MAX {
+        let expired = Mutation::StrSet {
+            db: 0,
+            key: &number.to_be_bytes(),
+            value: b"v",
+            expire_at: 1,
+        };
+        engine.lock().ctx(0).mutate(expired).unwrap();
+    }
+    apply(&engine, 2, &propose(&engine).payloads[0]);
+
+    let mut sweep = std::pin::pin!(sweeper::sweep(&engine, || true));
+    let mut pending_after_many_polls = || {
+        for _ in 0..100 {
+            let mut cx = Context::from_waker(Waker::noop());
+            assert!(sweep.as_mut().poll(&mut cx).is_pending());
+        }
+        engine.lock().pending_changes()
+    };
+    assert_eq!(pending_after_many_polls(), SWEEP_PER_BATCH_MAX);
+
+    // Each write by a client earns the next batch one more deletion.
+    apply(&engine, 3, &propose(&engine).payloads[0]);
+    (0..400).for_each(|_| _ = set(&engine, b"k", b"v"));
+    assert_eq!(pending_after_many_polls(), SWEEP_PER_BATCH_MAX + 2 * 400);
+
+    let holds = lock_times::by_cause(&engine.lock());
+    let (_, expiry) = holds.iter().find(|(name, _)| *name == "expiry").unwrap();
+    assert_eq!(expiry.count(), 22, "each slice has 200 keys");
+}

@@ -41,7 +41,7 @@ pub(crate) async fn publish_cluster_view(
     group: Arc<Group>,
     view_sender: watch::Sender<ClusterView>,
 ) {
-    let mut metrics = group.raft.server_metrics();
+    let mut metrics = group.role_metrics();
     loop {
         let view = {
             let current = metrics.borrow_watched();

@@ -11,6 +11,7 @@ use pontoon_store::Backend;
 
 use crate::TransferError;
 use crate::group::Group;
+use crate::group::roles::RoleMetrics;
 use crate::log_retention::Archive;
 use crate::peer_service::VoteGate;
 use crate::peer_service::{RaftHandle, Service};
@@ -27,6 +28,7 @@ extension_trait! {
             bootstraps: bool,
             is_new: bool,
         ) -> impl Future<Output = anyhow::Result<()>>;
+        fn role_metrics(self: &Self) -> RoleMetrics;
         fn wait_for_stop(self: &Self) -> impl Future<Output = String>;
         fn apply_read_index(self: &Arc<Self>) -> impl Future<Output = Result<u64, ReadIndexError>>;
         fn start_reload(self: &Arc<Self>);

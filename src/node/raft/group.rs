@@ -4,6 +4,8 @@
 
 mod proposer;
 mod purge;
+pub(crate) mod roles;
+mod sweep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,12 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use openraft::alias::WatchReceiverOf;
 use openraft::error::RaftError;
-use openraft::metrics::RaftServerMetrics;
 use openraft::rt::{Instant as _, WatchReceiver as _};
 use openraft::{ChangeMembers, Raft, ServerState, SnapshotPolicy};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use pontoon_common::clock::Clock;
 use pontoon_common::disk_space::Space;
@@ -87,6 +87,7 @@ pub struct Group {
     pub(super) last_status: parking_lot::Mutex<EngineStatus>,
     /// Held while a member is added, and while the members are polled for their cluster versions.
     pub(super) joining: Arc<tokio::sync::Mutex<()>>,
+    role_metrics: roles::RoleMetrics,
     last_proposal_ms: AtomicU64,
     /// The earliest expiry of a certificate that is overdue for renewal, in Unix seconds; 0 = none.
     pub(super) certificate_ends_s: AtomicU64,
@@ -116,24 +117,6 @@ impl Default for EngineStatus {
             expired_before: 0,
             refuses_at: 0,
             vocabulary: 0,
-        }
-    }
-}
-
-/// Watches for this node gaining or losing leadership, both in Raft and in the engine. The engine
-/// follows Raft's changes within milliseconds.
-pub(super) struct RoleWatch {
-    raft: WatchReceiverOf<Config, RaftServerMetrics<Config>>,
-    engine: watch::Receiver<bool>,
-}
-
-impl RoleWatch {
-    /// Waits until the role may have changed, but at most for `timeout`.
-    pub(crate) async fn changed(&mut self, timeout: Duration) {
-        tokio::select! {
-            Ok(()) = self.raft.changed() => {}
-            Ok(()) = self.engine.changed() => {}
-            () = tokio::time::sleep(timeout) => {}
         }
     }
 }
@@ -243,6 +226,7 @@ impl Group {
         let group = Arc::new(Group {
             id: options.id,
             cluster_id: options.cluster_id.clone(),
+            role_metrics: roles::without_contact_time(raft.server_metrics()),
             raft,
             engine,
             store,
@@ -280,6 +264,7 @@ impl Group {
         tokio::spawn(group.clone().enable_elections(alone, was_leader));
         tokio::spawn(group.clone().follow_raft_role());
         tokio::spawn(group.clone().tick());
+        tokio::spawn(group.clone().sweep_keys());
         tokio::spawn(group.clone().expire_fields());
         tokio::spawn(group.clone().purge_periodically());
         tokio::spawn(group.clone().admit_new_learners());
@@ -346,7 +331,7 @@ impl Group {
     /// Keeps the engine in step with Raft's leadership. When this node becomes the leader, opens an
     /// epoch so that the engine executes commands. When it loses leadership, closes the epoch.
     async fn follow_raft_role(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.role_metrics();
         let mut opened_term = 0;
         // The last term in which this node asked the voters for the cluster time.
         let mut timed_term = 0;
@@ -501,14 +486,6 @@ impl Group {
         self.reopen.notify_one();
     }
 
-    /// Returns a watcher that wakes when this node may have gained or lost leadership.
-    pub(super) fn roles(&self) -> RoleWatch {
-        RoleWatch {
-            raft: self.raft.server_metrics(),
-            engine: self.engine.watch_role(),
-        }
-    }
-
     /// Whether a majority has acknowledged a message that was sent at most `within` ago.
     fn has_quorum_ack(&self, within: Duration) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
@@ -522,12 +499,10 @@ impl Group {
         !self.has_quorum_ack(self.options.election_timeout_max)
     }
 
-    /// Periodic work: updates load statistics and, on the leader, expires and evicts keys and logs
+    /// Periodic work: updates load statistics and, on the leader, serves XREADGROUP CLAIM and logs
     /// the cluster time when idle.
     async fn tick(self: Arc<Self>) {
-        let mut interval = tokio::time::interval(TICK_INTERVAL);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-
+        let mut interval = sweep::ticks();
         loop {
             interval.tick().await;
             self.log.set_follower_space(self.space_of_majority());
@@ -539,23 +514,12 @@ impl Group {
                 continue;
             }
             let round_trip = self.at_majority(|id| self.factory.round_trips().of(id));
-            self.engine
-                .locked()
-                .await
-                .set_round_trip(round_trip.unwrap_or_default());
-
-            // On a full disk the deletions can wait, because expired keys are already hidden from
-            // clients.
-            while self.log.space() != Space::Full {
-                let more = {
-                    let mut core = self.engine.locked().await;
+            {
+                let mut core = self.engine.locked().await;
+                core.set_round_trip(round_trip.unwrap_or_default());
+                if self.has_log_space() {
                     core.serve_claims();
-                    core.expire_due() | core.evict_more()
-                };
-                if !more {
-                    break;
                 }
-                tokio::task::yield_now().await;
             }
 
             let idle = self
@@ -577,23 +541,11 @@ impl Group {
             .review(followers, TICK_INTERVAL);
     }
 
-    /// Periodically deletes expired hash fields. This waits for commits, so it runs separately from
-    /// `tick`.
-    async fn expire_fields(self: Arc<Self>) {
-        let mut interval = tokio::time::interval(TICK_INTERVAL);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            interval.tick().await;
-            let has_space = || self.log.space() != Space::Full;
-            self.engine.expire_fields(has_space).await;
-        }
-    }
-
     /// Waits until Raft has stopped, and returns the reason.
     pub(crate) async fn wait_for_stop(&self) -> String {
         // This channel closes when Raft's task exits. Unlike the full metrics, it rarely changes.
-        let mut server_metrics = self.raft.server_metrics();
-        while server_metrics.changed().await.is_ok() {}
+        let mut role_metrics = self.role_metrics();
+        while role_metrics.changed().await.is_ok() {}
         match &self.raft.metrics().borrow_watched().running_state {
             Err(e) => e.to_string(),
             Ok(()) => "the Raft task exited".into(),

@@ -179,7 +179,7 @@ impl Group {
     /// learner cannot always ask for that itself, because its configuration may not list the
     /// leader.
     pub(super) async fn admit_new_learners(self: Arc<Self>) {
-        let mut server_metrics = self.raft.server_metrics();
+        let mut server_metrics = self.role_metrics();
         loop {
             let learners: Vec<(NodeId, String)> = {
                 let m = server_metrics.borrow_watched();

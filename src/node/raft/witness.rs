@@ -166,7 +166,7 @@ impl Group {
     /// Starts an election if no data node leads, and transfers leadership whenever this witness has
     /// it.
     pub(super) async fn watch_leader(self: Arc<Self>, watchdog: Arc<Watchdog>) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.role_metrics();
         // Elections and leadership transfers are retried until they succeed. These variables keep
         // the retries from being logged again.
         let mut logged_election = false;

@@ -28,6 +28,7 @@ use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::table;
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::ext::EngineExt;
+use pontoon_engine::lock_times::{self, Holds};
 use pontoon_engine::{EngineState, Guard, Role, indexes};
 use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_net::{http, tls};
@@ -203,6 +204,7 @@ struct DataSet {
     commits: Buckets,
     durability: durability::Status,
     indexes: indexes::Status,
+    lock_holds: Vec<(&'static str, Holds)>,
 }
 
 impl DataSet {
@@ -222,6 +224,7 @@ impl DataSet {
             commits: Buckets::of(core.commits(), 1),
             durability: durability::status(core),
             indexes,
+            lock_holds: lock_times::by_cause(core),
         }
     }
 }
@@ -280,12 +283,39 @@ impl Collector for DataSet {
         hit_estimate(&mut out, &self.estimate)?;
         async_writes(&mut out, &self.durability)?;
         search_indexes(&mut out, &self.indexes)?;
+        lock_holds(&mut out, &self.lock_holds)?;
         out.histogram(
             "pontoon_commit_seconds",
             "Time from proposing a batch of writes to its commit, on the primary.",
             Some(&self.commits),
         )
     }
+}
+
+fn lock_holds(out: &mut Families<'_>, by_cause: &[(&'static str, Holds)]) -> fmt::Result {
+    let mut family = out.start(
+        "pontoon_engine_lock_held_seconds",
+        "Time for which the engine's lock was held, so that other commands had to wait.",
+        MetricType::Histogram,
+    )?;
+    for (cause, holds) in by_cause {
+        let bounds = lock_times::BOUNDS.iter().map(|bound| bound.as_secs_f64());
+        let buckets: Vec<_> = bounds.chain([f64::INFINITY]).zip(holds.buckets).collect();
+        let sum = holds.total.as_secs_f64();
+        family
+            .encode_family(&[("cause", *cause)])?
+            .encode_histogram::<NoLabelSet>(sum, holds.count(), &buckets, None)?;
+    }
+
+    let longest = by_cause
+        .iter()
+        .map(|(cause, h)| (*cause, h.longest.as_secs_f64()));
+    out.gauges(
+        "pontoon_engine_lock_held_max_seconds",
+        "Longest hold of the engine's lock since the start or CONFIG RESETSTAT.",
+        "cause",
+        longest,
+    )
 }
 
 fn search_indexes(out: &mut Families<'_>, status: &indexes::Status) -> fmt::Result {

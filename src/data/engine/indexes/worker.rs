@@ -11,6 +11,7 @@ use pontoon_common::background;
 use pontoon_search::{Catalog, Linker};
 
 use crate::Engine;
+use crate::lock_times::{self, Cause};
 
 const SLICE: Duration = Duration::from_micros(50);
 /// The pause between two slices while clients use the lock, and while they do not.
@@ -56,6 +57,7 @@ fn run(engine: &Weak<Engine>) {
 fn run_slice(engine: &Engine, last_update: &mut u64) -> Next {
     let mut guard = engine.lock();
     let state = &mut *guard;
+    lock_times::attribute(state, Cause::Indexing);
     let garbage = std::mem::take(&mut state.indexes.garbage);
 
     let bytes_before = state.indexes.bytes;

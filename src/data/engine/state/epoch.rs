@@ -14,6 +14,7 @@ use pontoon_keyspace::mutation::entry::encode_open;
 use super::{EngineState, Role};
 use crate::command::PendingBatch;
 use crate::limits::ERAS_REMEMBERED;
+use crate::lock_times::{self, Cause};
 
 impl EngineState {
     /// Ends the current epoch and returns the entry that opens a new one. Raft must have elected
@@ -51,6 +52,7 @@ impl EngineState {
             return;
         };
 
+        lock_times::attribute(self, Cause::RoleChange);
         let skip_undo = pontoon_common::fault_injection::is("skip-undo");
         if matches!(self.role, Role::Leading { .. }) && !skip_undo {
             if let Some(undo) = self.pending.effects.undo.take() {

@@ -14,6 +14,7 @@ use pontoon_keyspace::undo::retained::retained_bytes;
 
 use super::{EngineState, InFlight, Proposal, Role};
 use crate::limits::{DEFERRED_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
+use crate::lock_times::{self, Cause};
 use crate::pipeline::BatchSize;
 
 impl EngineState {
@@ -141,6 +142,7 @@ impl EngineState {
             return None;
         }
 
+        lock_times::attribute(self, Cause::Propose);
         self.tick();
         self.flush_invalidations(true);
         self.force_proposal = false;

@@ -48,6 +48,7 @@ const SECTIONS: &[(&str, &str, bool, Write)] = &[
         false,
         sections::latencystats,
     ),
+    ("lockstats", "Lockstats", false, sections::lockstats),
     ("cluster", "Cluster", true, sections::cluster),
     ("keyspace", "Keyspace", true, sections::keyspace),
     ("search", "Search", false, modules::search),

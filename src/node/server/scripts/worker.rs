@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use pontoon_common::limits::THREAD_STACK_LEN;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::lock_times::{self, Cause};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use crate::dispatch::{self, DispatchResult};
@@ -101,6 +102,8 @@ fn serve(job: Job) {
 /// command cannot run now and must be dispatched again.
 pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto) -> Option<Reply> {
     let mut core = server.engine.lock();
+    lock_times::attribute(&mut core, Cause::SlowScript);
+
     // Do not start while the engine is paused for a reload or a switchover, because the script's
     // changes would be lost.
     if server.engine.pause.active() {

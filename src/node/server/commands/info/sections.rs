@@ -570,6 +570,16 @@ pub(super) fn latencystats(exec: &Exec<'_>, text: &mut String) {
     }
 }
 
+pub(super) fn lockstats(exec: &Exec<'_>, text: &mut String) {
+    for (cause, holds) in pontoon_engine::lock_times::by_cause(exec.core) {
+        let count = holds.count();
+        let total = holds.total.as_micros();
+        let longest = holds.longest.as_micros();
+        let value = format!("holds={count},usec={total},max_usec={longest}");
+        field(text, &format!("lockstat_{cause}"), value);
+    }
+}
+
 pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
     field(
         text,
