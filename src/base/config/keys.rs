@@ -183,7 +183,8 @@ keys! {
     /// healthy.
     election_timeout_max_ms: u64, Number, 400, "";
 
-    /// The number of threads that serve connections. 0 = half the number of cores, up to 8.
+    /// The number of threads that serve connections. 0 = half the number of cores, up to 8. A
+    /// node without standbys uses at least two if it has two cores.
     io_threads: u64, Number, 0, "";
     /// A listener without TLS, for development. Only loopback addresses are accepted, and a warning
     /// is logged at every start.

@@ -132,7 +132,25 @@ fn hash_key<const N: usize>(name: &[u8], expire_at: u64, value: [&[u8]; N]) -> u
 
 /// Digest of a key that holds a string of at most [`STR_ROW_MAX`] bytes.
 pub(crate) fn string(key: &[u8], value: &[u8], expire_at: u64) -> u128 {
-    hash_key(key, expire_at, [&[0], value])
+    const HEAD_LEN: usize = 4 + 8 + 1;
+    let len = HEAD_LEN + key.len() + value.len();
+    match len {
+        0..=160 => short_string(key, value, expire_at, &mut [0; 160][..len]),
+        161..=512 => short_string(key, value, expire_at, &mut [0; 512][..len]),
+        _ => hash_key(key, expire_at, [&[0], value]),
+    }
+}
+
+/// Does what [`hash_key`] does for a string, in a `buffer` of zeros that has the input's length.
+/// Every SET computes two such digests, and here the fixed-size parts need no calls to copy them.
+#[inline]
+fn short_string(key: &[u8], value: &[u8], expire_at: u64, buffer: &mut [u8]) -> u128 {
+    let (head, rest) = buffer.split_at_mut(4 + key.len());
+    head[..4].copy_from_slice(&(key.len() as u32).to_le_bytes());
+    head[4..].copy_from_slice(key);
+    rest[..8].copy_from_slice(&expire_at.to_le_bytes());
+    rest[9..].copy_from_slice(value);
+    xxh3_128(buffer)
 }
 
 /// Digest of one key.
@@ -253,5 +271,19 @@ impl Keyspace {
         }
         copy.system = self.system.with_recomputed_digest();
         copy.digest()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_string_of_any_length_is_hashed_like_other_keys() {
+        let bytes: Vec<u8> = (1..=255).cycle().take(600).collect();
+        for len in 0..bytes.len() {
+            let (key, value) = bytes[..len].split_at(len / 3);
+            assert_eq!(string(key, value, 77), hash_key(key, 77, [&[0], value]));
+        }
     }
 }

@@ -15,6 +15,7 @@ use pontoon_net::fd_passing;
 use pontoon_net::tls;
 use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
+use pontoon_server::ext::PoolExt;
 use pontoon_server::listener::Pool;
 use pontoon_server::{Server, handoff, tls_policy};
 use pontoon_store::{Backend, Rocks};
@@ -145,7 +146,11 @@ impl Env for SystemEnv {
             tls::files::watch(&certificate, tls::files::POLL_EVERY);
 
             let acceptor = tokio_rustls::TlsAcceptor::from(certificate.server_config()?);
-            let pool = Pool::start(config.client_threads(), server.clone(), acceptor)?;
+            // Without standbys, Raft leaves its core to a second client thread.
+            let threads = config.client_threads().max(config.threads().min(2));
+            let mut pool = Pool::start(threads, server.clone(), acceptor)?;
+            pool.limit_while_replicated(config.client_threads());
+
             let tcp = bind(config.client_addr)?;
             tokio::spawn(pool.clone().accept(tcp, false));
 

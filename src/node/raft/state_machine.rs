@@ -51,6 +51,8 @@ pub struct StateMachine {
     snapshots: Snapshots,
     membership: StoredMembership,
     membership_bytes: Bytes,
+    /// The last [`Extra`] and its JSON. It changes only when a collection is created.
+    extra: Option<(Extra, Bytes)>,
     applied: Option<LogId>,
     /// Whether an installed snapshot has yet to be loaded into memory.
     needs_load: bool,
@@ -106,6 +108,7 @@ impl StateMachine {
             snapshots,
             membership: StoredMembership::default(),
             membership_bytes: Bytes::new(),
+            extra: None,
             applied: None,
             needs_load: false,
             unloading: Vec::new(),
@@ -311,7 +314,8 @@ impl StateMachine {
 
         let index = entry.log_id.index;
         let term = entry.log_id.leader_id.term;
-        let mut core = self.engine.locked().await;
+        let engine = self.engine.clone();
+        let mut core = engine.locked().await;
         let was_serving = core.is_serving();
         debug_assert!(
             core.role != Role::Loading,
@@ -354,12 +358,17 @@ impl StateMachine {
         }
     }
 
-    fn position(&self, core: &EngineState, index: u64, term: u64, digest: u128) -> Position {
+    fn position(&mut self, core: &EngineState, index: u64, term: u64, digest: u128) -> Position {
         let extra = Extra {
             seed: [core.ks.seed.k0, core.ks.seed.k1],
             next_gen: core.committed_next_gen(),
             databases: self.databases,
         };
+        self.extra.take_if(|(last, _)| *last != extra);
+        let (_, json) = self.extra.get_or_insert_with(|| {
+            let json = serde_json::to_vec(&extra).unwrap_or_default();
+            (extra, json.into())
+        });
 
         Position {
             index,
@@ -369,7 +378,7 @@ impl StateMachine {
             service_time_ms: core.sequence.time_ms,
             digest,
             membership: self.membership_bytes.clone(),
-            extra: serde_json::to_vec(&extra).unwrap_or_default().into(),
+            extra: json.clone(),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod execute;
 mod index_wait;
+mod repeat;
 mod standby;
 mod tally;
 
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub use execute::{count_unblocked, execute, wall_us};
+pub(crate) use repeat::LastCommand;
 pub(crate) use tally::Tally;
 
 use pontoon_common::disk_space::Space;
@@ -135,10 +137,29 @@ pub fn run(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
+    run_after(
+        &mut LastCommand::default(),
+        server,
+        core,
+        session,
+        args,
+        out,
+    )
+}
+
+/// Like [`run`], for the requests that a session runs without releasing the engine's lock.
+pub(crate) fn run_after(
+    last: &mut LastCommand,
+    server: &Server,
+    core: &mut EngineState,
+    session: &mut Session,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> DispatchResult {
     let from = out.len();
     let errors = out.error_count();
     let names_changed = session.names_changed;
-    let mut result = check_and_execute(server, core, session, args, out);
+    let mut result = check_and_execute(last, server, core, session, args, out);
     debug_assert!(
         is_accepted(&result) || out.len() == from,
         "a request that will be retried leaves no reply"
@@ -151,7 +172,6 @@ pub fn run(
     update_progress(session, &result);
     update_caching(session, args, &result);
 
-    let evicted_keys = std::mem::take(&mut session.told_ahead);
     if let DispatchResult::Replied { wait } = &mut result {
         // Every reply depends on the ACL rules, so it waits for uncommitted changes to them.
         *wait = (*wait).max(core.gate.system());
@@ -160,18 +180,33 @@ pub fn run(
         let errors = out.error_count() - errors;
         count_errors(server, session, errors);
         apply_reply_mode(session, out, from, errors > 0);
-        if !evicted_keys.is_empty() {
-            prepend_invalidations(out, from, &evicted_keys);
-            // An eviction must not be revealed before it is committed.
-            *wait = (*wait).max(core.last_uncommitted_batch().unwrap_or(0));
-        }
-    } else if !evicted_keys.is_empty() {
+    }
+    if !session.told_ahead.is_empty() {
+        report_evictions(core, session, out, from, &mut result);
+    }
+    result
+}
+
+/// Tells a client with CLIENT TRACKING which of its keys were evicted before its request ran.
+#[cold]
+fn report_evictions(
+    core: &mut EngineState,
+    session: &mut Session,
+    out: &mut ReplyBuffer,
+    from: usize,
+    result: &mut DispatchResult,
+) {
+    let keys = std::mem::take(&mut session.told_ahead);
+    if let DispatchResult::Replied { wait } = result {
+        prepend_invalidations(out, from, &keys);
+        // An eviction must not be revealed before it is committed.
+        *wait = (*wait).max(core.last_uncommitted_batch().unwrap_or(0));
+    } else {
         core.publish(Event::Invalidate(Invalidation {
-            keys: Some(evicted_keys),
+            keys: Some(keys),
             to: vec![(session.client.id, 0)],
         }));
     }
-    result
 }
 
 /// Whether a request was answered or has blocked, and so is not retried.
@@ -236,7 +271,6 @@ fn apply_reply_mode(session: &mut Session, out: &mut ReplyBuffer, from: usize, h
 }
 
 /// Inserts a cache invalidation for each key before the reply that starts at offset `from`.
-#[cold]
 fn prepend_invalidations(out: &mut ReplyBuffer, from: usize, keys: &[Bytes]) {
     let reply = out.as_slice()[from..].to_vec();
     out.truncate(from);
@@ -315,13 +349,15 @@ fn effective_flags(
 
 /// Applies every check to a request, and then queues or executes it.
 fn check_and_execute(
+    last: &mut LastCommand,
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    let spec = match table::resolve(args) {
+    let repeated = last.take_if_repeated(args);
+    let spec = match repeated.map_or_else(|| table::resolve(args), Ok) {
         Ok(spec) => spec,
         Err(unknown) => return refuse_unknown(server, session, out, unknown, args),
     };
@@ -334,8 +370,16 @@ fn check_and_execute(
         args,
         proto: out.proto(),
     };
-    match request.check() {
-        Ok(Action::Execute) => execute(server, core, session, spec, args, out),
+    let verdict = match repeated {
+        Some(_) => request.check_repeated(),
+        None => request.check(),
+    };
+
+    match verdict {
+        Ok(Action::Execute) => {
+            last.remember(&request);
+            execute(server, core, session, spec, args, out)
+        }
         Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
         Err(Stop::Refuse(error)) => refuse(server, session, Some(spec), out, &error),
         Err(Stop::Retry(result)) => result,
@@ -385,7 +429,8 @@ fn postpone_until(time: Option<Instant>) -> Result<(), Stop> {
 }
 
 impl Request<'_> {
-    /// Runs the checks. Their order decides which error a client sees, so it follows Redis's.
+    /// Runs the checks. Their order decides which error a client sees, so it follows Redis's. A
+    /// check that depends on the arguments or the data also belongs in `check_repeated`.
     #[inline]
     fn check(&mut self) -> Result<Action, Stop> {
         self.check_arity()?;

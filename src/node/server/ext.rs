@@ -22,5 +22,6 @@ extension_trait! {
 extension_trait! {
     pub trait PoolExt for Pool {
         fn assign(self: &Self, job: Job);
+        fn limit_while_replicated(self: &mut Self, threads: usize);
     }
 }

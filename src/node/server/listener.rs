@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 
 use pontoon_common::limits::{
@@ -26,7 +26,7 @@ use pontoon_net::transport::{Stream, rehome};
 use super::conn::Conn;
 use super::forward;
 use super::handoff::GatewayPermit;
-use super::{Server, Session};
+use super::{ClusterView, Server, Session};
 use crate::clients::footprint::CONNECTION_BYTES;
 use crate::limits::HANDSHAKES_MAX;
 use crate::memory_guard;
@@ -56,10 +56,28 @@ pub enum Job {
 /// The threads that serve connections. Each has a runtime of its own; a connection stays on one.
 #[derive(Clone)]
 pub struct Pool {
-    threads: Arc<Vec<mpsc::UnboundedSender<Job>>>,
-    next: Arc<std::sync::atomic::AtomicUsize>,
+    threads: Arc<Vec<Worker>>,
+    /// The number of threads that get new connections while the node has standbys or is one.
+    replicated_threads: usize,
+    view: watch::Receiver<ClusterView>,
     /// Limits the number of open client sockets.
     sockets: Arc<Semaphore>,
+}
+
+/// The handle of one thread of the pool.
+struct Worker {
+    jobs: mpsc::UnboundedSender<(Job, Option<Load>)>,
+    load: Load,
+}
+
+/// Each connection holds a clone of its thread's `Load`, whose reference count is thus their number.
+type Load = Arc<()>;
+
+impl Worker {
+    fn new(jobs: mpsc::UnboundedSender<(Job, Option<Load>)>) -> Worker {
+        let load = Load::default();
+        Worker { jobs, load }
+    }
 }
 
 /// Creates a semaphore with one permit per client socket that fits in the open file limit, less the
@@ -74,7 +92,7 @@ fn sockets() -> Arc<Semaphore> {
 impl Pool {
     /// Starts the threads.
     pub fn start(threads: usize, server: Arc<Server>, tls: TlsAcceptor) -> std::io::Result<Pool> {
-        let mut senders = Vec::new();
+        let mut workers = Vec::new();
         for i in 0..threads.max(1) {
             // The channel can be unbounded: it carries connections, whose number is already limited
             // by the permits for sockets and forwarded sessions.
@@ -91,26 +109,33 @@ impl Pool {
                     let local = tokio::task::LocalSet::new();
                     local.block_on(&runtime, run_worker(rx, server, Some(tls)));
                 })?;
-            senders.push(tx);
+            workers.push(Worker::new(tx));
         }
+        Ok(Pool::of(workers, &server))
+    }
 
-        Ok(Pool {
-            threads: Arc::new(senders),
-            next: Arc::default(),
+    fn of(workers: Vec<Worker>, server: &Server) -> Pool {
+        Pool {
+            replicated_threads: workers.len(),
+            threads: Arc::new(workers),
+            view: server.view.clone(),
             sockets: sockets(),
-        })
+        }
+    }
+
+    /// Assigns new connections to only the first `threads` threads while the cluster has other data
+    /// nodes, because replication then needs the remaining cores.
+    pub(crate) fn limit_while_replicated(&mut self, threads: usize) {
+        self.replicated_threads = threads.clamp(1, self.threads.len());
     }
 
     /// Creates a pool for simulations, which runs on the caller's `LocalSet` instead of threads and
     /// does not use TLS.
     pub fn local(server: Arc<Server>) -> Pool {
         let (tx, rx) = mpsc::unbounded_channel();
+        let pool = Pool::of(vec![Worker::new(tx)], &server);
         tokio::task::spawn_local(run_worker(rx, server, None));
-        Pool {
-            threads: Arc::new(vec![tx]),
-            next: Arc::default(),
-            sockets: sockets(),
-        }
+        pool
     }
 
     /// Returns a permit for one more client socket, or `None` at the limit.
@@ -128,15 +153,24 @@ impl Pool {
         self.sockets.clone().acquire_owned().await.ok()
     }
 
-    /// Assigns a connection to the next thread, round-robin.
+    /// Assigns a connection to the thread that has the fewest. Among equals that is the first, so a
+    /// lone client shares its thread with the proposer.
     pub(crate) fn assign(&self, job: Job) {
-        let i = self.next.fetch_add(1, Relaxed) % self.threads.len();
-        let _ = self.threads[i].send(job);
+        let is_replicated = self.view.borrow().members.len() > 1;
+        let threads = if is_replicated {
+            &self.threads[..self.replicated_threads]
+        } else {
+            &self.threads[..]
+        };
+
+        if let Some(thread) = threads.iter().min_by_key(|t| Arc::strong_count(&t.load)) {
+            let _ = thread.jobs.send((job, Some(thread.load.clone())));
+        }
     }
 
     /// Runs a task on the first thread, between its clients' requests.
     pub fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let _ = self.threads[0].send(Job::Task(Box::pin(task)));
+        let _ = self.threads[0].jobs.send((Job::Task(Box::pin(task)), None));
     }
 
     /// Accepts clients on a listener until the task is dropped.
@@ -159,12 +193,12 @@ impl Pool {
 
 /// Serves jobs until every sender has been dropped.
 async fn run_worker(
-    mut jobs: mpsc::UnboundedReceiver<Job>,
+    mut jobs: mpsc::UnboundedReceiver<(Job, Option<Load>)>,
     server: Arc<Server>,
     tls: Option<TlsAcceptor>,
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    while let Some(job) = jobs.recv().await {
+    while let Some((job, load)) = jobs.recv().await {
         // Refuse a connection before its TLS handshake if memory is short, because the handshake
         // takes memory too. Each task holds a clone of `handshakes`, so its reference count is the
         // number of connections on this thread.
@@ -177,7 +211,13 @@ async fn run_worker(
             continue;
         }
 
-        tokio::task::spawn_local(serve(job, server.clone(), tls.clone(), handshakes.clone()));
+        let server = server.clone();
+        let tls = tls.clone();
+        let handshakes = handshakes.clone();
+        tokio::task::spawn_local(async move {
+            serve(job, server, tls, handshakes).await;
+            drop(load);
+        });
     }
 }
 
@@ -378,7 +418,7 @@ mod tests {
     use pontoon_net::tls::files::Pair;
 
     use super::*;
-    use crate::testing::{run, server};
+    use crate::testing::{TestNode, run, server};
 
     #[test]
     fn plain_clients_are_served_up_to_maxclients() {
@@ -399,6 +439,27 @@ mod tests {
             next.read_to_end(&mut reply).await.unwrap();
             assert_eq!(reply, MAX_CLIENTS_ERROR);
         });
+    }
+
+    #[test]
+    fn a_connection_goes_to_the_least_loaded_thread_that_replication_does_not_need() {
+        let node = TestNode::new(false);
+        let (senders, mut queues): (Vec<_>, Vec<_>) =
+            (0..2).map(|_| mpsc::unbounded_channel()).unzip();
+        let mut pool = Pool::of(senders.into_iter().map(Worker::new).collect(), &node.server);
+        pool.limit_while_replicated(1);
+        let assign = |count| (0..count).for_each(|_| pool.assign(Job::Task(Box::pin(async {}))));
+
+        assign(3);
+        assert_eq!((queues[0].len(), queues[1].len()), (2, 1));
+        drop(queues[0].try_recv());
+        assign(1);
+        assert_eq!((queues[0].len(), queues[1].len()), (2, 1));
+
+        node.view
+            .send_modify(|view| view.members.resize(2, Default::default()));
+        assign(2);
+        assert_eq!((queues[0].len(), queues[1].len()), (4, 1));
     }
 
     #[test]

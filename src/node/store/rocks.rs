@@ -50,7 +50,7 @@ pub(crate) const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1
 
 /// The number of sorted runs that triggers a compaction. More runs make writes cheaper, but slow
 /// down loading and use more disk space.
-const COMPACTION_TRIGGER: i32 = 12;
+const COMPACTION_TRIGGER: i32 = 20;
 /// All sorted runs are compacted into one when the total size of the newer runs reaches this
 /// percentage of the oldest run's size.
 const AMPLIFICATION_PERCENT: i32 = 150;
@@ -66,7 +66,7 @@ const ERROR_REPORT_DELAY: Duration = Duration::from_millis(200);
 /// The number of bytes written to an SST file between two syncs.
 const SYNC_BYTES: u64 = 1024 * 1024;
 /// The readahead for each run during a compaction, in bytes.
-const COMPACTION_READAHEAD: usize = 256 * 1024;
+const COMPACTION_READAHEAD: usize = 128 * 1024;
 /// The readahead for each run during a load, in bytes.
 pub(crate) const LOAD_READAHEAD: usize = 512 * 1024;
 

@@ -36,16 +36,17 @@ impl Keyspace {
                 table.overwrite(handle, record);
             } else {
                 table.replace(hash, handle, Item::Record(record), &self.seed);
+                totals.bytes = table.bytes();
             }
         } else {
             if let Some(undo) = &mut effects.undo {
                 undo.push_created(db, key);
             }
             table.insert(hash, Item::Record(record), &self.seed);
+            totals.bytes = table.bytes();
         }
 
         totals.digest = totals.digest.wrapping_add(digest_of(&record));
-        totals.bytes = table.bytes();
         rows::put_string(totals.slot, key, value, expire_at, &mut effects.rows);
         Some(())
     }

@@ -88,7 +88,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if !backpressure.is_active() && !self.input.is_empty() && !self.has_running_request() {
             progress |= self.run_input(server, cx)?;
         }
-        Continue(progress || self.read_input(cx, backpressure)?)
+        if progress || !self.read_input(cx, backpressure)? {
+            return Continue(progress);
+        }
+
+        // Let the thread's other ready connections read too. Their turns under the engine's lock
+        // then follow each other, while another thread is busy with its sockets.
+        Break(yield_to_others(cx))
     }
 
     /// Stops if the client was killed, a reply's outcome is unknown, or sessions are paused.

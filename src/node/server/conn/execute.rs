@@ -37,11 +37,12 @@ use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, blocking, table};
 use pontoon_engine::durability::take_barrier;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::lock_times::{self, Cause};
 use pontoon_resp::ProtocolError;
 
 use super::prefetch::Prefetcher;
 use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
-use crate::dispatch::{self, Blocked, DispatchResult, Tally};
+use crate::dispatch::{self, Blocked, DispatchResult, LastCommand, Tally};
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::worker;
 use crate::{Server, Session};
@@ -63,6 +64,7 @@ struct Turn<'a> {
     /// Lets the commands use the memory that was reserved for a large request.
     credit: Option<Credit>,
     tally: Tally<'a>,
+    last_command: LastCommand,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
@@ -121,6 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // by setting `has_backlog`. The event loop clears that flag when nothing runs, so the
         // connection still closes if the input is an incomplete request followed by EOF.
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
+        lock_times::attribute(core, Cause::Commands);
         core.tick();
 
         // Discard the previous command's timestamps: it may have run long ago on the worker thread.
@@ -133,6 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             first_span: self.replies.begin_turn(),
             savepoint: core.savepoint(),
             tally: Tally::start(server),
+            last_command: LastCommand::default(),
             ran: 0,
             consumed: 0,
             slow_request: None,
@@ -232,7 +236,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             let (covered_len, index) = self.read_index;
             self.session.read_index = (turn.consumed < covered_len).then_some(index);
             let out = &mut self.replies.out;
-            let result = dispatch::run(&self.server, core, &mut self.session, &args, out);
+            let last = &mut turn.last_command;
+            let result =
+                dispatch::run_after(last, &self.server, core, &mut self.session, &args, out);
             if matches!(result, DispatchResult::Long) {
                 turn.slow_request = Some((blocking::own(&args), requests.len()));
             }
