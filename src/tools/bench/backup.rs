@@ -118,7 +118,11 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 }
 
 /// Runs `pontoon backup VERB` and parses its JSON output.
-async fn run_backup_command(verb: &str, store: &[String], args: &[String]) -> anyhow::Result<Json> {
+pub(crate) async fn run_backup_command(
+    verb: &str,
+    store: &[String],
+    args: &[String],
+) -> anyhow::Result<Json> {
     let words = ["backup".to_string(), verb.to_string()];
     let all = [&words, store, args].concat();
     let stdout = ours(&all, impact::OPERATION_TIMEOUT).await;

@@ -10,10 +10,11 @@ use anyhow::{Context, anyhow, ensure};
 use pontoon_admin_client::grpc;
 use pontoon_control::plan::Plan;
 use pontoon_net::tls::peer::Credentials;
-use pontoon_proto::{Empty, LogStatusReply};
+use pontoon_proto::{Empty, LogStatusReply, NodeRequest};
 use pontoon_supervisor::{self as supervisor, StatusFile};
 
 use super::client::{Target, tls_config};
+use super::poll_until;
 use super::process::Process;
 
 /// The options for the nodes of a cluster.
@@ -169,6 +170,28 @@ impl Pontoon {
         addr: &str,
     ) -> anyhow::Result<grpc::Client> {
         Ok(grpc::connect(&self.credentials, addr, Some(id), REQUEST_TIMEOUT).await?)
+    }
+
+    /// Makes a standby the primary. Returns the ID of the former primary.
+    pub(crate) async fn switch_over(&self) -> anyhow::Result<u64> {
+        let (former, _) = self.leader()?;
+        let nodes = self.status()?.nodes;
+        let standby = nodes.iter().find(|node| node.role == "standby");
+        let id = standby.context("the Pontoon cluster has no standby")?.id;
+
+        let mut admin = self.admin_client(former).await?;
+        let transferred = admin.transfer(NodeRequest { id }).await;
+        transferred.map_err(|status| anyhow!("node {former}: {}", status.message()))?;
+        Ok(former)
+    }
+
+    /// Waits until the supervisor has noticed a change of primary.
+    pub(crate) async fn wait_for_primary_other_than(&self, former: u64) -> anyhow::Result<()> {
+        poll_until("a new primary", READY_TIMEOUT, || async {
+            let has_changed = self.leader().is_ok_and(|(id, _)| id != former);
+            Ok((has_changed && is_healthy(&self.status()?)).then_some(()))
+        })
+        .await
     }
 
     /// Waits until the nodes have written their buffered changes to their RocksDB stores.

@@ -150,14 +150,14 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 }
 
 /// The node that joins.
-struct Node {
-    member: AddRequest,
+pub(crate) struct Node {
+    pub member: AddRequest,
     data: PathBuf,
     process: Process,
 }
 
 impl Node {
-    async fn start(dir: &Path, cluster: &str, id: u64) -> anyhow::Result<Node> {
+    pub(crate) async fn start(dir: &Path, cluster: &str, id: u64) -> anyhow::Result<Node> {
         let certs = [
             "certs".to_string(),
             format!("--cluster-id={cluster}"),

@@ -4,7 +4,7 @@
 //! - Results are ratios between back-to-back runs, because a machine's speed drifts by more than a
 //!   few percent over time.
 //! - Both servers get the same client, cipher suite and kind of certificate. Both sync writes to
-//!   disk before they reply, except in the `cloud` and `traces` benchmarks.
+//!   disk before they reply, except in the `cloud`, `traces` and `pauses` benchmarks.
 //! - Every server listens on loopback. Afterwards, it is stopped by its pid and its directory is
 //!   removed.
 //!
@@ -16,7 +16,7 @@
 //!   supervisor, to simulate delayed links and slow disks.
 //! - `compare`, `memory`, `restart`, `scripts` and `field_expiry` compare Pontoon with Redis or
 //!   Valkey.
-//! - `cloud`, `traces`, `per_key` and `eviction` compare Pontoon with Valkey as a cache.
+//! - `cloud`, `traces`, `per_key`, `eviction` and `pauses` compare Pontoon with Valkey as a cache.
 //! - `failover`, `zones`, `catch_up`, `join`, `backup` and `export` measure Pontoon alone. The last
 //!   three share the code in `impact`.
 //! - `documents` measures JSON documents and search indexes.
@@ -50,6 +50,7 @@ mod memory;
 mod nodes;
 mod noop_server;
 mod pairs;
+mod pauses;
 mod per_key;
 mod process;
 mod redis;
@@ -97,6 +98,7 @@ Examples:
   pontoon bench memory                compare memory use with a million keys
   pontoon bench per-key               compare bytes per key for shapes of data
   pontoon bench eviction              compare writes into a full cache
+  pontoon bench pauses                compare waits during background work
   pontoon bench against ./old         compare with another Pontoon binary
   pontoon bench restart               compare recovery time after kill -9
   pontoon bench failover --count 20   measure failover time
@@ -122,6 +124,7 @@ enum Benchmark {
     Memory(memory::Args),
     PerKey(per_key::Args),
     Eviction(eviction::Args),
+    Pauses(pauses::Args),
     Against(against::Args),
     Restart(restart::Args),
     Failover(failover::Args),
@@ -147,6 +150,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(Benchmark::Memory(args)) => memory::run(args).await,
                 Some(Benchmark::PerKey(args)) => per_key::run(args).await,
                 Some(Benchmark::Eviction(args)) => eviction::run(args).await,
+                Some(Benchmark::Pauses(args)) => pauses::run(args).await,
                 Some(Benchmark::Against(args)) => against::run(args).await,
                 Some(Benchmark::Restart(args)) => restart::run(args).await,
                 Some(Benchmark::Failover(args)) => failover::run(args).await,

@@ -142,3 +142,15 @@ def test_a_truncated_trace_is_refused(tmp_path):
     done = pontoon("bench", "traces", trace, "--dir", tmp_path, check=False)
     assert done.returncode == 1
     assert "keys.xz: the xz data is truncated or corrupt" in done.stderr
+
+
+def test_pauses_are_measured_in_every_scenario(bench):
+    peer = ["--valkey-server", peer_binary("valkey-9.1")]
+    sizes = ["--keys", 100_000, "--connections", 200, "--set", "store_flush_interval_ms=500"]
+    report = bench("pauses", "--pairs", 1, *peer, *sizes)
+
+    rows = {row["during"]: row for row in report["rows"]}
+    assert len(rows) == 9
+    assert all(row["pontoon"]["get_ms"]["median"] > 0 for row in rows.values())
+    assert rows["expiry"]["get_ratio"] and not rows["switchover"]["get_ratio"]
+    assert report["connections"]["closed"] == 0
