@@ -126,16 +126,25 @@ pub(crate) async fn fill_with(
     loop {
         tokio::select! {
             result = &mut all => {
-                result?;
-                progress!("{name}: {keys} keys set in {:.1} s", started.elapsed().as_secs_f64());
+                result.map_err(|error| explain(error, name))?;
+                progress!("{name}: {keys} keys written in {:.1} s", started.elapsed().as_secs_f64());
                 return Ok(());
             }
             _ = ticks.tick() => {
                 let n = done.load(std::sync::atomic::Ordering::Relaxed);
-                progress!("{name}: {n} of {keys} keys set");
+                progress!("{name}: {n} of {keys} keys written");
             }
         }
     }
+}
+
+fn explain(error: anyhow::Error, name: &str) -> anyhow::Error {
+    if !error.to_string().contains("OOM") {
+        return error;
+    }
+    error.context(format!(
+        "{name}: the data does not fit; raise --memory, or load fewer or smaller keys"
+    ))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod probe;
 mod scenario;
 mod side;
 
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
@@ -56,9 +57,16 @@ pub(crate) struct Args {
     common: ValkeyArgs,
 }
 
+#[derive(Default)]
+struct Report {
+    rows: Vec<Row>,
+    bursts: Option<burst::Report>,
+}
+
 /// The runs of one scenario.
 struct Row {
     scenario: Scenario,
+    plan: Plan,
     pontoon: Vec<Waits>,
     /// Empty if Valkey has no such work.
     valkey: Vec<Waits>,
@@ -71,52 +79,65 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         chosen => chosen,
     };
 
-    let mut rows = Vec::new();
-    let mut bursts = None;
+    let mut report = Report::default();
+    let mut failed = Vec::new();
     for &scenario in scenarios {
         let scratch = args.common.work_dir.scratch()?;
-        let plan = if scenario.needs_standbys() {
-            Plan::Premium
-        } else {
-            args.plan
-        };
         let options = cluster::ClusterArgs {
             unrestricted: true,
             ..args.pontoon.clone()
         };
+        let plan = scenario.plan(args.plan);
         let pontoon = Pontoon::start(&scratch.path.join("pontoon"), plan, &options).await?;
-        if scenario == Scenario::Connections {
-            bursts = Some(burst::measure(&pontoon, args.connections, args.pairs).await?);
-            continue;
-        }
 
-        let mut sides = vec![Side::pontoon(pontoon, &scratch)];
-        if scenario.applies_to_valkey() {
-            let program = &args.common.valkey_server;
-            let valkey = Redis::start_without_log(program, &scratch.create_dir("peer")?).await?;
-            sides.push(Side::valkey(valkey, program, &scratch));
+        let outcome = if scenario == Scenario::Connections {
+            let bursts = burst::measure(&pontoon, args.connections, args.pairs).await;
+            bursts.map(|bursts| report.bursts = Some(bursts))
+        } else {
+            let mut sides = vec![Side::pontoon(pontoon, &scratch)];
+            if scenario.applies_to_valkey() {
+                let program = &args.common.valkey_server;
+                let dir = scratch.create_dir("peer")?;
+                let valkey = Redis::start_without_log(program, &dir).await?;
+                sides.push(Side::valkey(valkey, program, &scratch));
+            }
+            let row = measure(args, scenario, &mut sides).await;
+            row.map(|row| report.rows.push(row))
+        };
+
+        // The other scenarios take minutes, and are still of use.
+        if let Err(error) = outcome {
+            progress!("{}: failed: {error:#}", scenario.name());
+            failed.push(scenario.name());
         }
-        rows.push(measure(args, scenario, &mut sides).await?);
     }
 
-    let text = || {
-        let mut parts = Vec::new();
-        if !rows.is_empty() {
-            parts.push(waits_text(args, &rows));
-        }
-        parts.extend(bursts.as_ref().map(burst::Report::text));
-        parts.join("\n\n")
-    };
-    print(args.common.output, text, || {
+    if failed.len() < scenarios.len() {
+        print(
+            args.common.output,
+            || report.text(args),
+            || report.json(args),
+        );
+    }
+    ensure!(failed.is_empty(), "no result for: {}", failed.join(", "));
+    Ok(ExitStatus::Yes)
+}
+
+impl Report {
+    fn text(&self, args: &Args) -> String {
+        let waits = (!self.rows.is_empty()).then(|| waits_text(args, &self.rows));
+        let bursts = self.bursts.as_ref().map(burst::Report::text);
+        Vec::from_iter(waits.into_iter().chain(bursts)).join("\n\n")
+    }
+
+    fn json(&self, args: &Args) -> Value {
         json!({
-            "plan": args.plan.name(),
             "keys": args.data.keys,
             "value_size": args.data.value_size,
-            "rows": rows.iter().map(Row::json).collect::<Vec<_>>(),
-            "connections": bursts.as_ref().map(burst::Report::json),
+            "rows": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
+            "connections": self.bursts.as_ref().map(burst::Report::json),
         })
-    });
-    Ok(ExitStatus::Yes)
+    }
 }
 
 async fn measure(args: &Args, scenario: Scenario, sides: &mut [Side<'_>]) -> anyhow::Result<Row> {
@@ -125,7 +146,8 @@ async fn measure(args: &Args, scenario: Scenario, sides: &mut [Side<'_>]) -> any
         progress!("{}: pair {} of {}", scenario.name(), pair + 1, args.pairs);
         for index in pairs::order(pair) {
             if let Some(side) = sides.get_mut(index) {
-                runs[index].extend(scenario.run(side, args.data).await?);
+                let waits = scenario.run(side, args.data).await;
+                runs[index].extend(waits.context(side.name())?);
             }
         }
     }
@@ -133,6 +155,7 @@ async fn measure(args: &Args, scenario: Scenario, sides: &mut [Side<'_>]) -> any
     let [pontoon, valkey] = runs;
     Ok(Row {
         scenario,
+        plan: scenario.plan(args.plan),
         pontoon,
         valkey,
     })
@@ -156,6 +179,7 @@ impl Row {
         let [get, set, valkey_get, valkey_set, ratio] = self.spreads().map(|s| s.map(|s| s.json()));
         json!({
             "during": self.scenario.name(),
+            "plan": self.plan.name(),
             "pontoon": { "get_ms": get, "set_ms": set },
             "valkey": { "get_ms": valkey_get, "set_ms": valkey_set },
             "get_ratio": ratio,
@@ -166,6 +190,7 @@ impl Row {
 fn waits_text(args: &Args, rows: &[Row]) -> String {
     let header = [
         "during",
+        "plan",
         "GET",
         "SET",
         "valkey GET",
@@ -174,15 +199,13 @@ fn waits_text(args: &Args, rows: &[Row]) -> String {
     ];
     let mut cells = vec![header.map(String::from).to_vec()];
     for row in rows {
-        let mut line = vec![row.scenario.name()];
+        let mut line = vec![row.scenario.name(), row.plan.name().to_string()];
         line.extend(row.spreads().map(|s| s.map_or("-".into(), |s| s.text())));
         cells.push(line);
     }
 
     format!(
-        "Longest waits in ms, beside Valkey without persistence: plan {}, {} keys, values of {} \
-         bytes\n\n{}",
-        args.plan.name(),
+        "Longest waits in ms, beside Valkey without persistence: {} keys, values of {} bytes\n\n{}",
         args.data.keys,
         args.data.value_size,
         table(&cells)

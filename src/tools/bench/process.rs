@@ -76,7 +76,10 @@ impl Process {
         let text = String::from_utf8_lossy(&text);
         let mut last: Vec<&str> = text.lines().rev().take(5).collect();
         last.reverse();
-        bail!("{} exited ({status}): {}", self.name, last.join(" | "));
+        match last[..] {
+            [] => bail!("{} exited ({status}) without any output", self.name),
+            _ => bail!("{} exited ({status}):\n{}", self.name, last.join("\n")),
+        }
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

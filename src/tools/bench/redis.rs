@@ -182,7 +182,8 @@ fn spawn_server(program: &Path, dir: &Path) -> anyhow::Result<Process> {
     let args = [dir.join("redis.conf").display().to_string()];
     let is_valkey = program.ends_with("valkey-server");
     let name = if is_valkey { "valkey-server" } else { PROGRAM };
-    Process::start(name, program, &args, &dir.join("printed")).with_context(|| {
+    let file_name = program.file_name().unwrap_or_default().to_string_lossy();
+    Process::start(&file_name, program, &args, &dir.join("printed")).with_context(|| {
         format!(
             "the comparison needs {name}; install it (apt install {name}) or pass --{name} PATH"
         )

@@ -8,6 +8,7 @@ use anyhow::ensure;
 use clap::ValueEnum;
 
 use pontoon_common::clock::Clock;
+use pontoon_control::plan::Plan;
 
 use super::probe::{self, Waits};
 use super::side::Side;
@@ -22,6 +23,10 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the values that fragment memory. Pontoon packs smaller ones so that they cannot.
 const FRAGMENTING_VALUE_LEN: usize = 1000;
+/// Fewer such values leave too little unused memory to start a defragmentation.
+const FRAGMENTING_KEYS_MIN: u64 = 100_000;
+/// With fewer keys, half of the data is less than the memory that the clients take.
+const EVICTED_KEYS_MIN: u64 = 20_000;
 /// Defragmentation is watched for at most this long, because Valkey spreads it over minutes.
 const DEFRAG_TIME_MAX: Duration = Duration::from_secs(15);
 
@@ -31,9 +36,9 @@ pub(super) enum Scenario {
     Idle,
     /// All keys expire in the same millisecond
     Expiry,
-    /// maxmemory is lowered to half of the data
+    /// maxmemory is lowered to half of the data, which has at least 20,000 keys
     Eviction,
-    /// Two thirds of many 1 kB values are deleted, and memory is defragmented
+    /// Two thirds of at least 100,000 values of 1 kB are deleted, and memory is defragmented
     Defrag,
     /// All keys are loaded into an empty server
     Growth,
@@ -54,9 +59,12 @@ impl Scenario {
         format!("{self:?}").to_lowercase()
     }
 
-    pub(super) fn needs_standbys(self) -> bool {
-        use Scenario::*;
-        matches!(self, Snapshot | Switchover | Connections)
+    /// Returns the plan on which the scenario runs if the user has `chosen` one.
+    pub(super) fn plan(self, chosen: Plan) -> Plan {
+        match self {
+            Self::Snapshot | Self::Switchover | Self::Connections => Plan::Premium,
+            _ => chosen,
+        }
     }
 
     pub(super) fn applies_to_valkey(self) -> bool {
@@ -76,7 +84,10 @@ impl Scenario {
         if !keeps_data {
             client.ask(&[b"FLUSHALL"]).await?;
         }
-        if self == Self::Eviction || keeps_data && count_keys(&mut client).await? == 0 {
+        if self == Self::Eviction {
+            let keys = data.keys.max(EVICTED_KEYS_MIN);
+            fill::fill(&target, side.name(), DataArgs { keys, ..data }).await?;
+        } else if keeps_data && count_keys(&mut client).await? == 0 {
             fill::fill(&target, side.name(), data).await?;
         }
         side.wait_settled().await?;
@@ -189,7 +200,7 @@ async fn eviction(target: &Target, client: &mut Client) -> anyhow::Result<Waits>
 
 async fn defrag(side: &mut Side<'_>, client: &mut Client, data: DataArgs) -> anyhow::Result<Waits> {
     let target = side.target()?;
-    let keys = data.keys.div_ceil(4);
+    let keys = FRAGMENTING_KEYS_MIN.max(data.keys / 4);
     let set = |number| {
         request(&[
             b"SET",
