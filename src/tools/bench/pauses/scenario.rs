@@ -21,10 +21,11 @@ use crate::workload::{key, value_of};
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// INFO takes time too, so it is not sent more often than this.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The size of the values that fragment memory. Pontoon packs smaller ones so that they cannot.
-const FRAGMENTING_VALUE_LEN: usize = 1000;
-/// Fewer such values leave too little unused memory to start a defragmentation.
-const FRAGMENTING_KEYS_MIN: u64 = 100_000;
+/// The size of the hash fields that fragment memory. Pontoon packs strings and smaller hashes so
+/// that they cannot.
+const FRAGMENTING_VALUE_LEN: usize = 2500;
+/// Fewer such hashes leave too little unused memory to start a defragmentation.
+const FRAGMENTING_KEYS_MIN: u64 = 30_000;
 /// With fewer keys, half of the data is less than the memory that the clients take.
 const EVICTED_KEYS_MIN: u64 = 20_000;
 /// Defragmentation is watched for at most this long, because Valkey spreads it over minutes.
@@ -38,7 +39,7 @@ pub(super) enum Scenario {
     Expiry,
     /// maxmemory is lowered to half of the data, which has at least 20,000 keys
     Eviction,
-    /// Two thirds of at least 100,000 values of 1 kB are deleted, and memory is defragmented
+    /// Two thirds of at least 30,000 hashes of 2.5 kB are deleted, and memory is defragmented
     Defrag,
     /// All keys are loaded into an empty server
     Growth,
@@ -200,13 +201,10 @@ async fn eviction(target: &Target, client: &mut Client) -> anyhow::Result<Waits>
 
 async fn defrag(side: &mut Side<'_>, client: &mut Client, data: DataArgs) -> anyhow::Result<Waits> {
     let target = side.target()?;
-    let keys = FRAGMENTING_KEYS_MIN.max(data.keys / 4);
+    let keys = FRAGMENTING_KEYS_MIN.max(data.keys / 10);
     let set = |number| {
-        request(&[
-            b"SET",
-            &key(number),
-            &value_of(number, FRAGMENTING_VALUE_LEN),
-        ])
+        let value = value_of(number, FRAGMENTING_VALUE_LEN);
+        request(&[b"HSET", &key(number), b"field", &value])
     };
     fill::fill_with(&target, side.name(), keys, &set).await?;
     side.wait_settled().await?;
@@ -226,8 +224,7 @@ async fn defrag(side: &mut Side<'_>, client: &mut Client, data: DataArgs) -> any
     ensure!(
         client.info_number("total_active_defrag_time").await? > time_before
             || client.info_number("active_defrag_running").await? > 0,
-        "{} did not defragment its memory; raise --keys",
-        side.name()
+        "no memory was defragmented; raise --keys"
     );
     Ok(waits)
 }
