@@ -68,7 +68,9 @@ const CASES: [Case; 6] = [
     Case {
         bug: "early-execution",
         failpoint: Some("slow-apply"),
-        faults: &[Fault::KillLeader, Fault::KillLeader],
+        // No node is restarted: one that has run early finds its store damaged, and refuses to
+        // start.
+        faults: &[Fault::Transfer, Fault::Transfer],
         findings: &["is not linearizable"],
         rounds: 3,
     },
