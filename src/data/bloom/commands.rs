@@ -183,11 +183,17 @@ fn add_many(
 ) -> Result<(), Error> {
     create_if_missing(host, key, options)?;
 
-    out.array(items.len());
-    update::add_items(host, key, items, |outcome| match outcome {
-        Ok(added) => out.bool(added),
-        Err(error) => out.error(&error.0),
-    })
+    let header = out.deferred();
+    let mut count = 0;
+    update::add_items(host, key, items, |outcome| {
+        count += 1;
+        match outcome {
+            Ok(added) => out.bool(added),
+            Err(error) => out.error(&error.0),
+        }
+    })?;
+    out.end_array(header, count);
+    Ok(())
 }
 
 fn look_up(

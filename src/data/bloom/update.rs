@@ -29,7 +29,8 @@ fn append_layers(host: &mut dyn Host, key: &[u8], layers: &[StoredLayer]) -> Res
     Ok(())
 }
 
-/// Adds items to an existing filter, and reports the outcome for each in order.
+/// Adds items to an existing filter, and reports the outcome for each in order. As in Redis, the
+/// first item that does not fit is the last one reported.
 pub(crate) fn add_items(
     host: &mut dyn Host,
     key: &[u8],
@@ -90,7 +91,11 @@ fn plan_batch(
                     new_layer = Some(stored);
                     break;
                 }
-                Err(error) => report(Err(error)),
+                Err(error) => {
+                    report(Err(error));
+                    *items = &[];
+                    break;
+                }
             }
         }
         *items = rest;

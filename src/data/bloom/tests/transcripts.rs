@@ -42,7 +42,7 @@ fn replies_in_resp2() {
              \"bytes:8 bits:64 hashes:13 hashwidth:64 capacity:1 size:1 ratio:0.00015\", \
              \"bytes:16 bits:128 hashes:14 hashwidth:64 capacity:4 size:1 ratio:7.5e-05\"]
          bf.reserve fixed 0.001 2 nonscaling => OK
-         bf.madd fixed a b c a => [1, 1, -ERR non scaling filter is full, 0]
+         bf.madd fixed a b c a => [1, 1, -ERR non scaling filter is full]
          bf.add fixed c => -ERR non scaling filter is full
          bf.info fixed expansion => [nil]",
     );
