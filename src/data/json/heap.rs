@@ -36,6 +36,13 @@ const FRESH_SPARE_LEN: usize = 12;
 /// The spare bytes in a page that has changed its size, and so is likely to do so again.
 const EDITED_SPARE_LEN: usize = 64;
 
+/// The spare bytes in each page of entries after a small document is compacted. There, the garbage
+/// of one moved page causes a compaction, so with [`FRESH_SPARE_LEN`] one edit in seven would.
+const COMPACTED_SPARE_LEN: usize = 32;
+
+/// The longest document that gets [`COMPACTED_SPARE_LEN`].
+const SMALL_DOCUMENT_LEN_MAX: usize = 16 * LEAF_LEN;
+
 /// A page with more spare bytes than this gives some up.
 pub(crate) const SPARE_LEN_MAX: usize = EDITED_SPARE_LEN * 3 / 2;
 
@@ -56,6 +63,8 @@ pub(crate) struct Heap<'a> {
     pub(crate) patch: Patch,
     /// The number of bytes of `base` that have become garbage.
     pub(crate) freed: usize,
+    /// The spare bytes in a new page of entries.
+    leaf_spare: usize,
     meter: Meter,
 }
 
@@ -67,6 +76,7 @@ impl<'a> Heap<'a> {
             stack: Vec::with_capacity(2 * LEAF_LEN),
             patch: Patch::default(),
             freed: 0,
+            leaf_spare: FRESH_SPARE_LEN,
             meter: Meter::new(ENCODED_LEN_MAX, too_large, check),
         }
     }
@@ -231,10 +241,10 @@ impl<'a> Heap<'a> {
     ) {
         let end = self.stack.len();
         let old_capacity = old.map(|page| page.capacity);
-        let spare = if old.is_some() {
-            EDITED_SPARE_LEN
-        } else {
-            FRESH_SPARE_LEN
+        let spare = match (&old, height) {
+            (Some(_), _) => EDITED_SPARE_LEN,
+            (None, 0) => self.leaf_spare,
+            (None, _) => FRESH_SPARE_LEN,
         };
 
         let mut next = start;
@@ -342,6 +352,10 @@ impl<'a> Heap<'a> {
 /// Returns a copy of a document without its garbage.
 pub(crate) fn compact(document: &[u8], check: ScratchCheck) -> Result<Vec<u8>, Error> {
     let mut heap = Heap::for_new_document(document.len(), check)?;
+    if document.len() <= SMALL_DOCUMENT_LEN_MAX {
+        heap.leaf_spare = COMPACTED_SPARE_LEN;
+    }
+
     heap.push_copy(Node::root(document), 0, Nulls::Keep)?;
     Ok(heap.into_document())
 }

@@ -12,7 +12,6 @@
 
 use std::borrow::Cow;
 use std::io;
-use std::ops::Range;
 
 use smallvec::SmallVec;
 
@@ -20,7 +19,7 @@ use pontoon_common::write_batch::WriteBatch;
 
 use super::edits::Edit;
 use super::rows::{self, Kind};
-use super::strings::{ByteString, PIECE_LEN, piece};
+use super::strings::{ByteString, PIECE_LEN, piece, pieces_of};
 use super::value::{STR_ROW_MAX, Value};
 use super::{Effects, Keys, Keyspace};
 use crate::mutation::Mutation;
@@ -49,12 +48,33 @@ impl RowSet {
         self.0[index / 64] |= 1 << (index % 64);
     }
 
-    fn iter(self) -> impl Iterator<Item = usize> {
-        (0..=EXPIRY).filter(move |index| self.0[index / 64] >> (index % 64) & 1 == 1)
+    fn iter(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let word = self.0.iter().position(|word| *word != 0)?;
+            let bit = self.0[word].trailing_zeros() as usize;
+            self.0[word] &= !(1 << bit);
+            Some(word * 64 + bit)
+        })
+    }
+
+    fn len(self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
     fn is_empty(self) -> bool {
         self == RowSet::default()
+    }
+
+    fn union(self, other: RowSet) -> RowSet {
+        RowSet([0, 1, 2].map(|word| self.0[word] | other.0[word]))
+    }
+}
+
+impl FromIterator<usize> for RowSet {
+    fn from_iter<I: IntoIterator<Item = usize>>(indexes: I) -> RowSet {
+        let mut set = RowSet::default();
+        indexes.into_iter().for_each(|index| set.insert(index));
+        set
     }
 }
 
@@ -106,27 +126,18 @@ impl Keyspace {
 
         let at = stored.expire_at().to_be_bytes();
         effects.rows.put(&row_key(slot, key, EXPIRY), &at);
-        self.index_deltas(db, key, EXPIRY..EXPIRY + 1, effects);
+        self.index_deltas(db, key, RowSet::from_iter([EXPIRY]), effects);
     }
 
-    /// Records in the in-memory [`Index`] that `key` now has the delta rows with the numbers in
-    /// `new`.
-    pub(super) fn index_deltas(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        new: Range<usize>,
-        effects: &mut Effects,
-    ) {
+    /// Records in the in-memory [`Index`] that `key` now has the delta rows in `new`.
+    pub(super) fn index_deltas(&mut self, db: u32, key: &[u8], new: RowSet, effects: &mut Effects) {
         if new.is_empty() {
             return;
         }
-
         debug_assert!(self.has_partial_writes() && key.len() <= KEY_LEN_MAX);
-        let old = self.deltas(db, key);
-        let mut rows = old;
-        new.for_each(|index| rows.insert(index));
 
+        let old = self.deltas(db, key);
+        let rows = old.union(new);
         if rows != old {
             self.set_deltas(db, key, rows);
             effects.record(db, key, Edit::Deltas(old));
@@ -169,7 +180,7 @@ impl Keyspace {
         }
 
         let slot = self.dbs[db as usize].slot;
-        if old.iter().count() >= rows::RANGE_DELETE_MIN {
+        if old.len() >= rows::RANGE_DELETE_MIN {
             let end = row_key(slot, key, EXPIRY + 1);
             effects.rows.delete_range(&row_key(slot, key, 0), &end);
         } else {
@@ -241,6 +252,23 @@ impl Keyspace {
     }
 }
 
+/// Returns the pieces of a short `string` that must be stored when `bytes` are written at `offset`.
+pub(super) fn changed_pieces(string: &[u8], offset: usize, bytes: &[u8]) -> RowSet {
+    let end = offset + bytes.len();
+    let grows = end > string.len();
+
+    // If the string grows, always store its last piece, even for an empty write. Loading derives
+    // the new length from that piece's delta row.
+    let from = if grows { offset.min(end - 1) } else { offset };
+
+    let is_changed = |number: &usize| {
+        let part = offset.max(number * PIECE_LEN)..end.min((number + 1) * PIECE_LEN);
+        let new = &bytes[part.start - offset..part.end - offset];
+        string.get(part) != Some(new)
+    };
+    pieces_of(from..end).filter(is_changed).collect()
+}
+
 /// Writes a delta row for each 128-byte piece of `string` whose number is in `pieces`. Returns
 /// false, and writes nothing, if the key name is too long or too much of the string has changed.
 /// The caller must then rewrite the key's row.
@@ -248,7 +276,7 @@ pub(super) fn put_pieces(
     slot: u32,
     key: &[u8],
     string: &[u8],
-    pieces: &Range<usize>,
+    pieces: RowSet,
     rows: &mut WriteBatch,
 ) -> bool {
     let bytes = pieces.len() * (key.len() + PIECE_LEN);
@@ -256,7 +284,7 @@ pub(super) fn put_pieces(
         return false;
     }
 
-    for number in pieces.clone() {
+    for number in pieces.iter() {
         rows.put(&row_key(slot, key, number), piece(string, number));
     }
     true

@@ -145,14 +145,9 @@ impl Keyspace {
             let overwritten = offset.min(old_len)..end.min(old_len);
             let old = effects.undo.as_ref().map(|_| string[overwritten].into());
 
-            // If the string grows, always store its last piece, even for an empty write. Loading
-            // derives a short string's new length from that piece's delta row.
-            let from = if end > old_len {
-                offset.min(end - 1)
-            } else {
-                offset
-            };
-            let pieces = pieces_of(from..end);
+            let is_short = old_len <= STR_ROW_MAX;
+            let pieces = (is_short && partial_writes)
+                .then(|| deltas::changed_pieces(&string, offset, bytes));
 
             write(&mut entry.value, offset, bytes);
             let string = entry.value.view().byte_string()?;
@@ -169,7 +164,9 @@ impl Keyspace {
                 if end <= old_len {
                     return Some((old, None));
                 }
-            } else if partial_writes && deltas::put_pieces(slot, key, &string, &pieces, rows) {
+            } else if let Some(pieces) = pieces
+                && deltas::put_pieces(slot, key, &string, pieces, rows)
+            {
                 return Some((old, Some(pieces)));
             }
 
