@@ -4,6 +4,7 @@ use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::Mutation;
 
+use super::indexes;
 use super::state::{EngineState, Role};
 use crate::command::settings::notify;
 use crate::limits::{EVICT_PER_COMMAND_MAX, EVICT_PER_SLICE_MAX, EXPIRE_PER_TICK_MAX};
@@ -121,7 +122,8 @@ impl EngineState {
     }
 
     /// Evicts keys until the data fits in `max` bytes. Stops early once `keys_max` keys are evicted
-    /// and the data fits in `catch_up_target` bytes. Returns false if no further key can be evicted.
+    /// and the data fits in `catch_up_target` bytes. Returns false if no further key can be
+    /// evicted.
     fn evict_down_to(&mut self, max: u64, keys_max: usize, catch_up_target: u64) -> bool {
         let mut evicted = 0;
         while self.memory() > max {
@@ -174,6 +176,7 @@ impl EngineState {
         let now = self.tick();
         let suspended = now < self.settings.paused_until
             || self.settings.follows
+            || indexes::is_congested(self)
             || self.ks.is_expiry_suspended(now);
         (!suspended).then_some(now)
     }

@@ -1,36 +1,59 @@
 //! Keeps the search indexes in step with the data, on the primary and on standbys.
 //!
 //! Only the definitions are replicated. Each node derives the contents from its own keys: a new
-//! index by a scan in the background (`worker`), and every later change as it happens.
+//! index by a scan in the background (`worker`), and every later change as it happens. A change
+//! enters the index's backlog instead if the document is large, or while a slow query (`query`)
+//! uses the index. Searches wait for the backlog (`queue`).
 //!
-//! Invariant: the indexes reflect every change, including an undo, before a search runs, before
-//! eviction compares the memory with its limit, and when the engine's lock is released.
+//! Invariant: every change, including an undo, is in the indexes or their backlogs before a search
+//! runs, before eviction compares the memory with its limit, and when the engine's lock is
+//! released.
 
+mod backpressure;
+mod cleanup;
 mod commands;
 mod database;
+mod query;
+mod queue;
+mod request;
+mod size;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::thread::Thread;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pontoon_common::fault_injection;
 use pontoon_common::memory;
 use pontoon_keyspace::Keyspace;
-use pontoon_keyspace::indexing::{self, Change};
-use pontoon_search::Catalog;
+use pontoon_keyspace::indexing::{self, Change, snapshots};
+use pontoon_search::{Catalog, Cursors};
 
-pub use commands::{drop_definitions, execute, handles, is_ready};
+pub(crate) use backpressure::is_congested;
+pub use backpressure::{has_large_backlog, must_delay_write};
+pub use commands::{Caller, Step, drop_definitions, execute, handles};
+pub use query::Query;
+pub use queue::{RETRY_INTERVAL, awaits_build, cancel, must_wait, stop_waiting};
+pub use size::measure;
 pub use worker::start;
 
 use self::database::Database;
+use self::queue::Queue;
+use self::timer::Allowance;
+use self::worker::Worker;
 use crate::EngineState;
 use crate::command::CommandError;
 
-/// How long the scan for a new index runs at once, so that a small database needs no wait.
-const FIRST_SLICE: Duration = Duration::from_millis(1);
+/// How long a client searches or indexes under the lock before others get their turn. The scan for
+/// a new index runs this long at once, so that a small database needs no wait.
+const HOLD_MAX: Duration = Duration::from_millis(1);
+/// Cursors may take the plan's memory divided by this, within these bounds.
+const CURSOR_SHARE: usize = 16;
+const CURSOR_BYTES_MIN: usize = 16 << 20;
+const CURSOR_BYTES_MAX: usize = 256 << 20;
 /// The free memory that a scan needs to continue: about the most that one document can add.
 const BUILD_HEADROOM: usize = 40 << 20;
 /// The number of dropped indexes that may wait for the worker to free them.
@@ -44,10 +67,23 @@ pub(crate) struct Indexes {
     is_active: bool,
     by_slot: BTreeMap<u32, DatabaseIndexes>,
     bytes: u64,
-    /// Whether the scans of new indexes are paused for lack of memory.
+    /// The large documents in all backlogs, and their bytes of text.
+    large_documents: usize,
+    large_work: usize,
+    /// Whether a scan or a large document waits for memory.
     lacks_memory: bool,
     garbage: Vec<Box<dyn Send>>,
-    worker: Option<Thread>,
+    worker: Option<Worker>,
+    is_simulated: bool,
+    cursors: Arc<Cursors>,
+    queue: Queue,
+    /// The sum of [`Catalog::readiness`] when the waiting requests were last woken.
+    readiness: u64,
+    allowance: Allowance,
+    /// The time spent on searches and indexing during this hold of the lock.
+    held_for: Duration,
+    /// Whether this hold of the lock has changed a definition or added a large document.
+    has_new_work: bool,
     /// Counts the calls of `update_indexes`, which tells the worker whether clients are active.
     updates: u64,
 }
@@ -70,10 +106,21 @@ pub struct Status {
     pub unlinked_vectors: u64,
     pub bytes: u64,
     pub lacks_memory: bool,
+    pub backlog: u64,
+    pub running_queries: u64,
+    pub waiting_requests: u64,
+    pub cursors: u64,
+    /// The memory of cursors, and of the documents that are preserved for running queries.
+    pub query_bytes: u64,
 }
 
 pub fn status(state: &EngineState) -> Status {
+    let (cursors, cursor_bytes) = state.indexes.cursors.usage();
     let mut status = Status {
+        running_queries: state.indexes.queue.running() as u64,
+        waiting_requests: state.indexes.queue.waiting() as u64,
+        cursors: cursors as u64,
+        query_bytes: (cursor_bytes + snapshots::bytes(&state.ks)) as u64,
         bytes: state.indexes.bytes,
         lacks_memory: state.indexes.lacks_memory,
         ..Status::default()
@@ -84,8 +131,25 @@ pub fn status(state: &EngineState) -> Status {
         status.documents += stats.documents;
         status.failures += stats.failures;
         status.unlinked_vectors += stats.unlinked_vectors;
+        status.backlog += stats.backlog;
     }
     status
+}
+
+fn cursor_bytes_max() -> usize {
+    let share = memory::share_of_plan(CURSOR_SHARE).unwrap_or(usize::MAX);
+    share.clamp(CURSOR_BYTES_MIN, CURSOR_BYTES_MAX)
+}
+
+/// Whether this engine runs in the simulation, which has only one thread.
+pub fn is_simulated(state: &EngineState) -> bool {
+    state.indexes.is_simulated
+}
+
+/// Whether the client that holds the lock must release it before its next request.
+#[inline]
+pub fn must_release_lock(state: &EngineState) -> bool {
+    state.indexes.held_for >= HOLD_MAX || state.indexes.has_new_work
 }
 
 /// Indexes the keys that a command has changed. If that exhausts the node's memory budget, it
@@ -134,6 +198,25 @@ impl EngineState {
         self.indexes.load_definitions(&mut self.ks, self.gate.all());
     }
 
+    /// Draws the consequences of work that was done on the indexes without a write.
+    fn after_indexing(&mut self) {
+        let bytes_before = self.indexes.bytes;
+        self.indexes.recount();
+        if self.indexes.bytes > bytes_before {
+            self.schedule_eviction();
+        }
+
+        let readiness = self
+            .indexes
+            .catalogs()
+            .map(Catalog::readiness)
+            .fold(0, u64::wrapping_add);
+        let has_changed = std::mem::replace(&mut self.indexes.readiness, readiness) != readiness;
+        if has_changed {
+            self.wake_searches();
+        }
+    }
+
     fn activate_indexes(&mut self) {
         if !std::mem::replace(&mut self.indexes.is_active, true) {
             self.rebuild_indexes();
@@ -148,10 +231,26 @@ impl Indexes {
         self.bytes
     }
 
-    /// Called when batch numbers restart.
-    pub(crate) fn forget_batches(&mut self) {
+    /// Called when batch numbers restart, which is when the node's role or its data changes.
+    pub(crate) fn begin_era(&mut self) {
         for indexes in self.by_slot.values_mut() {
             indexes.last_batch = 0;
+            indexes.catalog.spare_indexes();
+        }
+        // Their rows may show writes that have been undone.
+        self.cursors.clear();
+    }
+
+    /// Called before the engine's lock is released.
+    #[inline]
+    pub(crate) fn end_hold(&mut self) {
+        self.held_for = Duration::ZERO;
+        self.has_new_work = false;
+    }
+
+    fn wake_worker(&self) {
+        if let Some(worker) = &self.worker {
+            worker.wake();
         }
     }
 
@@ -159,8 +258,13 @@ impl Indexes {
         self.by_slot.values().map(|indexes| &indexes.catalog)
     }
 
-    fn recount_bytes(&mut self) {
+    fn recount(&mut self) {
         self.bytes = self.catalogs().map(Catalog::bytes).sum::<usize>() as u64;
+        let add = |sums: (usize, usize), (documents, work)| (sums.0 + documents, sums.1 + work);
+        (self.large_documents, self.large_work) = self
+            .catalogs()
+            .map(Catalog::large_backlog)
+            .fold((0, 0), add);
     }
 
     /// Indexes the listed changes. Once `has_room` refuses a growth, the rest stay listed.
@@ -170,6 +274,8 @@ impl Indexes {
         batch: u64,
         has_room: &mut dyn FnMut(usize) -> bool,
     ) {
+        let started = Instant::now();
+
         // Definitions come first, so that no work goes into an index that was dropped.
         if indexing::take_definitions_changed(keyspace) {
             self.load_definitions(keyspace, batch);
@@ -196,7 +302,14 @@ impl Indexes {
                 }
             }
         }
-        self.recount_bytes();
+
+        let large_work_before = self.large_work;
+        self.recount();
+        if self.large_work != large_work_before {
+            self.has_new_work = true;
+            self.wake_worker();
+        }
+        self.held_for += started.elapsed();
     }
 
     fn load_definitions(&mut self, keyspace: &mut Keyspace, batch: u64) {
@@ -219,10 +332,12 @@ impl Indexes {
         self.discard(Box::new((unused, dropped)));
 
         indexing::watch(keyspace, prefixes);
-        self.build(keyspace, FIRST_SLICE);
+        self.build(keyspace, HOLD_MAX);
+        self.recount();
+        self.has_new_work = true;
     }
 
-    /// Continues the scans of new indexes for about `slice`. Returns whether any is unfinished.
+    /// Continues the scans of new indexes for about `slice`. Returns whether they advanced.
     fn build(&mut self, keyspace: &Keyspace, slice: Duration) -> bool {
         // An index can outgrow its estimate. Its searches then fail until memory is freed, which is
         // better than a node that is killed at every start.
@@ -230,15 +345,17 @@ impl Indexes {
             self.catalogs().any(Catalog::is_building) && !memory::fits(BUILD_HEADROOM);
 
         let deadline = Instant::now() + slice;
-        for (slot, indexes) in &mut self.by_slot {
-            if indexes.catalog.is_building() && !self.lacks_memory {
-                let database = Database::in_slot(keyspace, *slot);
-                indexes.catalog.build(&database, deadline);
-            }
-        }
-
-        self.recount_bytes();
-        self.catalogs().any(Catalog::is_building)
+        let build = |(slot, indexes): (&u32, &mut DatabaseIndexes)| {
+            indexes
+                .catalog
+                .build(&Database::in_slot(keyspace, *slot), deadline)
+        };
+        !self.lacks_memory
+            && self
+                .by_slot
+                .iter_mut()
+                .map(build)
+                .fold(false, |any, one| any | one)
     }
 
     /// Wakes the worker and leaves `contents` for it to free, which can take seconds.
@@ -247,7 +364,7 @@ impl Indexes {
             && self.garbage.len() < GARBAGE_MAX
         {
             self.garbage.push(contents);
-            worker.unpark();
+            worker.wake();
         }
     }
 }

@@ -485,6 +485,7 @@ impl Drop for Guard<'_> {
         // Bring everything that derives from the data up to date.
         let state = &mut *guard;
         state.update_indexes();
+        state.indexes.end_hold();
         state.ks.drop_unpacked();
         state.report_user_changes();
         state.refresh_settings();

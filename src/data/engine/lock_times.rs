@@ -28,6 +28,8 @@ pub enum Cause {
     Eviction,
     Defrag,
     Indexing,
+    /// A slow query reads documents.
+    Search,
     /// Uncommitted writes are undone, or the data is replaced.
     RoleChange,
     Other,
@@ -43,6 +45,7 @@ const NAMES: [&str; Cause::Other as usize + 1] = [
     "eviction",
     "defrag",
     "indexing",
+    "search",
     "role_change",
     "other",
 ];
@@ -53,7 +56,7 @@ impl Cause {
     pub(crate) fn is_sliced(self) -> bool {
         matches!(
             self,
-            Cause::Expiry | Cause::Eviction | Cause::Defrag | Cause::Indexing
+            Cause::Expiry | Cause::Eviction | Cause::Defrag | Cause::Indexing | Cause::Search
         )
     }
 }

@@ -45,7 +45,7 @@ impl Keyspace {
             entry.value.view().earliest_field_expiry(),
         );
         let totals = &mut self.dbs[db as usize];
-        self.change_log.record_key(totals.slot, &entry);
+        self.change_log.record_new(totals.slot, &entry);
         totals.digest = totals.digest.wrapping_add(digest::key(entry.view()));
         totals.generations += usize::from(entry.value.generation().is_some());
 
@@ -82,7 +82,7 @@ impl Keyspace {
             }
         };
 
-        self.change_log.record_key(totals.slot, &entry);
+        self.change_log.record_old(totals.slot, &entry);
         totals.digest = totals.digest.wrapping_sub(digest::key(entry.view()));
         totals.generations -= usize::from(entry.value.generation().is_some());
         self.reindex_hash(db, key, entry.value.view().earliest_field_expiry(), None);
@@ -102,13 +102,13 @@ impl Keyspace {
         let sum = &mut totals.digest;
         let edit = |entry: &mut Entry| {
             // SET and its undo step change a value's type, so either state may be indexed.
-            self.change_log.record_key(totals.slot, entry);
+            self.change_log.record_old(totals.slot, entry);
             *sum = sum.wrapping_sub(digest::key(entry.view()));
             let generation = entry.value.generation();
             let result = edit(entry);
             debug_assert!(*entry.key == *key && entry.value.generation() == generation);
 
-            self.change_log.record_key(totals.slot, entry);
+            self.change_log.record_new(totals.slot, entry);
             *sum = sum.wrapping_add(digest::key(entry.view()));
             result
         };

@@ -6,6 +6,8 @@
 //! Invariant: every change to a hash or a module's value under a watched prefix is listed, whether
 //! a mutation or an undo step made it.
 
+pub mod snapshots;
+
 use std::collections::BTreeMap;
 
 use crate::mutation::Mutation;
@@ -13,11 +15,12 @@ use crate::system::Table;
 use crate::types::{Hash, Small};
 use crate::value::{Entry, ValueRef};
 use crate::{Keys, Keyspace, SystemTables};
+use snapshots::Snapshots;
 
 /// Names without their slot, and values.
 pub type Definitions<'a> = Vec<(&'a [u8], &'a [u8])>;
 
-/// The key prefixes that are indexed, by slot.
+/// The key prefixes that are indexed, by slot. They are sorted, and none starts with another.
 pub type Prefixes = BTreeMap<u32, Vec<Box<[u8]>>>;
 
 /// A change that the indexes of one database must follow.
@@ -35,33 +38,63 @@ pub(crate) struct ChangeLog {
     /// batch limits it.
     changes: Vec<(u32, Change)>,
     definitions_changed: bool,
+    snapshots: Snapshots,
+}
+
+/// Whether a key starts with one of the prefixes of a slot.
+fn covers(prefixes: &[Box<[u8]>], key: &[u8]) -> bool {
+    let candidates = &prefixes[..prefixes.partition_point(|prefix| **prefix <= *key)];
+    candidates
+        .last()
+        .is_some_and(|prefix| key.starts_with(prefix))
+}
+
+fn is_document(entry: &Entry) -> bool {
+    matches!(entry.value.view(), ValueRef::Hash(_) | ValueRef::Module(_))
 }
 
 impl ChangeLog {
+    /// Called with an entry as it was before a change or its removal.
     #[inline]
-    pub(crate) fn record_key(&mut self, slot: u32, entry: &Entry) {
+    pub(crate) fn record_old(&mut self, slot: u32, entry: &Entry) {
+        self.record_key(slot, entry, true);
+    }
+
+    /// Called with an entry after a change, or before its insertion.
+    #[inline]
+    pub(crate) fn record_new(&mut self, slot: u32, entry: &Entry) {
+        self.record_key(slot, entry, false);
+    }
+
+    #[inline]
+    fn record_key(&mut self, slot: u32, entry: &Entry, is_old: bool) {
+        // A snapshot can outlive the definition of its index.
+        if !self.snapshots.is_empty() && is_document(entry) {
+            self.snapshots.preserve(slot, entry, is_old);
+        }
         if !self.watched.is_empty() {
             self.record_if_watched(slot, entry);
         }
     }
 
     fn watches(&self, slot: u32, key: &[u8]) -> bool {
-        let mut prefixes = self.watched.get(&slot).into_iter().flatten();
-        prefixes.any(|prefix| key.starts_with(prefix))
+        self.watched
+            .get(&slot)
+            .is_some_and(|prefixes| covers(prefixes, key))
     }
 
     fn record_if_watched(&mut self, slot: u32, entry: &Entry) {
-        let is_document = matches!(entry.value.view(), ValueRef::Hash(_) | ValueRef::Module(_));
         let is_repeated = matches!(
             self.changes.last(),
             Some((last_slot, Change::Key(key))) if *last_slot == slot && *key == entry.key
         );
-        if is_document && !is_repeated && self.watches(slot, &entry.key) {
+        if is_document(entry) && !is_repeated && self.watches(slot, &entry.key) {
             self.changes.push((slot, Change::Key(entry.key.clone())));
         }
     }
 
     pub(crate) fn record_all_keys(&mut self, slot: u32) {
+        self.snapshots.lose(slot);
         if self.watched.contains_key(&slot) {
             self.changes.push((slot, Change::AllKeys));
         }
@@ -77,11 +110,15 @@ pub fn watch(keyspace: &mut Keyspace, prefixes: Prefixes) {
     keyspace.change_log.watched = prefixes;
 }
 
+/// Whether a key is under a watched prefix.
+pub fn is_watched(keyspace: &Keyspace, db: u32, key: &[u8]) -> bool {
+    keyspace.change_log.watches(slot_of(keyspace, db), key)
+}
+
 /// Whether a mutation names a key under a watched prefix.
 #[inline]
 pub fn may_affect(keyspace: &Keyspace, mutation: &Mutation<'_>) -> bool {
-    let log = &keyspace.change_log;
-    if log.watched.is_empty() {
+    if keyspace.change_log.watched.is_empty() {
         return false;
     }
 
@@ -90,7 +127,7 @@ pub fn may_affect(keyspace: &Keyspace, mutation: &Mutation<'_>) -> bool {
         _ => None,
     };
     let mut keys = mutation.key().into_iter().chain(destination);
-    keys.any(|(db, key)| log.watches(slot_of(keyspace, db), key))
+    keys.any(|(db, key)| is_watched(keyspace, db, key))
 }
 
 /// Whether [`take_changes`] or [`take_definitions_changed`] has something to report.

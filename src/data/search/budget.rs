@@ -4,13 +4,11 @@
 //! exceeds its limits fails soon afterwards and returns nothing.
 
 use std::cell::Cell;
-use std::time::Instant;
 
 use pontoon_module::{Error, ScratchCheck};
 
+use crate::host::Timer;
 use crate::limits::{self, SCRATCH_MAX};
-
-pub(crate) const TIMED_OUT: Error = Error::new("Timeout limit was reached");
 
 const STEPS_PER_CLOCK_READ: usize = 512;
 const BYTES_PER_STEP: usize = 32;
@@ -18,7 +16,7 @@ const BYTES_PER_STEP: usize = 32;
 const GRANT_LEN: usize = 1 << 20;
 
 pub(crate) struct Budget {
-    deadline: Option<Instant>,
+    timer: Option<Timer>,
     scratch_check: ScratchCheck,
     steps: Cell<usize>,
     reserved: Cell<usize>,
@@ -26,9 +24,9 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(deadline: Option<Instant>, scratch_check: ScratchCheck) -> Budget {
+    pub(crate) fn new(timer: Option<Timer>, scratch_check: ScratchCheck) -> Budget {
         Budget {
-            deadline,
+            timer,
             scratch_check,
             steps: Cell::new(0),
             reserved: Cell::new(0),
@@ -41,15 +39,6 @@ impl Budget {
         Budget::new(None, |_| Ok(()))
     }
 
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.deadline
-    }
-
-    pub(crate) fn is_overdue(&self) -> bool {
-        self.deadline
-            .is_some_and(|deadline| Instant::now() >= deadline)
-    }
-
     /// Accounts for work. A step takes about as long as one lookup in an index.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Result<(), Error> {
@@ -60,15 +49,11 @@ impl Budget {
         }
 
         self.steps.set(0);
-        self.check_deadline()
+        self.check_time()
     }
 
-    pub(crate) fn check_deadline(&self) -> Result<(), Error> {
-        if self.is_overdue() {
-            Err(TIMED_OUT)
-        } else {
-            Ok(())
-        }
+    pub(crate) fn check_time(&self) -> Result<(), Error> {
+        self.timer.as_ref().map_or(Ok(()), |timer| timer())
     }
 
     /// Accounts for reading or copying bytes.

@@ -3,21 +3,32 @@
 //! Invariant: only [`Catalog::load`] adds or removes indexes and aliases, so a primary, a standby
 //! and a node that undoes a write all follow the same path.
 
+mod backlog;
+mod entry;
+mod maintenance;
+mod prefixes;
+
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::Instant;
 
 use pontoon_module::Error;
 use pontoon_vector::Linker;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(crate) use entry::Entry;
+pub use entry::{Loan, State};
+
+use crate::commands::check_access;
 use crate::definition::{Definition, Kind};
-use crate::host::Source;
+use crate::host::{Host, NOT_READY, Scan};
 use crate::index::Index;
-use crate::limits::BUILD_KEYS_MAX;
 use crate::schema::Schema;
+use maintenance::Pass;
+use prefixes::PrefixTable;
 
 /// Clients compare the whole text of this error.
-pub(crate) const UNKNOWN_INDEX: Error = Error::new("Unknown index name");
+pub const UNKNOWN_INDEX: Error = Error::new("Unknown index name");
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Stats {
@@ -29,12 +40,17 @@ pub struct Stats {
     pub failures: u64,
     /// Vectors that wait to be linked into a graph.
     pub unlinked_vectors: u64,
+    /// Changed keys that wait to be indexed.
+    pub backlog: u64,
 }
 
 #[derive(Default)]
 pub struct Catalog {
-    pub(crate) indexes: BTreeMap<Vec<u8>, Index>,
+    /// In the order of their names.
+    pub(crate) indexes: Vec<Entry>,
     pub(crate) aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+    by_prefix: PrefixTable,
+    pass: Option<Pass>,
     unreadable_rows: u64,
 }
 
@@ -42,16 +58,32 @@ impl Catalog {
     /// Makes the catalog match the rows, and keeps the contents of unchanged indexes. Returns the
     /// dropped indexes, which can take long to free.
     pub fn load(&mut self, definitions: &[(&[u8], &[u8])]) -> Box<dyn Send> {
-        let mut previous = mem::take(self);
+        let named = |entry: Entry| (entry.name.clone(), entry);
+        let mut previous = mem::take(&mut self.indexes)
+            .into_iter()
+            .map(named)
+            .collect();
+        self.aliases.clear();
+        self.unreadable_rows = 0;
+
         for (row_name, value) in definitions {
             if self.load_row(row_name, value, &mut previous).is_none() {
                 self.unreadable_rows += 1;
             }
         }
+        self.indexes
+            .sort_by(|left, right| left.name.cmp(&right.name));
+        self.by_prefix = PrefixTable::new(self.indexes.iter().map(|e| &e.schema.prefixes[..]));
+        self.abandon_idle_pass();
         Box::new(previous)
     }
 
-    fn load_row(&mut self, row_name: &[u8], value: &[u8], previous: &mut Catalog) -> Option<()> {
+    fn load_row(
+        &mut self,
+        row_name: &[u8],
+        value: &[u8],
+        previous: &mut BTreeMap<Vec<u8>, Entry>,
+    ) -> Option<()> {
         let Definition {
             kind,
             name,
@@ -63,94 +95,99 @@ impl Catalog {
             return Some(());
         }
 
-        let older = previous.indexes.get(name).map(|index| &index.schema);
-        let index = if older.is_some_and(|older| older.encoded == value) {
-            previous.indexes.remove(name)?
+        let older = previous.get(name).map(|entry| &entry.schema);
+        let entry = if older.is_some_and(|older| older.encoded == value) {
+            previous.remove(name)?
         } else {
             let schema = Schema::parse(&arguments).ok()?;
             if older.is_some_and(|older| schema.extends(older)) {
-                previous.indexes.remove(name)?.extended(schema)
+                let mut entry = previous.remove(name)?;
+                entry.extend(schema.into());
+                entry
             } else {
-                Index::new(schema)
+                Entry::new(name, schema.into())
             }
         };
-        self.indexes.insert(name.to_vec(), index);
+        self.indexes.push(entry);
         Some(())
     }
 
     /// Empties the indexes and starts to build them again. Returns their former contents.
     pub fn reset(&mut self) -> Box<dyn Send> {
-        let empty = |index: &mut Index| mem::replace(index, Index::new(index.schema.duplicate()));
-        Box::new(self.indexes.values_mut().map(empty).collect::<Vec<_>>())
+        self.pass = None;
+        let empty = |old: &mut Entry| mem::replace(old, Entry::new(&old.name, old.schema.clone()));
+        Box::new(self.indexes.iter_mut().map(empty).collect::<Vec<_>>())
     }
 
-    /// The prefixes of the keys that [`Catalog::refresh`] must see. None starts with another.
+    /// The prefixes of the keys that [`Catalog::refresh`] must see, in order. None starts with
+    /// another.
     pub fn prefixes(&self) -> Vec<&[u8]> {
-        let mut prefixes: Vec<&[u8]> = self
-            .indexes
-            .values()
-            .flat_map(|index| &index.schema.prefixes)
-            .map(Vec::as_slice)
-            .collect();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        prefixes
+        self.by_prefix.shortest()
     }
 
-    /// Updates the indexes after a key was written or deleted, or its expiry time changed.
-    pub fn refresh(&mut self, key: &[u8], source: &dyn Source) {
-        self.refresh_while(key, source, &mut |_| true);
-    }
-
-    /// Like [`Catalog::refresh`], but passes each index's growth in bytes to `may_continue`. If that
-    /// returns false, so does this function, and the caller must refresh the key again later.
-    pub fn refresh_while(
-        &mut self,
-        key: &[u8],
-        source: &dyn Source,
-        may_continue: &mut dyn FnMut(usize) -> bool,
-    ) -> bool {
-        self.indexes.values_mut().all(|index| {
-            let before = index.bytes();
-            index.refresh(key, source);
-            may_continue(index.bytes().saturating_sub(before))
+    /// Returns a catalog with only this index, for a query on another thread. Until it is dropped,
+    /// the index does not change, and changed keys wait in a backlog.
+    pub fn share(&self, name_or_alias: &[u8], host: &mut dyn Host) -> Result<Catalog, Error> {
+        let entry = self.find(name_or_alias)?;
+        check_access(host, &entry.schema, false)?;
+        Ok(Catalog {
+            indexes: vec![entry.share(name_or_alias).ok_or(NOT_READY)?],
+            by_prefix: PrefixTable::new([&entry.schema.prefixes[..]]),
+            ..Catalog::default()
         })
     }
 
-    /// Continues the initial scans until about `deadline`, and always makes some progress.
-    pub fn build(&mut self, source: &dyn Source, deadline: Instant) {
-        let mut scanned = 0;
-        for index in self.indexes.values_mut() {
-            while index.is_building() {
-                scanned += index.build_step(source).max(1);
-                if scanned >= BUILD_KEYS_MAX || Instant::now() >= deadline {
-                    return;
-                }
-            }
-        }
+    pub fn state(&self, name_or_alias: &[u8]) -> Option<State> {
+        self.find(name_or_alias).ok().map(Entry::state)
     }
 
-    pub fn is_building(&self) -> bool {
-        self.indexes.values().any(Index::is_building)
-    }
-
-    pub fn is_index_building(&self, name_or_alias: &[u8]) -> bool {
-        self.find(name_or_alias)
-            .is_ok_and(|(_, index)| index.is_building())
-    }
-
-    /// The approximate memory of the indexes, without vacant space that new documents will reuse.
+    /// The approximate memory of the indexes once they have caught up, without vacant space that
+    /// new documents will reuse.
     pub fn bytes(&self) -> usize {
-        self.indexes.values().map(Index::bytes).sum()
+        self.indexes.iter().map(Entry::bytes).sum()
+    }
+
+    /// Estimates the memory of the complete indexes from a sample of the keys.
+    pub fn estimate_bytes(&self, source: &dyn Scan) -> usize {
+        let estimate =
+            |entry: &Entry| Index::estimate_bytes(entry.schema.clone(), source, &|_| false);
+        self.indexes.iter().map(estimate).sum()
     }
 
     /// Handles that link new vectors into their graphs without access to the catalog.
     pub fn linkers(&self) -> Vec<Linker> {
-        self.indexes
-            .values()
-            .flat_map(Index::vectors)
+        let contents = self.indexes.iter().filter_map(Entry::contents);
+        contents
+            .flat_map(|index| index.vectors())
             .filter_map(|vectors| vectors.linker())
             .collect()
+    }
+
+    /// The ids and names of the indexes that are to be dropped with their documents: a TEMPORARY
+    /// one that has been unused for its whole period, or one that FT.DROPINDEX DD has started on.
+    pub fn doomed_indexes(&self, now: Instant) -> impl Iterator<Item = (u64, &[u8])> {
+        let is_doomed = move |entry: &&Entry| entry.undeleted.is_some() || entry.is_idle(now);
+        self.indexes
+            .iter()
+            .filter(is_doomed)
+            .map(|entry| (entry.id, &entry.name[..]))
+    }
+
+    /// Starts the periods of TEMPORARY indexes again and ends unfinished drops, for a new role.
+    pub fn spare_indexes(&mut self) {
+        for entry in &mut self.indexes {
+            entry.mark_used();
+            entry.undeleted = None;
+        }
+    }
+
+    /// A number that changes when an index becomes searchable or complete, or stops being so.
+    pub fn readiness(&self) -> u64 {
+        let part = |entry: &Entry| {
+            let flags = [entry.searchable().is_some(), entry.is_building()];
+            xxh3_64_with_seed(&flags.map(u8::from), entry.id)
+        };
+        self.indexes.iter().map(part).fold(0, u64::wrapping_add)
     }
 
     pub fn stats(&self) -> Stats {
@@ -158,34 +195,34 @@ impl Catalog {
             failures: self.unreadable_rows,
             ..Stats::default()
         };
-        for index in self.indexes.values() {
+        for entry in &self.indexes {
+            let figures = entry.figures();
             stats.indexes += 1;
-            stats.building += u64::from(index.is_building());
-            stats.documents += index.documents.len() as u64;
-            stats.failures += index.failures;
-            stats.unlinked_vectors += index
-                .vectors()
-                .map(|vectors| vectors.unlinked() as u64)
-                .sum::<u64>();
+            stats.building += u64::from(entry.is_building());
+            stats.documents += figures.documents as u64;
+            stats.failures += figures.failures;
+            stats.unlinked_vectors += figures.unlinked_vectors as u64;
+            stats.backlog += entry.backlog.len() as u64;
         }
         stats
     }
 
-    /// Returns an index with its own name.
-    pub(crate) fn find(&self, name_or_alias: &[u8]) -> Result<(&[u8], &Index), Error> {
-        let name = self
-            .aliases
-            .get(name_or_alias)
-            .map_or(name_or_alias, Vec::as_slice);
-        let (name, index) = self.indexes.get_key_value(name).ok_or(UNKNOWN_INDEX)?;
-        Ok((name, index))
+    pub(crate) fn find(&self, name_or_alias: &[u8]) -> Result<&Entry, Error> {
+        Ok(&self.indexes[self.position(name_or_alias)?])
     }
 
-    pub(crate) fn find_mut(&mut self, name_or_alias: &[u8]) -> Result<&mut Index, Error> {
+    pub(crate) fn find_mut(&mut self, name_or_alias: &[u8]) -> Result<&mut Entry, Error> {
+        let position = self.position(name_or_alias)?;
+        Ok(&mut self.indexes[position])
+    }
+
+    fn position(&self, name_or_alias: &[u8]) -> Result<usize, Error> {
         let name = self
             .aliases
             .get(name_or_alias)
             .map_or(name_or_alias, Vec::as_slice);
-        self.indexes.get_mut(name).ok_or(UNKNOWN_INDEX)
+        self.indexes
+            .binary_search_by(|entry| entry.name[..].cmp(name))
+            .map_err(|_| UNKNOWN_INDEX)
     }
 }

@@ -5,18 +5,19 @@ mod manage;
 mod search;
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
 
 use pontoon_module::{Args, Error};
 use pontoon_resp::ReplyBuffer;
 
 use crate::arguments::Arguments;
 use crate::budget::Budget;
-use crate::limits::{self, ARGUMENTS_MAX, TIME_LIMIT_MAX};
+use crate::catalog::Entry;
+use crate::host::NOT_READY;
+use crate::limits::{self, ARGUMENTS_MAX};
 use crate::query::{Context, Options};
 use crate::schema::Schema;
 use crate::value::Value;
-use crate::{Catalog, Host};
+use crate::{Catalog, Host, Writer};
 
 /// Runs a command with any number of arguments. After an error, the caller discards the reply.
 pub type Handler = fn(&mut Catalog, &mut dyn Host, Args<'_>, &mut ReplyBuffer) -> Result<(), Error>;
@@ -31,12 +32,25 @@ pub const COMMANDS: &[Command] = &[
     manage::FT_ALIASUPDATE,
     manage::FT_ALTER,
     manage::FT_CREATE,
+    crate::cursors::FT_CURSOR,
     manage::FT_DROP,
     manage::FT_DROPINDEX,
+    search::FT_EXPLAIN,
+    search::FT_EXPLAINCLI,
+    crate::aggregate::FT_HYBRID,
     info::FT_INFO,
     search::FT_SEARCH,
     info::FT_TAGVALS,
 ];
+
+/// Whether a command only reads the index that its first argument names, and can take long. Such a
+/// command can run on a catalog from [`Catalog::share`].
+pub fn is_query(name: &str) -> bool {
+    matches!(
+        name,
+        "ft.aggregate" | "ft.explain" | "ft.explaincli" | "ft.hybrid" | "ft.search" | "ft.tagvals"
+    )
+}
 
 /// Splits a command into its required arguments and its options.
 pub(crate) fn split<'a, const N: usize>(
@@ -56,20 +70,18 @@ fn exactly<'a, const N: usize>(command: &str, args: Args<'a>) -> Result<[&'a [u8
         .ok_or_else(|| Error::arity(command))
 }
 
-fn check_access(host: &mut dyn Host, schema: &Schema, write: bool) -> Result<(), Error> {
+pub(crate) fn check_access(host: &mut dyn Host, schema: &Schema, write: bool) -> Result<(), Error> {
     schema
         .prefixes
         .iter()
         .try_for_each(|prefix| host.check_access(prefix, write))
 }
 
-fn start_budget(host: &dyn Host, timeout: Option<Duration>) -> Budget {
-    let limit = host.time_limit().min(TIME_LIMIT_MAX);
-    let limit = timeout.map_or(limit, |timeout| timeout.min(limit));
-    Budget::new(Some(Instant::now() + limit), host.scratch_check())
+fn writer(host: &mut dyn Host) -> &mut dyn Writer {
+    host.writer().expect("only queries run on a shared catalog")
 }
 
-/// Runs `query` on a complete index that the user may read.
+/// Runs `query` on an index that the user may read, if that agrees with the keys.
 pub(crate) fn with_index<T>(
     catalog: &mut Catalog,
     host: &mut dyn Host,
@@ -77,31 +89,36 @@ pub(crate) fn with_index<T>(
     options: &Options<'_>,
     query: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let index = catalog.find_mut(name)?;
-    check_access(host, &index.schema, false)?;
-    index.uses += 1;
+    let entry = catalog.find_mut(name)?;
+    check_access(host, &entry.schema, false)?;
+    entry.mark_used();
 
-    let budget = start_budget(host, options.timeout);
-    while index.is_building() {
-        let before = index.bytes();
-        index.build_step(host);
-        budget.reserve(index.bytes().saturating_sub(before))?;
-        if index.is_building() && budget.is_overdue() {
-            return Err(Error::text(format!(
-                "LOADING index `{}` is being built ({:.0}% done); try again later",
-                Error::excerpt(name),
-                100.0 * index.progress(host),
-            )));
-        }
-    }
+    let budget = Budget::new(
+        Some(host.start_timer(options.timeout)),
+        host.scratch_check(),
+    );
+    let result = with_entry(entry, host, &budget, options.dialect(), query);
+    entry.uses += u64::from(result.as_ref().err() != Some(&NOT_READY));
+    result
+}
 
+fn with_entry<T>(
+    entry: &Entry,
+    host: &mut dyn Host,
+    budget: &Budget,
+    dialect: usize,
+    query: impl FnOnce(&Context<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
     let context = Context {
-        index,
-        source: host,
-        budget: &budget,
+        index: entry.searchable().ok_or(NOT_READY)?,
+        index_id: entry.id,
+        complete_fields: entry.complete_fields,
+        host,
+        budget,
         now_ms: host.now_ms(),
-        returns_arrays: index.schema.on_json && options.dialect() >= 3,
+        returns_arrays: entry.schema.on_json && dialect >= 3,
         observed_expiry: Cell::new(false),
+        upcoming: Default::default(),
     };
     let result = query(&context);
     if context.observed_expiry.get() {
@@ -110,32 +127,44 @@ pub(crate) fn with_index<T>(
     result
 }
 
-/// Writes the reply of FT.SEARCH or FT.AGGREGATE. `write_row` writes `parts` parts of each row,
-/// and starts each with [`label`].
-pub(crate) fn write_results<T>(
+/// Writes the reply of FT.SEARCH or FT.AGGREGATE around its `count` rows, each of which has `parts`
+/// parts and comes from [`write_row`].
+pub(crate) fn write_frame(
     out: &mut ReplyBuffer,
     total: usize,
-    rows: &[T],
+    count: usize,
     parts: usize,
-    mut write_row: impl FnMut(&T, &mut ReplyBuffer) -> Result<(), Error>,
+    write_rows: impl FnOnce(&mut ReplyBuffer) -> Result<(), Error>,
 ) -> Result<(), Error> {
     if !out.is_resp3() {
-        out.array(1 + rows.len() * parts);
+        out.array(1 + count * parts);
         out.len_int(total);
-        return rows.iter().try_for_each(|row| write_row(row, out));
+        return write_rows(out);
     }
 
     out.map(5);
     label(out, "attributes").array(0);
     label(out, "format").simple("STRING");
-    label(out, "results").array(rows.len());
-    for row in rows {
-        out.map(parts + 1);
-        write_row(row, out)?;
-        label(out, "values").array(0);
-    }
+    label(out, "results").array(count);
+    write_rows(out)?;
     label(out, "total_results").len_int(total);
     label(out, "warning").array(0);
+    Ok(())
+}
+
+/// Writes one row. `write_parts` writes its `parts` parts, and starts each with [`label`].
+pub(crate) fn write_row(
+    out: &mut ReplyBuffer,
+    parts: usize,
+    write_parts: impl FnOnce(&mut ReplyBuffer) -> Result<(), Error>,
+) -> Result<(), Error> {
+    if !out.is_resp3() {
+        return write_parts(out);
+    }
+
+    out.map(parts + 1);
+    write_parts(out)?;
+    label(out, "values").array(0);
     Ok(())
 }
 
@@ -154,7 +183,7 @@ pub(crate) fn write_properties(
     document: Option<u32>,
     context: &Context<'_>,
 ) -> Result<(), Error> {
-    let map = label(out, "extra_attributes").deferred();
+    let map = out.deferred();
     let present = || values.iter().filter(|(_, value)| !value.is_missing());
     let mut count = 0;
     context.budget.spend(1 + values.len())?;

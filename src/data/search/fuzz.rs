@@ -16,14 +16,22 @@ fn harness() -> Harness {
     harness
 }
 
-/// Runs the input as a query in dialects 1 and 2, with the parameters `v`, `n` and `word`.
+/// Runs the input as a query in dialects 1 and 2, with the parameters `v`, `n` and `word`. The
+/// input is also the text of a document.
 pub fn query(input: &[u8]) {
     let mut harness = harness();
-    for options in [
-        "DIALECT 1 SCORER TFIDF",
-        "DIALECT 2 PARAMS 6 v ab n 3 word hello",
+    harness.write(b"b5", |entry| {
+        entry.hash.0 = vec![(b"body".into(), input.into(), 0)]
+    });
+    for (command, options) in [
+        ("FT.SEARCH", "DIALECT 1 SCORER TFIDF HIGHLIGHT"),
+        (
+            "FT.SEARCH",
+            "PARAMS 6 v ab n 3 word hello DIALECT 2 SUMMARIZE LEN 3 HIGHLIGHT",
+        ),
+        ("FT.EXPLAIN", "PARAMS 2 v ab"),
     ] {
-        let mut args: Vec<&[u8]> = vec![b"FT.SEARCH", b"books", input, b"WITHSCORES"];
+        let mut args: Vec<&[u8]> = vec![command.as_bytes(), b"books", input, b"WITHSCORES"];
         args.extend(options.split(' ').map(str::as_bytes));
         reply_of(Proto::Resp2, |out| harness.execute(&args, out));
     }

@@ -4,6 +4,21 @@ use std::time::Duration;
 
 use pontoon_module::{Error, ScratchCheck};
 
+use crate::Cursors;
+
+pub const TIMED_OUT: Error = Error::new("Timeout limit was reached");
+
+/// The command has done nothing, and can succeed once its index has caught up with the keys.
+pub const NOT_READY: Error = Error::new(
+    "LOADING the index is still being built; FT.INFO shows the progress as percent_indexed",
+);
+
+/// The command has done a slice of its work, and must be called again.
+pub const UNFINISHED: Error = Error::new("TRYAGAIN the command is unfinished");
+
+/// Called at short intervals during a query, which ends with the first error.
+pub type Timer = Box<dyn Fn() -> Result<(), Error>>;
+
 /// The fields of a hash. Each value comes with its expiry time, or 0 if it has none.
 pub trait HashFields {
     fn get(&self, name: &[u8]) -> Option<(&[u8], u64)>;
@@ -32,6 +47,12 @@ pub trait Source {
     /// Calls `visit` if the key is a hash or a JSON document.
     fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>));
 
+    /// Announces keys that are about to be read, for a source that fetches them faster together.
+    fn prefetch(&self, _keys: &[&[u8]]) {}
+}
+
+/// A database whose keys can be listed.
+pub trait Scan: Source {
     /// Visits about `count` keys, like SCAN. The cursor 0 starts and ends a scan.
     fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64;
 
@@ -46,13 +67,33 @@ pub trait Host: Source {
     /// Reports that the reply depends on an expiry.
     fn observed_expiry(&mut self);
 
-    /// The maximum duration of a query.
-    fn time_limit(&self) -> Duration;
+    /// Starts to time a query. The host decides how far a `requested` limit applies.
+    fn start_timer(&self, requested: Option<Duration>) -> Timer;
+
+    fn cursors(&self) -> &Cursors;
+
+    /// The limit on the memory of all cursors.
+    fn cursor_bytes_max(&self) -> usize;
 
     fn scratch_check(&self) -> ScratchCheck;
 
     /// Fails unless the user may read, or write, every key that starts with `prefix`.
     fn check_access(&mut self, prefix: &[u8], write: bool) -> Result<(), Error>;
+
+    /// Counts an access to a key, for the eviction policy.
+    fn record_use(&mut self, key: &[u8]);
+
+    /// The host of a query on a shared catalog has no writer.
+    fn writer(&mut self) -> Option<&mut dyn Writer>;
+}
+
+/// What the commands other than queries need in addition.
+pub trait Writer: Host + Scan {
+    /// Whether the command is part of a transaction or script, and so cannot work in slices.
+    fn is_atomic(&self) -> bool;
+
+    /// Fails unless every node has reached [`crate::CLUSTER_VERSION_OF_ADDITIONS`].
+    fn check_upgraded(&mut self) -> Result<(), Error>;
 
     /// Fails if the indexes cannot grow by `bytes`.
     fn check_room(&self, bytes: usize) -> Result<(), Error>;
@@ -63,7 +104,4 @@ pub trait Host: Source {
     fn delete_definition(&mut self, name: &[u8]) -> Result<(), Error>;
 
     fn delete_key(&mut self, key: &[u8]) -> Result<(), Error>;
-
-    /// Counts an access to a key, for the eviction policy.
-    fn record_use(&mut self, key: &[u8]);
 }

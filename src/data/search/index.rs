@@ -5,44 +5,37 @@
 //! with an invalid value is left out completely.
 
 mod documents;
+mod effort;
+mod estimate;
 mod extract;
 mod field;
+mod figures;
 mod ranges;
 mod tags;
 mod text;
 
+use std::sync::Arc;
+
 use pontoon_module::Error;
 use pontoon_vector::VectorIndex;
+use smallvec::SmallVec;
 
+pub(crate) use effort::Effort;
 pub(crate) use field::{FieldIndex, Store};
+pub(crate) use figures::Figures;
 pub(crate) use ranges::{RangeIndex, key_number, number_key};
 pub(crate) use text::{TextIndex, Token};
 
 use crate::budget::Budget;
-use crate::host::{Content, Document, Host, Source};
+use crate::host::{Content, Document, Source};
 use crate::language::Language;
 use crate::property::Reader;
 use crate::schema::{Condition, Field, Location, Schema};
 use crate::value::Value;
 use documents::Documents;
-use extract::Quota;
+use extract::{Input, Quota};
 
-/// The number of keys that one step of the initial scan asks for.
-const SCAN_COUNT: usize = 1;
-/// The sample for a size estimate ends at the first of these limits.
-const SAMPLE_KEYS: usize = 2000;
-const SAMPLE_DOCUMENTS: usize = 128;
-const SAMPLE_BYTES: usize = 1 << 20;
-/// It also ends at this many documents, if there is room for `AMPLE_ROOM` times the estimate.
-const SAMPLE_DOCUMENTS_MIN: usize = 16;
-const AMPLE_ROOM: usize = 4;
-
-#[derive(Default)]
-struct Scan {
-    cursor: u64,
-    visited: usize,
-}
-
+#[derive(Clone)]
 pub(crate) struct Failure {
     pub(crate) key: String,
     pub(crate) error: Error,
@@ -50,34 +43,44 @@ pub(crate) struct Failure {
 
 #[derive(Default)]
 pub(crate) struct Index {
-    pub(crate) schema: Schema,
+    pub(crate) schema: Arc<Schema>,
     pub(crate) documents: Documents,
     /// The contents of each field of the schema.
     pub(crate) fields: Vec<FieldIndex>,
     pub(crate) failures: u64,
     pub(crate) last_failure: Option<Failure>,
-    pub(crate) uses: u64,
-    scan: Option<Scan>,
     /// The size after the last change, since the engine asks for it after every write.
     bytes: usize,
 }
 
+/// The values of a document, before they are indexed.
+struct Extract<'a> {
+    /// The values of each field of the schema.
+    inputs: SmallVec<[Option<Input<'a>>; 4]>,
+    language: Language,
+    score: Option<f64>,
+    expire_at: u64,
+    quota: Quota,
+}
+
+fn about_field(field: &Field, error: &Error) -> Error {
+    let cause = error.0.trim_start_matches("ERR ");
+    Error::text(format!("Field `{}`: {cause}", Error::excerpt(&field.name)))
+}
+
 impl Index {
-    pub(crate) fn new(schema: Schema) -> Index {
-        Index::default().extended(schema)
+    pub(crate) fn new(schema: Arc<Schema>) -> Index {
+        let mut index = Index::default();
+        index.extend(schema);
+        index
     }
 
-    /// Adopts a schema with more fields, and starts a scan to fill them.
-    pub(crate) fn extended(mut self, schema: Schema) -> Index {
-        self.fields.extend(
-            schema.fields[self.fields.len()..]
-                .iter()
-                .map(FieldIndex::new),
-        );
+    /// Adopts a schema with more fields, which start empty.
+    pub(crate) fn extend(&mut self, schema: Arc<Schema>) {
+        let added = &schema.fields[self.fields.len()..];
+        self.fields.extend(added.iter().map(FieldIndex::new));
         self.schema = schema;
-        self.scan = Some(Scan::default());
         self.measure();
-        self
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -93,114 +96,78 @@ impl Index {
         self.bytes = definition + self.documents.bytes() + fields;
     }
 
-    /// Estimates the size of a complete index, by indexing a sample of the keys. Clients wait
-    /// meanwhile, so the sample stays small if the host has room for much more than the estimate.
-    pub(crate) fn estimate_bytes(schema: Schema, host: &dyn Host, budget: &Budget) -> usize {
-        let mut sample = Index::new(schema);
-        let empty = sample.bytes;
-        let mut visited = 0;
-        let mut estimate = empty;
-
-        for _ in 0..SAMPLE_KEYS / SCAN_COUNT {
-            visited += sample.build_step(host);
-            if !sample.is_building() {
-                return sample.bytes;
-            }
-            estimate = sample.extrapolate(empty, host.key_count() as f64 / visited.max(1) as f64);
-
-            let documents = sample.documents.len();
-            let is_full = documents >= SAMPLE_DOCUMENTS || sample.bytes >= empty + SAMPLE_BYTES;
-            let fits_easily = documents >= SAMPLE_DOCUMENTS_MIN
-                && host.check_room(estimate.saturating_mul(AMPLE_ROOM)).is_ok();
-            if is_full || fits_easily || budget.is_overdue() {
-                break;
-            }
-        }
-        estimate
-    }
-
-    /// The size at `scale` times the documents. `empty` is the size without any.
-    fn extrapolate(&self, empty: usize, scale: f64) -> usize {
-        // Most words of a small sample are new, but a vocabulary soon stops growing.
-        let vocabulary: usize = self.texts().map(|(_, text)| text.vocabulary_bytes()).sum();
-        let growing = self.bytes.saturating_sub(empty + vocabulary) as f64;
-        empty + (growing * scale + vocabulary as f64 * scale.sqrt()) as usize
-    }
-
-    pub(crate) fn is_building(&self) -> bool {
-        self.scan.is_some()
-    }
-
-    /// The completed share of the initial scan, which is 1 only after its end.
-    pub(crate) fn progress(&self, source: &dyn Source) -> f64 {
-        let share = |scan: &Scan| scan.visited as f64 / source.key_count().max(1) as f64;
-        self.scan.as_ref().map_or(1.0, |scan| share(scan).min(0.99))
-    }
-
-    /// Scans a few more keys, and returns their number.
-    pub(crate) fn build_step(&mut self, source: &dyn Source) -> usize {
-        let Some(scan) = self.scan.take() else {
-            return 0;
-        };
-
-        let mut count = 0;
-        let cursor = source.scan(scan.cursor, SCAN_COUNT, &mut |key| {
-            count += 1;
-            self.synchronize(key, source, false);
-        });
-        self.scan = (cursor != 0).then_some(Scan {
-            cursor,
-            visited: scan.visited + count,
-        });
-        count
-    }
-
-    pub(crate) fn refresh(&mut self, key: &[u8], source: &dyn Source) {
-        self.synchronize(key, source, true);
-    }
-
-    /// Makes the index agree with a key. As in Redis, a document that a write changes moves to the
-    /// end of the insertion order.
-    fn synchronize(&mut self, key: &[u8], source: &dyn Source, is_write: bool) {
-        if !self.schema.covers(key) {
-            return;
-        }
-
+    /// Makes the index agree with a key under its prefixes. As in Redis, a document that a write
+    /// changes moves to the end of the insertion order.
+    ///
+    /// # Errors
+    /// Stops if the effort would exceed `effort_max`. The caller must then call again with a higher
+    /// limit, before any query runs.
+    pub(crate) fn synchronize(
+        &mut self,
+        key: &[u8],
+        source: &dyn Source,
+        is_write: bool,
+        effort_max: usize,
+    ) -> Result<(), Effort> {
         let mut id = self.documents.find(key);
-        let mut is_indexed = false;
+        let mut failure = None;
+        let mut outcome = None;
         source.read(key, &mut |document| {
             if !self.should_index(key, document.content) {
                 return;
             }
+            let extract = match self.extract(key, &document) {
+                Ok(extract) => extract,
+                Err(error) => return failure = Some(error),
+            };
+            if let Err(effort) = self.check_effort(id, Some(&extract), effort_max) {
+                return outcome = Some(Err(effort));
+            }
 
             let id = *id.get_or_insert_with(|| self.documents.insert(key));
-            match self.update(id, key, &document) {
-                Ok(changed) => {
-                    is_indexed = true;
-                    if changed && is_write {
-                        self.documents.move_to_end(id);
-                    }
-                }
-                Err(error) => {
-                    self.failures += 1;
-                    self.last_failure = Some(Failure {
-                        key: Error::excerpt(key).into_owned(),
-                        error,
-                    });
-                }
+            match self.update(id, extract, is_write) {
+                Ok(()) => outcome = Some(Ok(())),
+                Err(error) => failure = Some(error),
             }
         });
 
-        let Some(id) = id else {
-            return;
-        };
-        if !is_indexed {
-            for field in &mut self.fields {
-                field.remove(id);
-            }
-            self.documents.remove(id);
+        let outcome =
+            outcome.unwrap_or_else(|| id.map_or(Ok(()), |id| self.remove(id, effort_max)));
+        if let Some(error) = failure.filter(|_| outcome.is_ok()) {
+            self.failures += 1;
+            let key = Error::excerpt(key).into_owned();
+            self.last_failure = Some(Failure { key, error });
         }
         self.measure();
+        outcome
+    }
+
+    fn check_effort(
+        &self,
+        id: Option<u32>,
+        extract: Option<&Extract<'_>>,
+        effort_max: usize,
+    ) -> Result<(), Effort> {
+        let language = extract.map_or(self.schema.language, |extract| extract.language);
+        let mut effort = Effort::default();
+        for (number, field) in self.fields.iter().enumerate() {
+            let input = extract.and_then(|extract| extract.inputs[number].as_ref());
+            effort.add(field, id, input, language);
+        }
+
+        if effort.total() > effort_max {
+            return Err(effort);
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, id: u32, effort_max: usize) -> Result<(), Effort> {
+        self.check_effort(Some(id), None, effort_max)?;
+        for field in &mut self.fields {
+            field.remove(id);
+        }
+        self.documents.remove(id);
+        Ok(())
     }
 
     fn should_index(&self, key: &[u8], content: Content<'_>) -> bool {
@@ -228,8 +195,7 @@ impl Index {
                 .is_none_or(|condition| meets(condition) == Ok(true))
     }
 
-    /// Indexes a document's fields, and returns whether any of them changed.
-    fn update(&mut self, id: u32, key: &[u8], document: &Document<'_>) -> Result<bool, Error> {
+    fn extract<'a>(&self, key: &[u8], document: &Document<'a>) -> Result<Extract<'a>, Error> {
         let schema = &self.schema;
         let budget = Budget::untimed();
         let reader = Reader::raw(schema, key, document.content, &budget);
@@ -246,23 +212,49 @@ impl Index {
         let score = read(&schema.score_field)?
             .to_number()
             .filter(|score| score.is_finite());
-        self.documents.set_score(id, score);
-        self.documents.expiry.set_time(id, document.expire_at);
 
         let mut quota = Quota::default();
-        let mut changed = false;
-        for (field, contents) in schema.fields.iter().zip(&mut self.fields) {
-            changed |= extract::extract(field, document.content, &mut quota)
-                .and_then(|input| match input {
-                    Some(input) => contents.set(id, &input, schema, field, language, &mut quota),
-                    None => Ok(contents.remove(id)),
-                })
-                .map_err(|error| {
-                    let cause = error.0.trim_start_matches("ERR ");
-                    Error::text(format!("Field `{}`: {cause}", Error::excerpt(&field.name)))
-                })?;
+        let mut inputs = SmallVec::with_capacity(schema.fields.len());
+        for field in &schema.fields {
+            let input = extract::extract(field, document.content, &mut quota);
+            inputs.push(input.map_err(|error| about_field(field, &error))?);
         }
-        Ok(changed)
+        Ok(Extract {
+            inputs,
+            language,
+            score,
+            expire_at: document.expire_at,
+            quota,
+        })
+    }
+
+    fn update(&mut self, id: u32, mut extract: Extract<'_>, is_write: bool) -> Result<(), Error> {
+        self.documents.set_score(id, extract.score);
+        self.documents.expiry.set_time(id, extract.expire_at);
+
+        let schema = &self.schema;
+        let mut changed = false;
+        for (number, contents) in self.fields.iter_mut().enumerate() {
+            let field = &schema.fields[number];
+            changed |= match &extract.inputs[number] {
+                Some(input) => contents
+                    .set(
+                        id,
+                        input,
+                        schema,
+                        field,
+                        extract.language,
+                        &mut extract.quota,
+                    )
+                    .map_err(|error| about_field(field, &error))?,
+                None => contents.remove(id),
+            };
+        }
+
+        if changed && is_write {
+            self.documents.move_to_end(id);
+        }
+        Ok(())
     }
 
     /// The TEXT fields, with their positions in the schema.

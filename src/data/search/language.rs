@@ -2,7 +2,10 @@
 //!
 //! Invariant: documents and queries use the same rules, and a word never contains a zero byte.
 
+pub(crate) mod cjk;
+
 use std::borrow::Cow;
+use std::ops::Range;
 
 use pontoon_module::Error;
 use rust_stemmers::{Algorithm, Stemmer};
@@ -17,24 +20,27 @@ pub(crate) const STOP_WORDS: [&[u8]; 33] = [
 ];
 
 /// Greek is left out, because the library's stemmer panics on words such as "ισαισαν".
-const LANGUAGES: [(&str, Algorithm); 17] = [
-    ("english", Algorithm::English),
-    ("arabic", Algorithm::Arabic),
-    ("danish", Algorithm::Danish),
-    ("dutch", Algorithm::Dutch),
-    ("finnish", Algorithm::Finnish),
-    ("french", Algorithm::French),
-    ("german", Algorithm::German),
-    ("hungarian", Algorithm::Hungarian),
-    ("italian", Algorithm::Italian),
-    ("norwegian", Algorithm::Norwegian),
-    ("portuguese", Algorithm::Portuguese),
-    ("romanian", Algorithm::Romanian),
-    ("russian", Algorithm::Russian),
-    ("spanish", Algorithm::Spanish),
-    ("swedish", Algorithm::Swedish),
-    ("tamil", Algorithm::Tamil),
-    ("turkish", Algorithm::Turkish),
+const LANGUAGES: [(&str, Option<Algorithm>); 20] = [
+    ("english", Some(Algorithm::English)),
+    ("arabic", Some(Algorithm::Arabic)),
+    ("danish", Some(Algorithm::Danish)),
+    ("dutch", Some(Algorithm::Dutch)),
+    ("finnish", Some(Algorithm::Finnish)),
+    ("french", Some(Algorithm::French)),
+    ("german", Some(Algorithm::German)),
+    ("hungarian", Some(Algorithm::Hungarian)),
+    ("italian", Some(Algorithm::Italian)),
+    ("norwegian", Some(Algorithm::Norwegian)),
+    ("portuguese", Some(Algorithm::Portuguese)),
+    ("romanian", Some(Algorithm::Romanian)),
+    ("russian", Some(Algorithm::Russian)),
+    ("spanish", Some(Algorithm::Spanish)),
+    ("swedish", Some(Algorithm::Swedish)),
+    ("tamil", Some(Algorithm::Tamil)),
+    ("turkish", Some(Algorithm::Turkish)),
+    ("chinese", None),
+    ("japanese", None),
+    ("korean", None),
 ];
 
 /// The lengths in bytes of the words that are stemmed. Redis has the same minimum.
@@ -55,6 +61,11 @@ impl Language {
         LANGUAGES[usize::from(self.0)].0
     }
 
+    /// Text in these scripts is split in the same way under every language.
+    pub(crate) fn is_cjk(self) -> bool {
+        LANGUAGES[usize::from(self.0)].1.is_none()
+    }
+
     /// Returns the stem of a lowercase word, if it differs from the word.
     pub(crate) fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
         if !STEMMED_LENS.contains(&word.len()) {
@@ -63,7 +74,7 @@ impl Language {
 
         let word = str::from_utf8(word).ok()?;
         // Every node indexes a stored word at every start, so a bug in the library must not spread.
-        let algorithm = LANGUAGES[usize::from(self.0)].1;
+        let algorithm = LANGUAGES[usize::from(self.0)].1?;
         let stem = std::panic::catch_unwind(|| Stemmer::create(algorithm).stem(word)).ok()?;
         (stem != word && !stem.is_empty()).then(|| stem.into_owned().into_bytes())
     }
@@ -109,6 +120,19 @@ pub(crate) fn unescape(text: &[u8]) -> Vec<u8> {
     plain
 }
 
+/// Removes each backslash before punctuation or a space, as Redis does in tags and parameters. Any
+/// other backslash is part of the value, as in `C:\dir`.
+pub(crate) fn unescape_punctuation(text: &[u8]) -> Vec<u8> {
+    let is_escapable = |byte: &u8| byte.is_ascii_punctuation() || byte.is_ascii_whitespace();
+    let mut plain = Vec::with_capacity(text.len());
+    let mut bytes = text.iter().copied().peekable();
+    while let Some(byte) = bytes.next() {
+        let escaped = bytes.next_if(|next| byte == b'\\' && is_escapable(next));
+        plain.push(escaped.unwrap_or(byte));
+    }
+    plain
+}
+
 /// The length of the word at the start of `text`. A backslash makes punctuation part of a word.
 pub(crate) fn word_len(text: &[u8]) -> usize {
     let mut len = 0;
@@ -121,20 +145,53 @@ pub(crate) fn word_len(text: &[u8]) -> usize {
     }
 }
 
-/// The words of a text, unescaped and in lower case.
-pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+/// The positions of the words in a text. Those of CJK text overlap.
+pub(crate) fn word_spans(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut at = 0;
+    // The end of the run of word bytes that is being split into pieces.
+    let mut run_end = 0;
     std::iter::from_fn(move || {
         loop {
-            let word = text.split_off(..word_len(text))?;
-            if word.contains(&b'\\') {
-                return Some(Cow::Owned(lowercase(&unescape(word)).into_owned()));
+            if at < run_end {
+                match cjk::next_piece(&text[..run_end], &mut at) {
+                    Some(piece) => return Some(piece),
+                    None => at = run_end,
+                }
             }
-            if !word.is_empty() {
-                return Some(lowercase(word));
+
+            let rest = text.get(at..).filter(|rest| !rest.is_empty())?;
+            let word = &rest[..word_len(rest)];
+            if cjk::is_present(word) {
+                run_end = at + word.len();
+                continue;
             }
-            text.split_off_first()?;
+
+            let span = at..at + word.len();
+            at += word.len().max(1);
+            if !span.is_empty() {
+                return Some(span);
+            }
         }
     })
+}
+
+/// A word as it is indexed: unescaped and in lower case.
+pub(crate) fn normalize(word: &[u8]) -> Cow<'_, [u8]> {
+    if word.contains(&b'\\') {
+        Cow::Owned(lowercase(&unescape(word)).into_owned())
+    } else {
+        lowercase(word)
+    }
+}
+
+pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    word_spans(text).map(|span| normalize(&text[span]))
+}
+
+/// The pieces of a word with CJK text that is already normalized.
+pub(crate) fn pieces(word: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    let mut at = 0;
+    std::iter::from_fn(move || cjk::next_piece(word, &mut at).map(|piece| word[piece].into()))
 }
 
 #[cfg(test)]

@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use pontoon_module::Error;
 
+/// The cluster version from which every node knows FT.CURSOR, FT.EXPLAIN and FT.HYBRID, and can
+/// load a definition with NOFIELDS, NOFREQS, TEMPORARY or a CJK language.
+pub const CLUSTER_VERSION_OF_ADDITIONS: u32 = 4;
+
 /// Indexes in one database.
 pub(crate) const INDEXES_MAX: usize = 1000;
 /// Aliases in one database.
@@ -28,11 +32,23 @@ pub(crate) const WEIGHT_MAX: f64 = 1e9;
 pub(crate) const INDEXED_LEN_MAX: usize = 16 << 20;
 /// Words, tags, numbers and points in a document.
 pub(crate) const INDEXED_VALUES_MAX: usize = 500_000;
-/// Keys that one call of `Catalog::build` scans.
+/// Keys that one slice of a scan or a backlog indexes.
 pub(crate) const BUILD_KEYS_MAX: usize = 2048;
+/// Keys that a scan adds to the backlog of an index before it waits.
+pub(crate) const SCAN_BACKLOG_MAX: usize = 1024;
+/// The bytes of text up to which a document is indexed under the engine's lock, which takes about a
+/// millisecond.
+pub(crate) const LOCKED_WORK_MAX: usize = 16 << 10;
+/// The seconds of TEMPORARY.
+pub(crate) const IDLE_SECONDS_MAX: usize = u32::MAX as usize;
 
-/// The duration of a query, if the host allows a longer one.
-pub(crate) const TIME_LIMIT_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Cursors on one node, and the time for which one is kept without a read.
+pub(crate) const CURSORS_MAX: usize = 1024;
+pub(crate) const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
+/// SUMMARIZE's FRAGS and LEN.
+pub(crate) const FRAGMENTS_MAX: usize = 1000;
+pub(crate) const FRAGMENT_WORDS_MAX: usize = 100_000;
+
 /// Arguments in a command.
 pub(crate) const ARGUMENTS_MAX: usize = 250_000;
 /// Bytes in a query or a parameter.

@@ -19,6 +19,8 @@ pub(crate) enum Property {
     Other(Box<Location>),
     /// The distances of a vector clause, by position in the query.
     Distance(usize),
+    /// Scores of FT.HYBRID, by position in the query.
+    Score(usize),
     /// A name that no document can have.
     Absent,
 }
@@ -98,7 +100,7 @@ impl<'a> Reader<'a> {
             (Content::Json(value), Some(path)) => {
                 // The cost of a filter is not bounded by the size of the document.
                 if !path.is_singular() {
-                    self.budget.check_deadline()?;
+                    self.budget.check_time()?;
                 }
                 self.budget.spend_bytes(value.len())?;
                 path.select(Node::root(value))

@@ -7,6 +7,7 @@
 mod attributes;
 mod context;
 mod evaluate;
+mod explain;
 mod filters;
 mod options;
 mod parser;
@@ -17,6 +18,7 @@ mod terms;
 mod vector;
 mod words;
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use pontoon_module::Error;
@@ -25,7 +27,9 @@ use roaring::RoaringBitmap;
 pub(crate) use context::Context;
 pub(crate) use options::{Options, Parameters};
 pub(crate) use score::Scoring;
+pub(crate) use vector::{Extent, VectorRequest};
 
+use crate::arguments::about;
 use crate::geo::Circle;
 use crate::property::{Property, Reader};
 use crate::schema::Schema;
@@ -58,6 +62,8 @@ enum Kind {
 struct Clause {
     kind: Kind,
     weight: Option<f64>,
+    /// The clause's text, only for FT.EXPLAIN.
+    label: Option<Box<str>>,
     /// The candidates that matched, after evaluation.
     matches: RoaringBitmap,
 }
@@ -67,6 +73,7 @@ impl From<Kind> for Clause {
         Clause {
             kind,
             weight: None,
+            label: None,
             matches: RoaringBitmap::new(),
         }
     }
@@ -81,6 +88,27 @@ impl Clause {
             _ => &[],
         }
     }
+
+    /// Adds the words of a document that this clause matched.
+    fn collect_words<'a>(
+        &self,
+        id: u32,
+        context: &Context<'a>,
+        words: &mut Vec<&'a [u8]>,
+    ) -> Result<(), Error> {
+        context.budget.spend(1)?;
+        match &self.kind {
+            _ if !self.matches.contains(id) => Ok(()),
+            Kind::Words(terms) => terms.each_hit(id, context, |field, _, tokens| {
+                words.push(terms::word(context, field, tokens[0].term));
+                context.budget.reserve(size_of::<&[u8]>())
+            }),
+            _ => {
+                let mut children = self.children().iter();
+                children.try_for_each(|child| child.collect_words(id, context, words))
+            }
+        }
+    }
 }
 
 pub(crate) struct Query {
@@ -88,6 +116,8 @@ pub(crate) struct Query {
     vectors: Vec<VectorSearch>,
     /// The position in `vectors` of the KNN search, which runs on the matches of `root`.
     pub(crate) nearest: Option<usize>,
+    /// The names and values of FT.HYBRID's scores.
+    scores: Vec<(Vec<u8>, BTreeMap<u32, f64>)>,
 }
 
 impl Query {
@@ -139,7 +169,47 @@ impl Query {
             .map_or(Value::Missing, Value::Number)
     }
 
+    pub(crate) fn has_vectors(&self) -> bool {
+        !self.vectors.is_empty()
+    }
+
+    /// The words by which a document matched, in order and without repetitions.
+    pub(crate) fn matching_words<'a>(
+        &self,
+        id: u32,
+        context: &Context<'a>,
+    ) -> Result<Vec<&'a [u8]>, Error> {
+        let mut words = Vec::new();
+        self.root.collect_words(id, context, &mut words)?;
+        words.sort_unstable();
+        words.dedup();
+        Ok(words)
+    }
+
+    /// Makes scores available as a property, if they have a name.
+    pub(crate) fn add_scores(
+        &mut self,
+        name: Option<&[u8]>,
+        scores: BTreeMap<u32, f64>,
+        context: &Context<'_>,
+    ) -> Result<(), Error> {
+        let Some(name) = name else {
+            return Ok(());
+        };
+        if context.index.schema.find(name).is_some()
+            || self.scores.iter().any(|(other, _)| other == name)
+        {
+            return Err(about("The name of the score", name, "is already in use"));
+        }
+
+        self.scores.push((name.to_vec(), scores));
+        Ok(())
+    }
+
     pub(crate) fn resolve(&self, schema: &Schema, name: &[u8]) -> Result<Property, Error> {
+        if let Some(number) = self.scores.iter().position(|(other, _)| other == name) {
+            return Ok(Property::Score(number));
+        }
         match self.distances().find(|(other, _)| *other == name) {
             Some((_, property)) => Ok(property),
             None => Property::resolve(schema, name),
@@ -155,6 +225,10 @@ impl Query {
     ) -> Result<Value, Error> {
         let indexed = match *property {
             Property::Distance(search) => Some(self.distance(search, id)),
+            Property::Score(number) => {
+                let score = self.scores[number].1.get(&id);
+                Some(score.map_or(Value::Missing, |&score| Value::Number(score)))
+            }
             Property::Key => Some(Value::text(context.index.documents.key(id))),
             Property::Field(field) => context.indexed_value(field, id),
             _ => None,

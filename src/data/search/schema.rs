@@ -5,6 +5,8 @@
 
 mod field;
 
+use std::time::Duration;
+
 use pontoon_json::Path;
 use pontoon_module::{Args, Error};
 
@@ -15,7 +17,7 @@ use crate::budget::Budget;
 use crate::definition;
 use crate::expression::Expression;
 use crate::language::{Language, STOP_WORDS, lowercase};
-use crate::limits::{self, DEFINITION_LEN_MAX, FIELDS_MAX, PREFIXES_MAX};
+use crate::limits::{self, DEFINITION_LEN_MAX, FIELDS_MAX, IDLE_SECONDS_MAX, PREFIXES_MAX};
 use crate::property::Property;
 use crate::query::Parameters;
 
@@ -63,7 +65,14 @@ pub(crate) struct Schema {
     pub(crate) stop_words: Option<Vec<Vec<u8>>>,
     pub(crate) no_offsets: bool,
     pub(crate) no_highlights: bool,
+    /// These three options save memory in Redis, and have no effect here.
     pub(crate) max_text_fields: bool,
+    pub(crate) no_fields: bool,
+    pub(crate) no_frequencies: bool,
+    /// TEMPORARY: the time without use after which the index and its documents are deleted.
+    pub(crate) idle_limit: Option<Duration>,
+    /// Whether a node before [`limits::CLUSTER_VERSION_OF_ADDITIONS`] could not load this.
+    pub(crate) has_additions: bool,
     pub(crate) fields: Vec<Field>,
 }
 
@@ -137,11 +146,19 @@ impl Schema {
                 "NOOFFSETS" => self.no_offsets = true,
                 "NOHL" => self.no_highlights = true,
                 "MAXTEXTFIELDS" => self.max_text_fields = true,
-                "SKIPINITIALSCAN" | "TEMPORARY" | "NOFIELDS" | "NOFREQS" | "INDEXALL" | "ASYNC" => {
+                "NOFIELDS" => self.no_fields = true,
+                "NOFREQS" => self.no_frequencies = true,
+                "TEMPORARY" => {
+                    let seconds = args.integer(option, 1..=IDLE_SECONDS_MAX)?;
+                    self.idle_limit = Some(Duration::from_secs(seconds as u64));
+                }
+                "SKIPINITIALSCAN" | "INDEXALL" | "ASYNC" => {
                     return Err(arguments::unsupported(option));
                 }
                 _ => return Err(arguments::unknown(option)),
             }
+            self.has_additions |=
+                matches!(option, "NOFIELDS" | "NOFREQS" | "TEMPORARY") || self.language.is_cjk();
         }
 
         limits::check(self.prefixes.len(), PREFIXES_MAX, "prefixes")?;
@@ -176,12 +193,6 @@ impl Schema {
         self.fields.len() > older.fields.len()
             && self.encoded.starts_with(&older.encoded)
             && self.fields.iter().zip(&older.fields).all(is_same)
-    }
-
-    /// Parses the stored form again, which gives an independent copy.
-    pub(crate) fn duplicate(&self) -> Schema {
-        let args = definition::decode(&self.encoded).expect("the schema encoded this value");
-        Schema::parse(&args).expect("these arguments were parsed before")
     }
 
     pub(crate) fn covers(&self, key: &[u8]) -> bool {

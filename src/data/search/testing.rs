@@ -9,7 +9,10 @@ use pontoon_module::{Args, Error, ScratchCheck, find_handler};
 use pontoon_resp::{Proto, ReplyBuffer, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{COMMANDS, Catalog, Content, Document, HashFields, Host, Source};
+use crate::host::{NOT_READY, TIMED_OUT, Timer, UNFINISHED};
+use crate::{
+    COMMANDS, Catalog, Content, Cursors, Document, HashFields, Host, Scan, Source, Writer,
+};
 
 /// The name, value and expiry time of each field.
 #[derive(Default)]
@@ -46,6 +49,9 @@ pub struct Database {
     pub observed_expiry: bool,
     pub time_limit: Option<Duration>,
     pub room: Option<usize>,
+    pub cursors: Cursors,
+    /// Some node is older than the additions to the first release of search.
+    pub is_upgrading: bool,
     /// The user may access only the keys with this prefix.
     pub allowed_prefix: Vec<u8>,
     pub is_read_only: bool,
@@ -70,7 +76,9 @@ impl Source for Database {
             });
         }
     }
+}
 
+impl Scan for Database {
     fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64 {
         let mut places = self
             .entries
@@ -96,8 +104,18 @@ impl Host for Database {
         self.observed_expiry = true;
     }
 
-    fn time_limit(&self) -> Duration {
-        self.time_limit.unwrap_or(Duration::MAX)
+    fn start_timer(&self, _: Option<Duration>) -> Timer {
+        let started = Instant::now();
+        let limit = self.time_limit.unwrap_or(Duration::MAX);
+        Box::new(move || (started.elapsed() < limit).then_some(()).ok_or(TIMED_OUT))
+    }
+
+    fn cursors(&self) -> &Cursors {
+        &self.cursors
+    }
+
+    fn cursor_bytes_max(&self) -> usize {
+        self.room.unwrap_or(usize::MAX)
     }
 
     fn scratch_check(&self) -> ScratchCheck {
@@ -107,6 +125,27 @@ impl Host for Database {
     fn check_access(&mut self, prefix: &[u8], write: bool) -> Result<(), Error> {
         if !prefix.starts_with(&self.allowed_prefix) || (write && self.is_read_only) {
             return Err(Error::new("NOPERM no access to the keys of this index"));
+        }
+        Ok(())
+    }
+
+    fn record_use(&mut self, key: &[u8]) {
+        self.used.push(key.to_vec());
+    }
+
+    fn writer(&mut self) -> Option<&mut dyn Writer> {
+        Some(self)
+    }
+}
+
+impl Writer for Database {
+    fn is_atomic(&self) -> bool {
+        false
+    }
+
+    fn check_upgraded(&mut self) -> Result<(), Error> {
+        if self.is_upgrading {
+            return Err(Error::new("ERR this needs a newer cluster version"));
         }
         Ok(())
     }
@@ -132,10 +171,6 @@ impl Host for Database {
         self.entries.remove(&place(key)).expect("the key exists");
         self.deleted.push(key.to_vec());
         Ok(())
-    }
-
-    fn record_use(&mut self, key: &[u8]) {
-        self.used.push(key.to_vec());
     }
 }
 
@@ -186,13 +221,27 @@ impl Harness {
         self.write(key.as_bytes(), |entry| entry.json = Some(value));
     }
 
-    pub fn finish_building(&mut self) {
-        while self.catalog.is_building() {
-            self.catalog.build(&self.database, Instant::now());
+    /// Does all pending work, and returns whether there was any.
+    pub fn finish_building(&mut self) -> bool {
+        let step = || self.catalog.work_in_place(&self.database, Instant::now());
+        std::iter::repeat_with(step)
+            .take_while(|worked| *worked)
+            .count()
+            > 0
+    }
+
+    /// Runs a command to its end, and indexes whatever it has to wait for.
+    pub fn execute(&mut self, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
+        loop {
+            match self.execute_once(args, out) {
+                Err(error) if error == UNFINISHED => {}
+                Err(error) if error == NOT_READY && self.finish_building() => {}
+                result => return result,
+            }
         }
     }
 
-    pub fn execute(&mut self, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
+    pub fn execute_once(&mut self, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Error> {
         let name = args.first().copied().unwrap_or_default();
         let handler = find_handler(COMMANDS, name).ok_or(Error::new("ERR unknown command"))?;
         self.database.used.clear();
@@ -215,7 +264,7 @@ impl Harness {
 }
 
 /// Backticks are the quotes here, because queries use the other kinds and the backslash.
-fn split_line(line: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn split_line(line: &[u8]) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     for (number, part) in line.split(|&byte| byte == b'`').enumerate() {
         if number % 2 == 1 {

@@ -1,12 +1,15 @@
 //! Tests of the commands, most of which use the indexes of [`crate::testing::sample`].
 
+mod additions;
 mod aggregation;
+mod backlog;
 mod definitions;
 mod expiry;
 mod maintenance;
 mod queries;
 mod refusals;
 mod replies;
+mod words;
 
 use pontoon_module::testing::render;
 use pontoon_resp::{Proto, Value};

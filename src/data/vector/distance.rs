@@ -1,10 +1,9 @@
-//! Distances between vectors, with SIMD instructions that are chosen at run time.
+//! The distances that queries return, and those by which links are chosen.
 //!
 //! A distance is never NaN: an undefined one is infinite, so that it sorts last.
 
-use std::sync::Arc;
-
-use pulp::{Arch, Simd, WithSimd};
+use crate::store::Node;
+use crate::vector::{Precision, Vector};
 
 /// Below this cosine distance, the rounding error of a dot product is significant.
 const SMALL_COSINE_DISTANCE: f32 = 1e-4;
@@ -21,29 +20,31 @@ pub enum Metric {
 }
 
 impl Metric {
-    /// Copies a vector into the form that [`Self::distance`] expects.
-    pub(crate) fn prepare(self, vector: &[f32]) -> Arc<[f32]> {
-        if self != Self::Cosine {
-            return vector.into();
+    /// Copies a vector into the form that distances need, which has an even number of elements.
+    pub(crate) fn prepare(self, vector: &[f32]) -> Vec<f32> {
+        let mut prepared = Vec::with_capacity(vector.len() + 1);
+        if self == Self::Cosine {
+            let squares = squared_length(vector);
+            let scale = if squares > 0.0 {
+                squares.sqrt().recip()
+            } else {
+                1.0
+            };
+            prepared.extend(vector.iter().map(|&x| (f64::from(x) * scale) as f32));
+        } else {
+            prepared.extend_from_slice(vector);
         }
 
-        // The square of an `f32` can neither overflow nor vanish in an `f64`.
-        let elements = vector.iter().copied().map(f64::from);
-        let squares: f64 = elements.clone().map(|element| element * element).sum();
-        let scale = if squares > 0.0 {
-            squares.sqrt().recip()
-        } else {
-            1.0
-        };
-        elements.map(|element| (element * scale) as f32).collect()
+        prepared.resize(vector.len().next_multiple_of(2), 0.0);
+        prepared
     }
 
-    /// The distance between two prepared vectors.
-    pub(crate) fn distance(self, left: &[f32], right: &[f32]) -> f32 {
-        let squared_distance = || Arch::new().dispatch(Sum::<true> { left, right });
-        let dot_product = || Arch::new().dispatch(Sum::<false> { left, right });
+    /// The distance between a prepared vector and a stored one.
+    pub(crate) fn distance(self, target: &[f32], vector: &Vector, precision: Precision) -> f32 {
+        let squared_distance = || vector.squared_distance(target, precision);
+        let dot_product = || vector.dot_product(target, precision);
 
-        let distance = match self {
+        or_infinite(match self {
             Self::L2 => squared_distance(),
             Self::InnerProduct => 1.0 - dot_product(),
             Self::Cosine => match 1.0 - dot_product() {
@@ -51,63 +52,84 @@ impl Metric {
                 ..SMALL_COSINE_DISTANCE => squared_distance() / 2.0,
                 distance => distance.clamp(0.0, 2.0),
             },
-        };
-        if distance.is_nan() {
-            f32::INFINITY
-        } else {
-            distance
+        })
+    }
+
+    /// A vector's factor in the length of its links, or `None` if it has no meaningful neighbors.
+    ///
+    /// The length of a link is its squared Euclidean length times the factors of both ends. The
+    /// inner product itself will not do: all nodes would compete for the links of the few longest
+    /// vectors. Its factor gives the distance after each vector is divided by its squared length
+    /// (Zhou et al., "Möbius Transformation for Fast Inner Product Search on Graph", 2019). The
+    /// long vectors, which are the likely results, are then close together, and others lead to
+    /// them.
+    pub(crate) fn link_scale(self, vector: &[f32]) -> Option<f32> {
+        let squares = squared_length(vector);
+        match self {
+            Self::InnerProduct => Some(squares.recip() as f32).filter(|scale| scale.is_normal()),
+            _ => squares.is_finite().then_some(1.0),
         }
     }
 }
 
-/// Sums the squared differences of the elements if `DIFFERENCES` is set, or else their products.
-struct Sum<'a, const DIFFERENCES: bool> {
-    left: &'a [f32],
-    right: &'a [f32],
+/// Measures how far the nodes of a graph are from one vector.
+#[derive(Clone, Copy)]
+pub(crate) enum Ruler<'a> {
+    Query {
+        metric: Metric,
+        target: &'a [f32],
+        precision: Precision,
+    },
+    Link {
+        target: &'a [f32],
+        scale: f32,
+    },
 }
 
-impl<const DIFFERENCES: bool> Sum<'_, DIFFERENCES> {
-    #[inline(always)]
-    fn add<S: Simd>(simd: S, sum: S::f32s, left: S::f32s, right: S::f32s) -> S::f32s {
-        if DIFFERENCES {
-            let difference = simd.sub_f32s(left, right);
-            simd.mul_add_e_f32s(difference, difference, sum)
-        } else {
-            simd.mul_add_e_f32s(left, right, sum)
+impl Ruler<'_> {
+    pub(crate) fn precision(self) -> Precision {
+        match self {
+            Ruler::Query { precision, .. } => precision,
+            Ruler::Link { .. } => Precision::Exact,
+        }
+    }
+
+    pub(crate) fn measure(self, node: &Node) -> f32 {
+        match self {
+            Ruler::Query {
+                metric,
+                target,
+                precision,
+            } => metric.distance(target, &node.vector, precision),
+            Ruler::Link { target, scale } => link_length(target, scale, &node.vector, node.scale),
         }
     }
 }
 
-impl<const DIFFERENCES: bool> WithSimd for Sum<'_, DIFFERENCES> {
-    type Output = f32;
+/// See [`Metric::link_scale`].
+pub(crate) fn link_length(from: &[f32], from_scale: f32, to: &Vector, to_scale: f32) -> f32 {
+    or_infinite(to.squared_distance(from, Precision::Exact) * from_scale * to_scale)
+}
 
-    #[inline(always)]
-    fn with_simd<S: Simd>(self, simd: S) -> f32 {
-        let (left, left_tail) = S::as_simd_f32s(self.left);
-        let (right, right_tail) = S::as_simd_f32s(self.right);
-        let (left_blocks, left_rest) = left.as_chunks::<4>();
-        let (right_blocks, right_rest) = right.as_chunks::<4>();
+/// The square of an `f32` can neither overflow nor vanish in an `f64`.
+fn squared_length(vector: &[f32]) -> f64 {
+    let square = |element: &f32| f64::from(*element).powi(2);
+    let (blocks, rest) = vector.as_chunks::<8>();
 
-        // Four independent sums hide the latency of a multiply-add.
-        let mut sums = [simd.splat_f32s(0.0); 4];
-        for (left, right) in left_blocks.iter().zip(right_blocks) {
-            for at in 0..4 {
-                sums[at] = Self::add(simd, sums[at], left[at], right[at]);
-            }
+    // Independent sums let the compiler use SIMD instructions.
+    let mut sums = [0.0; 8];
+    for block in blocks {
+        for (sum, element) in sums.iter_mut().zip(block) {
+            *sum += square(element);
         }
+    }
+    sums.into_iter().chain(rest.iter().map(square)).sum()
+}
 
-        let mut sum = simd.add_f32s(
-            simd.add_f32s(sums[0], sums[1]),
-            simd.add_f32s(sums[2], sums[3]),
-        );
-        for (&left, &right) in left_rest.iter().zip(right_rest) {
-            sum = Self::add(simd, sum, left, right);
-        }
-        if !left_tail.is_empty() {
-            let left = simd.partial_load_f32s(left_tail);
-            let right = simd.partial_load_f32s(right_tail);
-            sum = Self::add(simd, sum, left, right);
-        }
-        simd.reduce_sum_f32s(sum)
+fn or_infinite(distance: f32) -> f32 {
+    if distance.is_nan() {
+        f32::INFINITY
+    } else {
+        distance
     }
 }

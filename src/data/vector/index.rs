@@ -7,10 +7,12 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use crate::limits::{EF_CONSTRUCTION_MAX, M_MAX, M_MIN};
+use crate::owners::{Owned, Owners};
 use crate::query::Search;
 use crate::store::{Node, Store};
 use crate::table::Table;
-use crate::{Linker, Metric, Neighbor, Query, TimedOut};
+use crate::vector::Vector;
+use crate::{Linker, Metric, Neighbor, Query, Stopped};
 
 /// The estimated size of a vector's reference counts and of its entries in tables and trees.
 const BOOKKEEPING_BYTES: usize = 64;
@@ -39,8 +41,10 @@ pub struct VectorIndex {
     pub(crate) dimensions: usize,
     pub(crate) metric: Metric,
     pub(crate) graph: Option<GraphOptions>,
+    pub(crate) owners: Owners,
+    /// Empty without a graph.
     pub(crate) store: Arc<RwLock<Store>>,
-    /// The sorted ids of each document's nodes.
+    /// The sorted ids of each document's vectors.
     pub(crate) documents: Table<Box<[u32]>>,
     pub(crate) document_count: usize,
     vector_count: usize,
@@ -53,6 +57,7 @@ impl VectorIndex {
             dimensions: dimensions.max(1),
             metric,
             graph: graph.map(GraphOptions::clamped),
+            owners: Owners::new(),
             store: Arc::new(RwLock::new(Store::new())),
             documents: Table::new(),
             document_count: 0,
@@ -62,10 +67,9 @@ impl VectorIndex {
 
     /// Replaces a document's vectors with the whole vectors that are concatenated in `vectors`.
     pub fn set(&mut self, document: u32, vectors: &[f32]) {
-        let mut store = self.store.write();
         let mut ids: Vec<u32> = vectors
             .chunks_exact(self.dimensions)
-            .map(|vector| store.acquire(document, self.metric.prepare(vector), self.graph))
+            .map(|vector| self.acquire(document, vector))
             .collect();
         ids.sort_unstable();
         ids.dedup();
@@ -74,8 +78,10 @@ impl VectorIndex {
         if let Some(old_ids) = self.documents.remove(document) {
             self.document_count -= 1;
             self.vector_count -= old_ids.len();
-            for id in old_ids.iter().filter(|id| ids.binary_search(id).is_err()) {
-                store.release(document, *id);
+            for &id in old_ids.iter().filter(|id| ids.binary_search(id).is_err()) {
+                if self.owners.release(document, id) {
+                    self.store.write().free(id);
+                }
             }
         }
 
@@ -84,6 +90,18 @@ impl VectorIndex {
             self.vector_count += ids.len();
             self.documents.insert(document, ids.into());
         }
+    }
+
+    fn acquire(&mut self, document: u32, vector: &[f32]) -> u32 {
+        let prepared = self.metric.prepare(vector);
+        let (id, is_new) = self.owners.acquire(document, Vector::new(&prepared));
+
+        if is_new && let Some(graph) = self.graph {
+            let scale = self.metric.link_scale(&prepared);
+            let vector = &self.owners.get(id).vector;
+            self.store.write().add(id, vector, scale, graph.m);
+        }
+        id
     }
 
     /// Removes and frees a document's vectors, if it has any.
@@ -109,8 +127,9 @@ impl VectorIndex {
     /// The amount that one vector adds to [`Self::bytes`].
     pub fn bytes_per_vector(dimensions: usize, graph: Option<GraphOptions>) -> usize {
         // The upper levels and the entry in the set of linked nodes average six more words.
-        let links = graph.map_or(0, |graph| 2 * graph.clamped().m + 6);
-        let overhead = links * size_of::<u32>() + size_of::<Node>() + BOOKKEEPING_BYTES;
+        let links = |graph: GraphOptions| (2 * graph.clamped().m + 6) * size_of::<u32>();
+        let node = graph.map_or(0, |graph| size_of::<Node>() + links(graph));
+        let overhead = node + size_of::<Owned>() + BOOKKEEPING_BYTES;
         dimensions
             .saturating_mul(size_of::<f32>())
             .saturating_add(overhead)
@@ -118,11 +137,11 @@ impl VectorIndex {
 
     /// The number of distinct vectors that queries scan until the linker reaches them.
     pub fn unlinked(&self) -> usize {
-        self.store.read().unlinked.len()
+        self.store.read().unlinked.len() as usize
     }
 
     /// The `k` nearest documents, nearest first. A larger `ef` improves a graph's recall.
-    pub fn nearest(&self, query: &Query, k: usize, ef: usize) -> Result<Vec<Neighbor>, TimedOut> {
+    pub fn nearest(&self, query: &Query, k: usize, ef: usize) -> Result<Vec<Neighbor>, Stopped> {
         Search::new(self, query).nearest(k, ef)
     }
 
@@ -133,7 +152,7 @@ impl VectorIndex {
         query: &Query,
         radius: f32,
         epsilon: f32,
-    ) -> Result<Vec<Neighbor>, TimedOut> {
+    ) -> Result<Vec<Neighbor>, Stopped> {
         Search::new(self, query).within(radius, epsilon)
     }
 

@@ -10,17 +10,19 @@ mod index;
 mod limits;
 mod linker;
 mod links;
+mod owners;
 mod query;
 mod ranking;
 mod store;
 mod table;
 #[cfg(test)]
 mod tests;
+mod vector;
 mod walk;
 
 pub use distance::Metric;
 pub use element::ElementType;
 pub use index::{GraphOptions, VectorIndex};
 pub use linker::Linker;
-pub use query::{Filter, Query, TimedOut};
+pub use query::{Filter, Query, Stopped};
 pub use ranking::Neighbor;

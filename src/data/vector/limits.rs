@@ -19,5 +19,13 @@ pub(crate) const EXACT_RANGE_ELEMENTS_MAX: usize = 4 << 20;
 /// The width of a range query's first search of the graph.
 pub(crate) const RANGE_EF_MIN: usize = 128;
 
-/// A query reads the clock after visiting this many vectors or documents.
-pub(crate) const DEADLINE_CHECK_INTERVAL: usize = 256;
+/// A walk reads only the upper bits of vectors with at least this many dimensions.
+pub(crate) const COARSE_DIMENSIONS_MIN: usize = 64;
+/// It also needs this many results, from which it estimates its errors.
+pub(crate) const COARSE_EF_MIN: usize = 8;
+
+/// It is repeated with all bits if its errors differ by more than this share of its results' range.
+pub(crate) const COARSE_ERROR_MAX: f32 = 0.25;
+
+/// A query asks whether to stop after about this many elements.
+pub(crate) const STOP_CHECK_ELEMENTS: usize = 32 << 10;

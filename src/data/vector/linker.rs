@@ -9,13 +9,11 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
 
+use crate::GraphOptions;
+use crate::distance::{Ruler, link_length};
 use crate::store::{Node, Store};
+use crate::vector::Vector;
 use crate::walk::{DESCENT_EF, Walk};
-use crate::{GraphOptions, Metric};
-
-/// Links are chosen by Euclidean distance in every index. For unit vectors, all metrics agree. By
-/// inner product, all nodes would compete for the links of the few longest vectors.
-const LINK_METRIC: Metric = Metric::L2;
 
 /// Does the pending work on a graph. It does not keep a dropped index alive.
 pub struct Linker {
@@ -47,13 +45,18 @@ impl Linker {
 #[derive(Clone)]
 struct Handle {
     id: u32,
-    vector: Arc<[f32]>,
+    vector: Vector,
+    scale: f32,
 }
 
 impl Handle {
     fn new(store: &Store, id: u32) -> Option<Self> {
-        let vector = Arc::clone(&store.nodes.get(id)?.vector);
-        Some(Self { id, vector })
+        let node = store.nodes.get(id)?;
+        Some(Self {
+            id,
+            vector: node.vector.clone(),
+            scale: node.scale,
+        })
     }
 
     /// The node, unless it was freed. The vector's address reveals whether the id was reused.
@@ -61,11 +64,14 @@ impl Handle {
         store
             .nodes
             .get(self.id)
-            .filter(|node| Arc::ptr_eq(&node.vector, &self.vector))
+            .filter(|node| node.vector.is_same(&self.vector))
     }
 
-    fn distance(&self, other: &Self) -> f32 {
-        LINK_METRIC.distance(&self.vector, &other.vector)
+    /// Returns a function that gives the length of a link from this node to another.
+    fn lengths(&self) -> impl Fn(&Handle) -> f32 + use<> {
+        let elements = self.vector.elements();
+        let scale = self.scale;
+        move |to| link_length(&elements, scale, &to.vector, to.scale)
     }
 }
 
@@ -78,9 +84,10 @@ struct Link {
 impl Link {
     /// HNSW's heuristic: a link adds little if a shorter one leads closer to its destination.
     fn is_redundant(&self, others: &[Link]) -> bool {
+        let length_to = self.to.lengths();
         others
             .iter()
-            .any(|other| other.length < self.length && other.to.distance(&self.to) < self.length)
+            .any(|other| other.length < self.length && length_to(&other.to) < self.length)
     }
 }
 
@@ -153,8 +160,12 @@ impl<'a> Task<'a> {
         let id_limit = store.next_id;
         drop(store);
 
-        let mut walk = Walk::new(&self.node.vector, LINK_METRIC, entry, id_limit);
-        let is_other = |node: &Node| !Arc::ptr_eq(&node.vector, &self.node.vector);
+        let ruler = Ruler::Link {
+            target: &self.node.vector.elements(),
+            scale: self.node.scale,
+        };
+        let mut walk = Walk::new(ruler, entry, id_limit);
+        let is_other = |id| id != self.node.id;
         let mut candidates = Vec::new();
         for level in (0..=usize::from(entry_level)).rev() {
             let ef = match level {
@@ -183,6 +194,7 @@ impl<'a> Task<'a> {
             self.options.m
         };
         let mut links = self.links_of(&self.node, level);
+        let length_to = self.node.lengths();
 
         // The second pass accepts redundant links, so that no node depends on a single neighbor.
         for (degree, is_required) in [(degree, false), (self.min_degree(), true)] {
@@ -198,7 +210,7 @@ impl<'a> Task<'a> {
                 };
 
                 let link = Link {
-                    length: self.node.distance(&to),
+                    length: length_to(&to),
                     to,
                 };
                 if (is_required || !link.is_redundant(&links))
@@ -279,10 +291,11 @@ impl<'a> Task<'a> {
             .collect();
         drop(store);
 
+        let length_to = from.lengths();
         neighbors
             .into_iter()
             .map(|to| Link {
-                length: from.distance(&to),
+                length: length_to(&to),
                 to,
             })
             .collect()

@@ -8,7 +8,6 @@ use pontoon_common::prefetch::prefetch;
 
 const VACANT: u32 = u32::MAX;
 
-#[derive(Default)]
 pub(crate) struct Links {
     slots: Box<[u32]>,
     m: u16,

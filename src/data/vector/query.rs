@@ -2,18 +2,23 @@
 //!
 //! A query falls back to the scan when the graph yields too few nodes or has cost as much as the
 //! scan would. A KNN query therefore always returns `k` documents if that many match.
+//!
+//! Invariant: a query locks the graph for only one hop at a time, and scans without the lock, so
+//! the linker keeps its pace beside queries.
 
 use std::cell::Cell;
-use std::sync::Arc;
-use std::time::Instant;
 
-use parking_lot::RwLockReadGuard;
+use pontoon_common::prefetch::prefetch;
+use roaring::RoaringBitmap;
 
+use crate::distance::Ruler;
 use crate::limits::{
-    DEADLINE_CHECK_INTERVAL, EXACT_RANGE_ELEMENTS_MAX, EXACT_VECTORS_MAX, RANGE_EF_MIN,
+    COARSE_DIMENSIONS_MIN, COARSE_EF_MIN, COARSE_ERROR_MAX, EXACT_RANGE_ELEMENTS_MAX,
+    EXACT_VECTORS_MAX, RANGE_EF_MIN, STOP_CHECK_ELEMENTS,
 };
+use crate::owners::Owned;
 use crate::ranking::{Candidate, Ranking};
-use crate::store::{Node, Store};
+use crate::vector::Precision;
 use crate::walk::{DESCENT_EF, Walk};
 use crate::{Neighbor, VectorIndex};
 
@@ -30,23 +35,30 @@ pub struct Query<'a> {
     /// The caller checks that this vector has the dimensions of the index.
     pub vector: &'a [f32],
     pub filter: Option<&'a dyn Filter>,
-    pub deadline: Instant,
+    /// Asked at intervals. The query fails once it returns true.
+    pub must_stop: &'a dyn Fn() -> bool,
 }
 
-/// A query reached its deadline.
+/// A query ended early because of [`Query::must_stop`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimedOut;
+pub struct Stopped;
 
 /// One running query.
 pub(crate) struct Search<'a> {
     index: &'a VectorIndex,
-    store: RwLockReadGuard<'a, Store>,
+    /// The vectors that the graph did not lead to when the query started.
+    outside_graph: RoaringBitmap,
+    /// The top level and id of the node at which a walk starts.
+    entry: Option<(u8, u32)>,
+    id_limit: u32,
     query: Query<'a>,
-    target: Arc<[f32]>,
+    target: Vec<f32>,
     /// The estimated number of vectors that pass the filter, which is the cost of an exact scan.
     matches: usize,
     /// The number of vectors and documents visited so far.
     cost: Cell<usize>,
+    /// The cost at which the query next asks whether to stop.
+    next_check: Cell<usize>,
 }
 
 impl<'a> Search<'a> {
@@ -54,17 +66,22 @@ impl<'a> Search<'a> {
         let matches = query.filter.map_or(index.len(), |filter| {
             filter.count().saturating_mul(index.len()) / index.document_count.max(1)
         });
+
+        let store = index.store.read();
         Self {
             index,
-            store: index.store.read(),
+            outside_graph: &store.unlinked | &store.isolated,
+            entry: store.linked.last().copied(),
+            id_limit: store.next_id,
             query: *query,
             target: index.metric.prepare(query.vector),
             matches: matches.min(index.len()),
             cost: Cell::new(0),
+            next_check: Cell::new(0),
         }
     }
 
-    pub(crate) fn nearest(&self, k: usize, ef: usize) -> Result<Vec<Neighbor>, TimedOut> {
+    pub(crate) fn nearest(&self, k: usize, ef: usize) -> Result<Vec<Neighbor>, Stopped> {
         if k == 0 {
             return Ok(Vec::new());
         }
@@ -82,7 +99,7 @@ impl<'a> Search<'a> {
         self.scan_all(ranking)
     }
 
-    pub(crate) fn within(&self, radius: f32, epsilon: f32) -> Result<Vec<Neighbor>, TimedOut> {
+    pub(crate) fn within(&self, radius: f32, epsilon: f32) -> Result<Vec<Neighbor>, Stopped> {
         if self.matches * self.index.dimensions <= EXACT_RANGE_ELEMENTS_MAX {
             return self.scan_all(Ranking::new(usize::MAX, radius));
         }
@@ -95,7 +112,7 @@ impl<'a> Search<'a> {
         &self,
         radius: f32,
         epsilon: f32,
-    ) -> Result<Vec<Neighbor>, TimedOut> {
+    ) -> Result<Vec<Neighbor>, Stopped> {
         let mut ranking = Ranking::new(usize::MAX, radius);
         let boundary = radius + radius.abs() * epsilon.max(0.0);
 
@@ -120,21 +137,60 @@ impl<'a> Search<'a> {
 
         // A walk measures about `m` nodes for each result, including those that the filter rejects.
         let walk_cost = ef.saturating_mul(graph.m * self.index.len()) / self.matches;
-        walk_cost < self.matches.saturating_sub(self.store.unlinked.len())
+        walk_cost
+            < self
+                .matches
+                .saturating_sub(self.outside_graph.len() as usize)
     }
 
     /// Returns exactly `ef` matching nodes, nearest first, or `None` if the query should scan.
-    fn search_graph(&self, ef: usize) -> Result<Option<Vec<Candidate>>, TimedOut> {
-        let entry = self
-            .store
-            .linked
-            .last()
-            .filter(|_| self.is_graph_cheaper(ef));
-        let Some(&(top_level, entry)) = entry else {
+    fn search_graph(&self, ef: usize) -> Result<Option<Vec<Candidate>>, Stopped> {
+        if self.index.dimensions >= COARSE_DIMENSIONS_MIN && ef >= COARSE_EF_MIN {
+            let Some(mut candidates) = self.walk(ef, Precision::Coarse)? else {
+                return Ok(None);
+            };
+            if self.refine(&mut candidates)? {
+                return Ok(Some(candidates));
+            }
+        }
+        self.walk(ef, Precision::Exact)
+    }
+
+    /// Replaces coarse distances with exact ones. Returns false if the errors were so large,
+    /// compared with the differences between the candidates, that they may have misled the walk.
+    /// That happens if the vectors are much closer to each other than to the origin.
+    fn refine(&self, candidates: &mut [Candidate]) -> Result<bool, Stopped> {
+        let owned = |candidate: &Candidate| self.index.owners.get(candidate.id);
+        let mut lowest_error = f32::INFINITY;
+        let mut highest_error = f32::NEG_INFINITY;
+        for at in 0..candidates.len() {
+            self.charge(1)?;
+            if let Some(next) = candidates.get(at + 1) {
+                prefetch(owned(next).vector.words(Precision::Exact));
+            }
+
+            let exact = self.distance(owned(&candidates[at]));
+            let error = std::mem::replace(&mut candidates[at].distance, exact) - exact;
+            lowest_error = lowest_error.min(error);
+            highest_error = highest_error.max(error);
+        }
+
+        candidates.sort_unstable();
+        let spread = candidates[candidates.len() - 1].distance - candidates[0].distance;
+        Ok(highest_error - lowest_error <= spread * COARSE_ERROR_MAX)
+    }
+
+    fn walk(&self, ef: usize, precision: Precision) -> Result<Option<Vec<Candidate>>, Stopped> {
+        let Some((top_level, entry)) = self.entry.filter(|_| self.is_graph_cheaper(ef)) else {
             return Ok(None);
         };
 
-        let mut walk = Walk::new(&self.target, self.index.metric, entry, self.store.next_id);
+        let ruler = Ruler::Query {
+            metric: self.index.metric,
+            target: &self.target,
+            precision,
+        };
+        let mut walk = Walk::new(ruler, entry, self.id_limit);
         for level in (0..=usize::from(top_level)).rev() {
             walk.enter(
                 level,
@@ -144,7 +200,11 @@ impl<'a> Search<'a> {
                     DESCENT_EF.max(ef / 8)
                 },
             );
-            while let Some(cost) = walk.hop(&self.store, |node| level > 0 || self.accepts(node)) {
+
+            let is_unfiltered = level > 0 || self.query.filter.is_none();
+            let accepts = |id| is_unfiltered || self.accepts(self.index.owners.get(id));
+            let mut hop = || walk.hop(&self.index.store.read(), accepts);
+            while let Some(cost) = hop() {
                 self.charge(cost)?;
                 if self.cost.get() > self.matches {
                     return Ok(None);
@@ -154,39 +214,39 @@ impl<'a> Search<'a> {
         Ok(Some(walk.nearest()).filter(|candidates| candidates.len() == ef))
     }
 
-    fn scan_all(&self, mut ranking: Ranking) -> Result<Vec<Neighbor>, TimedOut> {
+    fn scan_all(&self, mut ranking: Ranking) -> Result<Vec<Neighbor>, Stopped> {
         let selective = self
             .query
             .filter
             .filter(|_| self.matches < self.index.len());
         let Some(filter) = selective else {
-            return self.scan(self.store.nodes.values(), ranking);
+            return self.scan(self.index.owners.vectors.values(), ranking);
         };
 
         for document in filter.documents() {
             self.charge(1)?;
             for &id in self.index.documents.get(document).into_iter().flatten() {
                 self.charge(1)?;
-                ranking.offer(document, self.distance(self.store.node(id)));
+                ranking.offer(document, self.distance(self.index.owners.get(id)));
             }
         }
         Ok(ranking.finish())
     }
 
-    fn scan_outside_graph(&self, ranking: Ranking) -> Result<Vec<Neighbor>, TimedOut> {
-        let ids = self.store.unlinked.iter().chain(&self.store.non_finite);
-        self.scan(ids.map(|&id| self.store.node(id)), ranking)
+    fn scan_outside_graph(&self, ranking: Ranking) -> Result<Vec<Neighbor>, Stopped> {
+        let ids = self.outside_graph.iter();
+        self.scan(ids.map(|id| self.index.owners.get(id)), ranking)
     }
 
     fn scan<'n>(
         &self,
-        nodes: impl Iterator<Item = &'n Node>,
+        vectors: impl Iterator<Item = &'n Owned>,
         mut ranking: Ranking,
-    ) -> Result<Vec<Neighbor>, TimedOut> {
-        for node in nodes {
+    ) -> Result<Vec<Neighbor>, Stopped> {
+        for owned in vectors {
             self.charge(1)?;
-            if self.accepts(node) {
-                self.rank(node, self.distance(node), &mut ranking)?;
+            if self.accepts(owned) {
+                self.rank(owned, self.distance(owned), &mut ranking)?;
             }
         }
         Ok(ranking.finish())
@@ -196,19 +256,23 @@ impl<'a> Search<'a> {
         &self,
         candidates: &[Candidate],
         ranking: &mut Ranking,
-    ) -> Result<(), TimedOut> {
+    ) -> Result<(), Stopped> {
         for candidate in candidates {
-            self.rank(self.store.node(candidate.id), candidate.distance, ranking)?;
+            self.rank(
+                self.index.owners.get(candidate.id),
+                candidate.distance,
+                ranking,
+            )?;
         }
         Ok(())
     }
 
-    fn rank(&self, node: &Node, distance: f32, ranking: &mut Ranking) -> Result<(), TimedOut> {
+    fn rank(&self, owned: &Owned, distance: f32, ranking: &mut Ranking) -> Result<(), Stopped> {
         if !ranking.admits(distance) {
             return Ok(());
         }
 
-        for document in node.documents() {
+        for document in owned.documents() {
             self.charge(1)?;
             if self
                 .query
@@ -221,22 +285,27 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    fn accepts(&self, node: &Node) -> bool {
+    fn accepts(&self, owned: &Owned) -> bool {
         self.query
             .filter
-            .is_none_or(|filter| node.documents().any(|document| filter.contains(document)))
+            .is_none_or(|filter| owned.documents().any(|document| filter.contains(document)))
     }
 
-    fn distance(&self, node: &Node) -> f32 {
-        self.index.metric.distance(&self.target, &node.vector)
+    fn distance(&self, owned: &Owned) -> f32 {
+        self.index
+            .metric
+            .distance(&self.target, &owned.vector, Precision::Exact)
     }
 
-    /// Counts work, and checks the deadline at intervals.
-    fn charge(&self, cost: usize) -> Result<(), TimedOut> {
-        let before = self.cost.replace(self.cost.get() + cost);
-        let is_check_due = before % DEADLINE_CHECK_INTERVAL + cost >= DEADLINE_CHECK_INTERVAL;
-        if is_check_due && Instant::now() >= self.query.deadline {
-            return Err(TimedOut);
+    /// Counts work, and asks at intervals whether to stop.
+    fn charge(&self, cost: usize) -> Result<(), Stopped> {
+        self.cost.set(self.cost.get() + cost);
+        if self.cost.get() >= self.next_check.get() {
+            let interval = STOP_CHECK_ELEMENTS / self.index.dimensions.max(COARSE_DIMENSIONS_MIN);
+            self.next_check.set(self.cost.get() + interval);
+            if (self.query.must_stop)() {
+                return Err(Stopped);
+            }
         }
         Ok(())
     }

@@ -1,13 +1,13 @@
 //! Compares distances with scalar code, and indexes with a model that scans every vector.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::sync::mpsc;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::query::Search;
+use crate::vector::{Precision, Vector};
 use crate::*;
 
 const DIMENSIONS: usize = 12;
@@ -36,13 +36,13 @@ fn query(vector: &[f32]) -> Query<'_> {
     Query {
         vector,
         filter: None,
-        deadline: Instant::now() + Duration::from_secs(3600),
+        must_stop: &|| false,
     }
 }
 
 struct Model {
     index: VectorIndex,
-    documents: BTreeMap<u32, Vec<Arc<[f32]>>>,
+    documents: BTreeMap<u32, Vec<Vector>>,
     random: SmallRng,
 }
 
@@ -59,7 +59,7 @@ impl Model {
     }
 
     fn vectors(&mut self, count: usize) -> Vec<f32> {
-        (0..count * DIMENSIONS)
+        (0..count * self.index.dimensions)
             .map(|_| self.random.random_range(-1.0..1.0))
             .collect()
     }
@@ -67,8 +67,8 @@ impl Model {
     fn set(&mut self, document: u32, vectors: &[f32]) {
         self.index.set(document, vectors);
         let prepared = vectors
-            .chunks(DIMENSIONS)
-            .map(|vector| self.index.metric.prepare(vector));
+            .chunks(self.index.dimensions)
+            .map(|vector| Vector::new(&self.index.metric.prepare(vector)));
         self.documents.insert(document, prepared.collect());
     }
 
@@ -100,7 +100,7 @@ impl Model {
         for (&document, vectors) in &self.documents {
             let distances = vectors
                 .iter()
-                .map(|vector| metric.distance(&target, vector));
+                .map(|vector| metric.distance(&target, vector, Precision::Exact));
             if query.filter.is_none_or(|filter| filter.contains(document)) {
                 neighbors.extend(
                     distances
@@ -115,8 +115,14 @@ impl Model {
 
     #[track_caller]
     fn check_recall(&mut self, filter: Option<&dyn Filter>) {
+        let queries = self.vectors(40);
+        self.check_recall_of(&queries, filter);
+    }
+
+    #[track_caller]
+    fn check_recall_of(&self, queries: &[f32], filter: Option<&dyn Filter>) {
         let mut hits = 0;
-        for vector in self.vectors(40).chunks(DIMENSIONS) {
+        for vector in queries.chunks(self.index.dimensions) {
             let query = Query {
                 filter,
                 ..query(vector)
@@ -135,8 +141,10 @@ impl Model {
 
     fn check_links(&self) {
         let store = self.index.store.read();
-        let tracked = store.linked.len() + store.unlinked.len() + store.non_finite.len();
+        let tracked = store.linked.len() + store.unlinked.len() as usize;
         assert_eq!(store.nodes.values().count(), tracked);
+        let vectors = self.index.owners.vectors.values().count();
+        assert_eq!(vectors, tracked + store.isolated.len() as usize);
 
         for id in (0..store.next_id).filter(|&id| store.nodes.get(id).is_some()) {
             let links = &store.node(id).links;
@@ -180,13 +188,26 @@ fn distances_match_scalar_code() {
             1.0 - dot(left, right) / (dot(left, left) * dot(right, right)).sqrt(),
         ];
         for (metric, expected) in METRICS.into_iter().zip(expected) {
-            let distance = metric.distance(&metric.prepare(left), &metric.prepare(right));
-            assert!((distance - expected).abs() < 1e-4, "{metric:?} with {len}");
-            assert_eq!(metric.distance(left, &vec![f32::NAN; len]), f32::INFINITY);
+            let measure = |other: &[f32], precision| {
+                let stored = Vector::new(&metric.prepare(other));
+                metric.distance(&metric.prepare(left), &stored, precision)
+            };
+            let error = |precision| (measure(right, precision) - expected).abs();
+            assert!(error(Precision::Exact) < 1e-4, "{metric:?} with {len}");
+            assert!(error(Precision::Coarse) < 0.01 * (len + 1) as f32);
+            assert_eq!(
+                measure(&vec![f32::NAN; len], Precision::Exact),
+                f32::INFINITY
+            );
         }
 
         let unit = Metric::Cosine.prepare(left);
-        assert_eq!(Metric::Cosine.distance(&unit, &unit), 0.0);
+        let stored = Vector::new(&unit);
+        assert_eq!(stored.elements(), unit);
+        assert_eq!(
+            Metric::Cosine.distance(&unit, &stored, Precision::Exact),
+            0.0
+        );
     }
 }
 
@@ -257,6 +278,65 @@ fn recall_holds_without_the_linker_and_with_equal_vectors() {
     model.check_recall(None);
 }
 
+/// Fills a graph of `dimensions` with random vectors that `shape` changes, and checks its recall.
+#[track_caller]
+fn check_recall_with(metric: Metric, dimensions: usize, shape: impl Fn(&mut [f32], &mut SmallRng)) {
+    let mut model = Model::new(metric, GRAPH, 0);
+    model.index = VectorIndex::new(dimensions, metric, GRAPH);
+    let mut vectors = model.vectors(2 * DOCUMENTS as usize + 40);
+    for vector in vectors.chunks_mut(dimensions) {
+        shape(vector, &mut model.random);
+    }
+
+    let (queries, stored) = vectors.split_at(40 * dimensions);
+    for (document, vector) in (0..).zip(stored.chunks(dimensions)) {
+        model.set(document, vector);
+    }
+    model.link(usize::MAX);
+    model.check_recall_of(queries, None);
+}
+
+#[test]
+fn inner_product_finds_long_vectors_among_short_ones() {
+    check_recall_with(Metric::InnerProduct, 16, |vector, random| {
+        // The sum of twelve uniform numbers is almost normal.
+        let normal: f32 = (0..12).map(|_| random.random_range(-0.5..0.5)).sum();
+        let length = (0.8 * normal).exp();
+        vector.iter_mut().for_each(|element| *element *= length);
+    });
+}
+
+#[test]
+fn recall_does_not_depend_on_the_distance_from_the_origin() {
+    for offset in [0.0, 1000.0] {
+        check_recall_with(Metric::L2, 64, |vector, _| {
+            for at in (0..vector.len()).rev() {
+                vector[at] = vector[at % 8] + offset;
+            }
+        });
+    }
+}
+
+#[test]
+fn the_linker_works_in_the_middle_of_a_query() {
+    let mut model = Model::new(Metric::L2, GRAPH, DOCUMENTS);
+    (DOCUMENTS..2 * DOCUMENTS).for_each(|document| model.set_random(document, 1));
+    let vector = model.vectors(1);
+
+    // This would deadlock if the query held the graph's lock.
+    let link = || {
+        model.link(300);
+        false
+    };
+    let query = Query {
+        must_stop: &link,
+        ..query(&vector)
+    };
+    let found = model.index.nearest(&query, 10, 100).unwrap();
+    assert_eq!(found, model.expected(&query)[..10]);
+    assert!(model.index.unlinked() <= DOCUMENTS as usize - 600);
+}
+
 #[test]
 fn the_linker_runs_beside_writes() {
     // In the small index, writes often free the very nodes that the linker is working on.
@@ -298,9 +378,9 @@ fn range_queries_use_the_graph_and_respect_the_deadline() {
         let found = Search::new(&model.index, &query).within_by_graph(radius, 0.01);
         assert_eq!(found.unwrap(), expected);
 
-        query.deadline = Instant::now();
-        assert_eq!(model.index.within(&query, radius, 0.01), Err(TimedOut));
-        assert_eq!(model.index.nearest(&query, count, 100), Err(TimedOut));
+        query.must_stop = &|| true;
+        assert_eq!(model.index.within(&query, radius, 0.01), Err(Stopped));
+        assert_eq!(model.index.nearest(&query, count, 100), Err(Stopped));
     }
 }
 

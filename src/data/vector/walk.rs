@@ -8,24 +8,25 @@ use std::collections::BinaryHeap;
 
 use pontoon_common::prefetch::prefetch;
 
-use crate::Metric;
+use crate::distance::Ruler;
 use crate::ranking::Candidate;
 use crate::store::{Node, Store};
 
 /// The width of the search on upper levels. With a width of one, it often ends in a wrong cluster.
 pub(crate) const DESCENT_EF: usize = 4;
 
-/// How many elements are prefetched of every neighbor, and of the one that is measured next.
-const PREFETCH_ELEMENTS: usize = 16;
-const PREFETCH_NEXT_ELEMENTS: usize = 512;
+/// How many words are prefetched of every neighbor, and of the one that is measured next.
+const PREFETCH_WORDS: usize = 16;
+const PREFETCH_NEXT_WORDS: usize = 512;
 
 pub(crate) struct Walk<'a> {
-    target: &'a [f32],
-    metric: Metric,
+    ruler: Ruler<'a>,
     level: usize,
     ef: usize,
     /// One bit for each node that existed when the walk started.
     visited: Vec<u64>,
+    /// The nodes whose bits are set. Clearing only those is faster for a large graph.
+    marked: Vec<u32>,
     /// The nodes that the next hop measures.
     discovered: Vec<u32>,
     frontier: BinaryHeap<Reverse<Candidate>>,
@@ -33,13 +34,13 @@ pub(crate) struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    pub(crate) fn new(target: &'a [f32], metric: Metric, entry: u32, id_limit: u32) -> Self {
+    pub(crate) fn new(ruler: Ruler<'a>, entry: u32, id_limit: u32) -> Self {
         Self {
-            target,
-            metric,
+            ruler,
             level: 0,
             ef: 0,
             visited: vec![0; id_limit.div_ceil(u64::BITS) as usize],
+            marked: Vec::new(),
             discovered: Vec::new(),
             frontier: BinaryHeap::new(),
             nearest: BinaryHeap::from([Candidate {
@@ -53,7 +54,9 @@ impl<'a> Walk<'a> {
     pub(crate) fn enter(&mut self, level: usize, ef: usize) {
         self.level = level;
         self.ef = ef;
-        self.visited.fill(0);
+        for id in self.marked.drain(..) {
+            self.visited[(id / u64::BITS) as usize] = 0;
+        }
         self.frontier.clear();
 
         for start in self.nearest().iter().take(DESCENT_EF) {
@@ -64,7 +67,7 @@ impl<'a> Walk<'a> {
 
     /// Advances by one node and returns how many distances that took, or `None` at the level's end.
     /// The walk passes through nodes that `accept` rejects, but leaves them out of its results.
-    pub(crate) fn hop(&mut self, store: &Store, accept: impl Fn(&Node) -> bool) -> Option<usize> {
+    pub(crate) fn hop(&mut self, store: &Store, accept: impl Fn(u32) -> bool) -> Option<usize> {
         if self.discovered.is_empty() {
             let Reverse(next) = self.frontier.pop()?;
             if self.is_too_far(next) {
@@ -77,13 +80,19 @@ impl<'a> Walk<'a> {
             }
         }
 
+        let precision = self.ruler.precision();
+        let prefetch_start = |node: &Node, len: usize| {
+            let words = node.vector.words(precision);
+            prefetch(&words[..words.len().min(len)]);
+        };
+
         // Separate passes let the cache misses of all neighbors overlap.
         let ids = self.discovered.iter();
         ids.clone()
             .filter_map(|&id| store.nodes.slot(id))
             .for_each(prefetch);
         for node in ids.filter_map(|&id| store.nodes.get(id)) {
-            prefetch(&node.vector[..node.vector.len().min(PREFETCH_ELEMENTS)]);
+            prefetch_start(node, PREFETCH_WORDS);
         }
 
         let measured = self.discovered.len();
@@ -92,10 +101,10 @@ impl<'a> Walk<'a> {
                 continue;
             };
             if let Some(next) = self.discovered.last().and_then(|&id| store.nodes.get(id)) {
-                prefetch(&next.vector[..next.vector.len().min(PREFETCH_NEXT_ELEMENTS)]);
+                prefetch_start(next, PREFETCH_NEXT_WORDS);
             }
 
-            let distance = self.metric.distance(self.target, &node.vector);
+            let distance = self.ruler.measure(node);
             let candidate = Candidate { distance, id };
             if self.is_too_far(candidate) {
                 continue;
@@ -103,7 +112,7 @@ impl<'a> Walk<'a> {
 
             node.links.prefetch(self.level);
             self.frontier.push(Reverse(candidate));
-            if accept(node) {
+            if accept(id) {
                 self.nearest.push(candidate);
                 if self.nearest.len() > self.ef {
                     self.nearest.pop();
@@ -124,6 +133,7 @@ impl<'a> Walk<'a> {
             && *word & bit == 0
         {
             *word |= bit;
+            self.marked.push(id);
             self.discovered.push(id);
         }
     }

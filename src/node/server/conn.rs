@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
 use pontoon_engine::ext::EngineExt;
+use pontoon_engine::indexes;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
@@ -278,9 +279,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.session = done.session;
         }
 
-        if self.blocked.is_some() {
-            let id = self.session.client.id;
-            blocking::remove(&mut self.server.engine.locked().await.blocking, id);
+        if self.blocked.is_some() || self.session.progress.search.is_waiting() {
+            let mut core = self.server.engine.locked().await;
+            blocking::remove(&mut core.blocking, self.session.client.id);
+            indexes::cancel(&mut core, self.session.client.id);
         }
         if self.session.tracking.on {
             self.session

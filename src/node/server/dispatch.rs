@@ -4,8 +4,8 @@
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 
 mod execute;
-mod index_wait;
 mod repeat;
+pub(crate) mod search;
 mod standby;
 mod tally;
 
@@ -54,8 +54,8 @@ pub enum DispatchResult {
     WantsPrimary,
     /// The command has blocked. Its reply will arrive in the reply slot.
     Blocked(Blocked),
-    /// Not executed, because of CLIENT PAUSE, DEBUG SLEEP, an unfinished index or a temporary lack
-    /// of memory. The connection retries the command at `until`, or earlier if it is woken.
+    /// Not executed, because of CLIENT PAUSE, DEBUG SLEEP, a search that must wait, or a temporary
+    /// lack of memory. The connection retries the command at `until`, or earlier if it is woken.
     Held { until: Instant },
     /// Not executed: this standby first needs a read index from the primary.
     NeedsReadIndex,
@@ -169,6 +169,7 @@ pub(crate) fn run_after(
         // Rolling back a transaction discards its events, but not its subscription changes.
         server.hub.repeat_marker(core);
     }
+    search::conclude(core, session, &mut result);
     update_progress(session, &result);
     update_caching(session, args, &result);
 
@@ -463,7 +464,7 @@ impl Request<'_> {
         if queues {
             return Ok(Action::Queue(flags));
         }
-        self.check_ready()?;
+        self.check_ready(flags)?;
         Ok(Action::Execute)
     }
 
@@ -579,13 +580,13 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Postpones DEBUG SLEEP until its time has passed, and a search until its index is built.
+    /// Postpones DEBUG SLEEP until its time has passed, and a request that waits for an index.
     #[inline]
-    fn check_ready(&mut self) -> Result<(), Stop> {
+    fn check_ready(&mut self, flags: Flags) -> Result<(), Stop> {
         let Request { spec, args, .. } = *self;
         let sleep_end = commands::debug::falls_asleep(self.server, self.session, spec, args);
         postpone_until(sleep_end)?;
-        postpone_until(index_wait::retry_at(self.core, self.session, spec, args)?)
+        postpone_until(search::retry_at(self.core, self.session, flags, args)?)
     }
 }
 

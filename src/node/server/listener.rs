@@ -70,7 +70,8 @@ struct Worker {
     load: Load,
 }
 
-/// Each connection holds a clone of its thread's `Load`, whose reference count is thus their number.
+/// Each connection holds a clone of its thread's `Load`, whose reference count is thus their
+/// number.
 type Load = Arc<()>;
 
 impl Worker {
@@ -99,7 +100,10 @@ impl Pool {
             let (tx, rx) = mpsc::unbounded_channel();
             let server = server.clone();
             let tls = tls.clone();
+            // The runtime's blocking threads run the slow queries of its connections.
             let runtime = tokio::runtime::Builder::new_current_thread()
+                .thread_name("queries")
+                .thread_stack_size(THREAD_STACK_LEN)
                 .enable_all()
                 .build()?;
             std::thread::Builder::new()

@@ -350,6 +350,27 @@ fn search_indexes(out: &mut Families<'_>, status: &indexes::Status) -> fmt::Resu
             "Memory used by all indexes.",
             status.bytes,
         ),
+        (
+            "pontoon_search_query_memory_bytes",
+            "Memory of cursors, and of the documents that are preserved for running queries.",
+            status.query_bytes,
+        ),
+        (
+            "pontoon_search_backlog_keys",
+            "Changed keys that wait to be indexed.",
+            status.backlog,
+        ),
+        (
+            "pontoon_search_running_queries",
+            "Slow queries that are running on their own threads.",
+            status.running_queries,
+        ),
+        (
+            "pontoon_search_waiting_requests",
+            "Requests that wait for an index or for a thread.",
+            status.waiting_requests,
+        ),
+        ("pontoon_search_cursors", "Open cursors.", status.cursors),
     ] {
         out.gauge(name, help, value)?;
     }

@@ -12,6 +12,7 @@ use pontoon_engine::command::tracking::Options;
 
 use super::authorize::Identity;
 use super::clients::Client;
+use super::dispatch::search::SearchProgress;
 use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
 
@@ -80,8 +81,7 @@ pub struct Progress {
     done: u64,
     /// The number of commands that ran before the restart.
     done_before: u64,
-    /// When the request first had to wait for an index to be built.
-    pub(crate) awaits_index_since: Option<Instant>,
+    pub(crate) search: SearchProgress,
 }
 
 impl Progress {
@@ -153,7 +153,7 @@ pub struct Session {
     /// statistics.
     pub errors_counted: u64,
     /// The command's script is too slow for the connection's thread, so the command must restart on
-    /// the worker thread.
+    /// the worker thread. Also set for a transaction or script that must wait for a search index.
     pub overran: bool,
     pub progress: Progress,
     /// Memory was still full after eviction when the request started.

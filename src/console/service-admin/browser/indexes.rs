@@ -229,7 +229,7 @@ fn checked_reply(reply: Value, index: &[u8]) -> Result<Value, Error> {
         return Ok(reply);
     };
 
-    if error == "Unknown index name" {
+    if error.starts_with("Unknown index name") {
         let name = quoted(index);
         let message = format!("index {name} does not exist; it may have been dropped");
         return Err(Error::Missing(message));

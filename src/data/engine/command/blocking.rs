@@ -116,6 +116,15 @@ pub struct UnservedRequest {
 }
 
 impl UnservedRequest {
+    /// A request without a timeout.
+    pub(crate) fn new(args: Vec<Bytes>) -> UnservedRequest {
+        UnservedRequest {
+            args,
+            timeout_at: 0,
+            in_ms: false,
+        }
+    }
+
     /// Encodes the request with its remaining timeout, which is `None` for an indefinite wait.
     pub fn request(&self, left: Option<Duration>) -> Vec<u8> {
         let mut args = self.args.clone();

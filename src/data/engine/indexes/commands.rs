@@ -1,29 +1,31 @@
-//! Runs the search commands, and gives them their access to the keys and the definitions.
+//! Runs a search command, or decides that it must wait or continue on another thread.
+//!
+//! A query first runs under the engine's lock, for at most a millisecond. If that is not enough, it
+//! starts again as a [`Query`]. In a transaction or script, it runs under the lock to its end.
 //!
 //! Invariant: a reply waits for the commit of every change that could affect it.
 
-use std::time::Duration;
+use std::task::Waker;
+use std::time::{Duration, Instant};
 
 use pontoon_common::fault_injection;
-use pontoon_keyspace::Keys;
-use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
-use pontoon_module::{Error, ScratchCheck};
+use pontoon_module::Error;
 use pontoon_resp::ReplyBuffer;
-use pontoon_search::{Document, Host, Source};
+use pontoon_search::{Catalog, Handler, Host, NOT_READY, UNFINISHED, UNKNOWN_INDEX, is_query};
 
-use super::FIRST_SLICE;
+use super::HOLD_MAX;
 use super::database::Database;
+use super::query::{Query, Start};
+use super::queue::Need;
+use super::request::Request;
+use super::timer::TimeLimits;
 use crate::EngineState;
-use crate::command::modules::{check_scratch, to_command_error, to_module_error};
-use crate::command::settings::notify;
-use crate::command::table::{Runner, Spec};
-use crate::command::{Args, CommandError, Ctx};
-
-/// The default of the setting `search-timeout`.
-const TIME_LIMIT: Duration = Duration::from_millis(500);
+use crate::command::modules::{to_command_error, to_module_error};
+use crate::command::table::{Flags, Runner, Spec};
+use crate::command::{Args, CommandError, Ctx, blocking};
 
 /// Whether [`execute`] runs this command.
 #[inline]
@@ -31,89 +33,309 @@ pub fn handles(spec: &Spec) -> bool {
     matches!(spec.runner, Some(Runner::Search(_)))
 }
 
-/// Whether a command can run now. If it needs an index that is still being built, the caller should
-/// release the lock and ask again.
-pub fn is_ready(state: &mut EngineState, db: u32, args: &[impl AsRef<[u8]>]) -> bool {
-    let is = |at: usize, word: &str| {
-        let arg = args.get(at);
-        arg.is_some_and(|arg| arg.as_ref().eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let reads = is(0, "ft.search") || is(0, "ft.aggregate") || is(0, "ft.tagvals");
-    let deletes = is(0, "ft.dropindex") && is(2, "dd") || is(0, "ft.drop") && !is(2, "keepdocs");
-    let Some(name) = args.get(1).filter(|_| reads || deletes) else {
-        return true;
-    };
-
-    state.activate_indexes();
-    state.update_indexes();
-    if state.indexes.worker.is_none() {
-        state.indexes.build(&state.ks, FIRST_SLICE);
-    }
-
-    let indexes = state.indexes.by_slot.get(&indexing::slot_of(&state.ks, db));
-    indexes.is_none_or(|indexes| !indexes.catalog.is_index_building(name.as_ref()))
+/// The client of a search command.
+pub struct Caller<'a> {
+    pub client: u64,
+    /// Enters the client and its database in a context.
+    pub identify: &'a dyn Fn(&mut Ctx<'_>),
+    /// Returns the waker that makes the client try again.
+    pub waker: &'a dyn Fn() -> Waker,
+    /// The command is part of a transaction, a script or a replication source's stream.
+    pub is_atomic: bool,
+    /// The last attempt of this request ended with [`Step::Slow`].
+    pub is_slow: bool,
+    /// An earlier attempt of this request ended with [`Step::Unfinished`].
+    pub is_continued: bool,
 }
 
-/// Runs a search command. `identify` enters the client and its database in the context. Returns the
-/// batch that the reply must wait for, and the result.
+/// What became of a search command. Only `Done` leaves a reply. After `Wait`, `Slow` and
+/// `Unfinished`, the client has a place in the queue until [`super::stop_waiting`].
+pub enum Step {
+    /// The reply must wait for the batch `wait`.
+    Done {
+        wait: u64,
+        result: Result<(), CommandError>,
+    },
+    /// The index is not ready. The client tries again once [`super::must_wait`] is false. A
+    /// transaction or script must be rolled back.
+    Wait,
+    /// The query is slow, and waits for a thread.
+    Slow,
+    /// The caller must pass the query to another thread.
+    Started(Box<Query>),
+    /// The command has made a part of its changes, and continues when it is called again.
+    Unfinished,
+}
+
+struct Call<'a> {
+    caller: &'a Caller<'a>,
+    spec: &'a Spec,
+    handler: Handler,
+    args: Args<'a>,
+    slot: u32,
+    /// The offset of the command's reply in the reply buffer.
+    reply_at: usize,
+}
+
+/// Runs a search command.
 pub fn execute(
     state: &mut EngineState,
-    identify: impl FnOnce(&mut Ctx<'_>),
+    caller: &Caller<'_>,
     spec: &Spec,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-) -> (u64, Result<(), CommandError>) {
+) -> Step {
     let Some(Runner::Search(handler)) = spec.runner else {
         unreachable!("{} is not a search command", spec.full_name);
     };
 
     state.activate_indexes();
     state.update_indexes();
-    let used_bytes = state.memory();
-    let committed = state.committed;
-
-    // The context borrows the whole state, so the indexes leave it while the command runs. If the
-    // command panics, they stay inactive, and the next search builds them again.
-    state.indexes.is_active = false;
-    let mut by_slot = std::mem::take(&mut state.indexes.by_slot);
     let mut ctx = state.ctx(0);
-    identify(&mut ctx);
-    let slot = indexing::slot_of(ctx.ks, ctx.db);
-    let mut none = Default::default();
-    let indexes = by_slot.get_mut(&slot).unwrap_or(&mut none);
+    (caller.identify)(&mut ctx);
+    let call = Call {
+        caller,
+        spec,
+        handler,
+        args,
+        slot: indexing::slot_of(ctx.ks, ctx.db),
+        reply_at: out.len(),
+    };
 
-    let last_batch = indexes.last_batch;
-    ctx.wait = ctx.gate.database(ctx.db);
-    if last_batch > committed && !fault_injection::is("search-before-commit") {
-        ctx.wait = ctx.wait.max(last_batch);
+    let started = Instant::now();
+    let step = if caller.is_atomic {
+        call.run_atomically(state, out)
+    } else if is_query(spec.full_name) {
+        call.run_query(state, out)
+    } else {
+        call.run_in_slices(state, out)
+    };
+    state.indexes.held_for += started.elapsed();
+    step
+}
+
+fn done((wait, result): (u64, Result<(), Error>)) -> Step {
+    let result = result.map_err(to_command_error);
+    Step::Done { wait, result }
+}
+
+impl Call<'_> {
+    fn run_query(&self, state: &mut EngineState, out: &mut ReplyBuffer) -> Step {
+        // No time passes during a simulated query, so some clients' queries count as slow there.
+        let is_simulated = state.indexes.is_simulated && self.caller.client % 2 == 1;
+        if self.caller.is_slow || is_simulated {
+            return self.start_slow_query(state, out);
+        }
+
+        let started = Instant::now();
+        let slice = state.indexes.allowance.slice(started);
+        let (wait, result) = self.run(state, slice, out);
+        let elapsed = started.elapsed();
+        state.indexes.allowance.spend(elapsed);
+
+        match result {
+            Err(error) if error == NOT_READY => self.wait(state, out),
+            Err(_) if elapsed >= slice => self.start_slow_query(state, out),
+            result => done((wait, result)),
+        }
     }
 
-    let mut request = Request {
-        ctx,
-        spec,
-        args,
-        slot,
-        used_bytes,
-        observed_expiry: false,
-    };
-    let result = request
-        .ctx
-        .require_cluster_version(version::MODULES)
-        .and_then(|()| {
-            handler(&mut indexes.catalog, &mut request, args, out).map_err(to_command_error)
+    fn start_slow_query(&self, state: &mut EngineState, out: &mut ReplyBuffer) -> Step {
+        out.truncate(self.reply_at);
+        let client = self.caller.client;
+        let (wait, shared) = self.with_request(state, Duration::ZERO, |catalog, request| {
+            let start = Start {
+                client,
+                slot: self.slot,
+                now_ms: request.now_ms(),
+                records_use: !request.ctx.no_touch && !request.ctx.standby,
+                wait: request.ctx.wait,
+            };
+            Ok((catalog.share(self.args[1], request)?, start))
         });
 
-    // A key that the reply treats as expired must not return under the next primary's clock. The
-    // commit of a batch with the current time ensures that.
-    let mut wait = request.ctx.wait;
-    if request.observed_expiry && state.is_primary() {
-        wait = state.force_proposal();
+        let need = self.need(state);
+        let is_building = state
+            .indexes
+            .state_of(&need)
+            .is_some_and(|state| state.is_building);
+        let shared = match shared {
+            Err(error) if error != NOT_READY => return done((wait, Err(error))),
+            Err(_) if is_building => return self.wait(state, out),
+            shared => shared,
+        };
+        if let Err(error) = state
+            .indexes
+            .queue
+            .add_slow(client, need, (self.caller.waker)())
+        {
+            return done((0, Err(to_module_error(error))));
+        }
+
+        let Some((catalog, start)) = shared.ok().filter(|_| state.indexes.may_start(client)) else {
+            return Step::Slow;
+        };
+        let command = (self.handler, blocking::own(self.args));
+        let query = Query::new(state, start, catalog, command, out.proto());
+        super::stop_waiting(state, client);
+        Step::Started(Box::new(query))
     }
 
-    state.indexes.by_slot = by_slot;
-    state.indexes.is_active = true;
-    state.indexes.recount_bytes();
-    (wait, result)
+    /// Runs a command other than a query. Only FT.DROPINDEX DD needs several slices.
+    fn run_in_slices(&self, state: &mut EngineState, out: &mut ReplyBuffer) -> Step {
+        let deadline = Instant::now() + HOLD_MAX;
+        let time_limit = TimeLimits::of(&state.settings).default;
+        let mut has_changed = false;
+        loop {
+            match self.run(state, time_limit, out) {
+                (_, Err(error)) if error == UNFINISHED => has_changed = true,
+                (_, Err(error)) if error == NOT_READY && has_changed => break,
+                (_, Err(error)) if error == NOT_READY => return self.wait(state, out),
+                // The indexer takes over from a client that was paused.
+                (wait, Err(error)) if error == UNKNOWN_INDEX && self.caller.is_continued => {
+                    out.ok();
+                    return done((wait, Ok(())));
+                }
+                outcome => return done(outcome),
+            }
+
+            state.update_indexes();
+            if Instant::now() >= deadline || state.is_batch_full() {
+                break;
+            }
+        }
+
+        state.record.replace_by_changes();
+        self.wait(state, out);
+        Step::Unfinished
+    }
+
+    fn run_atomically(&self, state: &mut EngineState, out: &mut ReplyBuffer) -> Step {
+        let time_limit = TimeLimits::of(&state.settings).default;
+        let outcome = self.run(state, time_limit, out);
+        if outcome.1 != Err(NOT_READY) {
+            return done(outcome);
+        }
+
+        // Waiting does not help with work that the request itself has caused, because its rollback
+        // would take that work back.
+        out.truncate(self.reply_at);
+        let must_finish = state.indexes.has_new_work;
+        let deadline = Instant::now() + if must_finish { time_limit } else { HOLD_MAX };
+        if let Some(indexes) = state.indexes.by_slot.get_mut(&self.slot) {
+            let database = Database::in_slot(&state.ks, self.slot);
+            let catalog = &mut indexes.catalog;
+            while Instant::now() < deadline
+                && catalog
+                    .state(self.args[1])
+                    .is_some_and(|state| !state.is_searchable || state.is_building)
+                && match must_finish {
+                    true => catalog.work_in_place(&database, deadline),
+                    false => {
+                        catalog.catch_up(&database, deadline) || catalog.build(&database, deadline)
+                    }
+                }
+            {}
+        }
+        state.after_indexing();
+
+        let is_overdue = must_finish && Instant::now() >= deadline;
+        match self.run(state, time_limit, out) {
+            (_, Err(error)) if error == NOT_READY && !is_overdue => self.wait(state, out),
+            outcome => done(outcome),
+        }
+    }
+
+    /// Returns what the command needs, given that it could not run.
+    fn need(&self, state: &EngineState) -> Need {
+        let mut need = Need {
+            slot: self.slot,
+            name: self.args[1].to_vec(),
+            is_built: false,
+            is_exclusive: self.caller.is_atomic || self.spec.has(Flags::WRITE),
+        };
+        need.is_built = is_query(self.spec.full_name)
+            && state
+                .indexes
+                .state_of(&need)
+                .is_some_and(|state| state.is_searchable);
+        need
+    }
+
+    fn wait(&self, state: &mut EngineState, out: &mut ReplyBuffer) -> Step {
+        out.truncate(self.reply_at);
+        let need = self.need(state);
+        state
+            .indexes
+            .queue
+            .add_quick(self.caller.client, need, (self.caller.waker)());
+        Step::Wait
+    }
+
+    /// Calls the command's handler under the lock.
+    fn run(
+        &self,
+        state: &mut EngineState,
+        time_limit: Duration,
+        out: &mut ReplyBuffer,
+    ) -> (u64, Result<(), Error>) {
+        self.with_request(state, time_limit, |catalog, request| {
+            (self.handler)(catalog, request, self.args, out)
+        })
+    }
+
+    /// Returns the batch that a reply must wait for, and the result of `work`.
+    fn with_request<T>(
+        &self,
+        state: &mut EngineState,
+        time_limit: Duration,
+        work: impl FnOnce(&mut Catalog, &mut Request<'_>) -> Result<T, Error>,
+    ) -> (u64, Result<T, Error>) {
+        let used_bytes = state.memory();
+        let committed = state.committed;
+        let cursors = state.indexes.cursors.clone();
+
+        // The context borrows the whole state, so the indexes leave it while the command runs. If
+        // the command panics, they stay inactive, and the next search builds them again.
+        state.indexes.is_active = false;
+        let mut by_slot = std::mem::take(&mut state.indexes.by_slot);
+        let mut none = Default::default();
+        let indexes = by_slot.get_mut(&self.slot).unwrap_or(&mut none);
+
+        let mut ctx = state.ctx(0);
+        (self.caller.identify)(&mut ctx);
+        ctx.wait = ctx.gate.database(ctx.db);
+        if indexes.last_batch > committed && !fault_injection::is("search-before-commit") {
+            ctx.wait = ctx.wait.max(indexes.last_batch);
+        }
+
+        let mut request = Request {
+            ctx,
+            spec: self.spec,
+            args: self.args,
+            slot: self.slot,
+            used_bytes,
+            time_limit,
+            is_atomic: self.caller.is_atomic,
+            cursors: &cursors,
+            observed_expiry: false,
+        };
+        let is_supported = request.ctx.require_cluster_version(version::MODULES);
+        let result = is_supported
+            .map_err(to_module_error)
+            .and_then(|()| work(&mut indexes.catalog, &mut request));
+
+        // A key that the reply treats as expired must not return under the next primary's clock.
+        // The commit of a batch with the current time ensures that.
+        let mut wait = request.ctx.wait;
+        if request.observed_expiry && state.is_primary() {
+            wait = state.force_proposal();
+        }
+
+        state.indexes.by_slot = by_slot;
+        state.indexes.is_active = true;
+        (wait, result)
+    }
 }
 
 /// Drops the indexes and aliases of one database, or of all, as a flush does in Redis.
@@ -123,126 +345,4 @@ pub fn drop_definitions(ctx: &mut Ctx<'_>, db: Option<u32>) -> Result<(), Comman
         let table = Table::Indexes as u8;
         ctx.mutate(Mutation::SystemDel { table, name })
     })
-}
-
-struct Request<'a> {
-    ctx: Ctx<'a>,
-    spec: &'a Spec,
-    args: Args<'a>,
-    slot: u32,
-    /// The bytes that count toward `maxmemory`.
-    used_bytes: u64,
-    observed_expiry: bool,
-}
-
-impl Request<'_> {
-    /// Estimates how many of the database's bytes the eviction policy could free.
-    fn evictable_bytes(&self) -> u64 {
-        let size = self.ctx.ks.db_size(self.ctx.db);
-        match self.ctx.settings.eviction.policy {
-            Policy::NoEviction => 0,
-            Policy::AllKeysLru | Policy::AllKeysLfu | Policy::AllKeysRandom => size.bytes,
-            _ => size.bytes / size.keys.max(1) as u64 * size.expiring as u64,
-        }
-    }
-
-    fn database(&self) -> Database<'_> {
-        Database {
-            keyspace: self.ctx.ks,
-            db: self.ctx.db,
-        }
-    }
-}
-
-impl Source for Request<'_> {
-    fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
-        self.database().read(key, visit);
-    }
-
-    fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64 {
-        self.database().scan(cursor, count, visit)
-    }
-
-    fn key_count(&self) -> usize {
-        self.database().key_count()
-    }
-}
-
-impl Host for Request<'_> {
-    fn now_ms(&self) -> u64 {
-        let is_suspended = self.ctx.source || self.ctx.ks.is_expiry_suspended(self.ctx.now);
-        if is_suspended { 0 } else { self.ctx.now }
-    }
-
-    fn observed_expiry(&mut self) {
-        self.observed_expiry = true;
-    }
-
-    fn time_limit(&self) -> Duration {
-        let setting = self.ctx.settings.shown.get("search-timeout");
-        let ms = setting.and_then(|ms| ms.parse().ok());
-        ms.map_or(TIME_LIMIT, Duration::from_millis)
-    }
-
-    fn scratch_check(&self) -> ScratchCheck {
-        check_scratch
-    }
-
-    fn check_access(&mut self, prefix: &[u8], write: bool) -> Result<(), Error> {
-        let user = self.ctx.user.as_ref();
-        if user.is_none_or(|user| user.covers_prefix(self.spec, self.args, prefix, write)) {
-            return Ok(());
-        }
-
-        let access = if write { "write" } else { "read" };
-        Err(Error::text(format!(
-            "NOPERM the user needs {access} access to every key under the index's prefixes"
-        )))
-    }
-
-    fn check_room(&self, bytes: usize) -> Result<(), Error> {
-        let maxmemory = self.ctx.settings.maxmemory;
-        // A cache is always full, so an index may displace up to half of its keys.
-        let room = maxmemory.saturating_sub(self.used_bytes) + self.evictable_bytes() / 2;
-
-        if maxmemory == 0 || bytes as u64 <= room {
-            return Ok(());
-        }
-        if self.ctx.source {
-            // Replication retries after this error, and would skip the command after any other.
-            return Err(to_module_error(CommandError::NO_MEMORY));
-        }
-        Err(Error::text(format!(
-            "OOM the index needs about {bytes} bytes, but maxmemory leaves room for {room}: index \
-             fewer fields, delete keys or choose a larger size"
-        )))
-    }
-
-    fn put_definition(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
-        let mutation = Mutation::SystemPut {
-            table: Table::Indexes as u8,
-            name: &indexing::entry_name(self.slot, name),
-            value,
-        };
-        self.ctx.mutate(mutation).map_err(to_module_error)
-    }
-
-    fn delete_definition(&mut self, name: &[u8]) -> Result<(), Error> {
-        let mutation = Mutation::SystemDel {
-            table: Table::Indexes as u8,
-            name: &indexing::entry_name(self.slot, name),
-        };
-        self.ctx.mutate(mutation).map_err(to_module_error)
-    }
-
-    fn delete_key(&mut self, key: &[u8]) -> Result<(), Error> {
-        if self.ctx.delete(key).map_err(to_module_error)? {
-            self.ctx.notify(notify::GENERIC, "del", key);
-        }
-        Ok(())
-    }
-
-    fn record_use(&mut self, key: &[u8]) {
-        self.ctx.find_write(key);
-    }
 }

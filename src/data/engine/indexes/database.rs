@@ -1,9 +1,9 @@
 //! One database, as the search crate reads it. Reads have no side effects, and show expired keys.
 
 use pontoon_keyspace::types::Hash;
-use pontoon_keyspace::{Keys, Keyspace, indexing};
+use pontoon_keyspace::{Entry, KeyRef, Keys, Keyspace, indexing};
 use pontoon_module::ValueType;
-use pontoon_search::{Content, Document, HashFields, Source};
+use pontoon_search::{Content, Document, HashFields, Scan, Source};
 
 pub(super) struct Database<'a> {
     pub keyspace: &'a Keyspace,
@@ -17,29 +17,55 @@ impl<'a> Database<'a> {
     }
 }
 
-impl Source for Database<'_> {
-    fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
-        let Some(stored) = self.keyspace.key(self.db, key) else {
-            return;
-        };
+/// Calls `visit` if the key is a hash or a JSON document.
+pub(super) fn visit_document(stored: KeyRef<'_>, visit: &mut dyn FnMut(Document<'_>)) {
+    if let Some((ValueType::Json, value)) = stored.module_value() {
+        visit(Document {
+            content: Content::Json(value),
+            expire_at: stored.expire_at(),
+        });
+    } else if stored.string().is_none() {
+        stored.with_entry(|entry| {
+            if let Some(hash) = entry.value().as_hash() {
+                visit(Document {
+                    content: Content::Hash(&Fields(hash)),
+                    expire_at: indexing::hash_expiry(hash, entry.expire_at()),
+                });
+            }
+        });
+    }
+}
 
-        if let Some((ValueType::Json, value)) = stored.module_value() {
-            visit(Document {
-                content: Content::Json(value),
-                expire_at: stored.expire_at(),
-            });
-        } else if stored.string().is_none() {
-            stored.with_entry(|entry| {
-                if let Some(hash) = entry.value().as_hash() {
-                    visit(Document {
-                        content: Content::Hash(&Fields(hash)),
-                        expire_at: indexing::hash_expiry(hash, entry.expire_at()),
-                    });
-                }
-            });
+/// A copy of one document, if it exists, which can be read without the engine's lock.
+pub(super) struct Copied(Option<Entry>);
+
+impl Copied {
+    pub(super) fn of(stored: Option<KeyRef<'_>>) -> Copied {
+        let mut is_document = false;
+        if let Some(stored) = stored {
+            visit_document(stored, &mut |_| is_document = true);
+        }
+        Copied(stored.filter(|_| is_document).map(KeyRef::to_entry))
+    }
+}
+
+impl Source for Copied {
+    fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
+        if let Some(entry) = self.0.as_ref().filter(|entry| *entry.key == *key) {
+            visit_document(KeyRef::Entry(entry.view()), visit);
         }
     }
+}
 
+impl Source for Database<'_> {
+    fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
+        if let Some(stored) = self.keyspace.key(self.db, key) {
+            visit_document(stored, visit);
+        }
+    }
+}
+
+impl Scan for Database<'_> {
     fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64 {
         self.keyspace
             .scan(self.db, cursor, count, |key| visit(key.name()))

@@ -1,9 +1,11 @@
 //! Searches on a primary and a standby whose clock, commits and restarts the tests control.
 
 mod model;
+mod slow;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Waker;
 
 use bytes::Bytes;
 
@@ -15,10 +17,11 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
 use pontoon_module::testing::{render, reply_of};
-use pontoon_resp::{Proto, Value};
+use pontoon_resp::{Proto, ReplyBuffer, Value};
 
-use super::{execute, handles, is_ready, status};
+use super::{Caller, Query, Step, execute, handles, must_wait, status, stop_waiting};
 use crate::Engine;
+use crate::command::blocking::{BlockedReply, ReplySlot};
 use crate::command::modules::to_module_error;
 use crate::command::{Settings, handler_of, table};
 
@@ -129,28 +132,98 @@ impl Service {
     }
 }
 
-/// Runs a command, and returns its reply and the batch that the reply waits for.
+/// Tries a search command once. Returns its reply if it is done.
+fn attempt(
+    engine: &Engine,
+    client: u64,
+    db: u32,
+    is_slow: bool,
+    line: &str,
+) -> (Step, ReplyBuffer) {
+    let words = pontoon_resp::words(line.as_bytes()).expect(line);
+    let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+    let caller = Caller {
+        client,
+        identify: &|ctx| ctx.db = db,
+        waker: &|| Waker::noop().clone(),
+        is_atomic: false,
+        is_slow,
+        is_continued: false,
+    };
+
+    let mut out = ReplyBuffer::new(Proto::Resp2);
+    let mut state = engine.lock();
+    state.tick();
+    let step = execute(
+        &mut state,
+        &caller,
+        table::resolve(&args).expect(line),
+        &args,
+        &mut out,
+    );
+    (step, out)
+}
+
+#[track_caller]
+fn start(engine: &Engine, client: u64, db: u32, line: &str) -> Box<Query> {
+    match attempt(engine, client, db, true, line).0 {
+        Step::Started(query) => query,
+        _ => panic!("{line} did not start"),
+    }
+}
+
+fn finish(engine: &Engine, query: Box<Query>) -> BlockedReply {
+    let slot = ReplySlot::default();
+    query.run(engine, &slot);
+    slot.take(Waker::noop()).expect("a reply")
+}
+
+fn parse(reply: &BlockedReply) -> Value {
+    reply_of(Proto::Resp2, |out| {
+        out.raw(&reply.reply);
+        Ok(())
+    })
+}
+
+/// Runs a command to its end, and returns its reply and the batch that the reply waits for.
 fn call(engine: &Engine, db: u32, line: &str) -> (Value, u64) {
+    const CLIENT: u64 = 100;
     let words = pontoon_resp::words(line.as_bytes()).expect(line);
     let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let spec = table::resolve(&args).expect(line);
-    let mut state = engine.lock();
-    state.tick();
-    while !is_ready(&mut state, db, &args) {}
 
-    let mut wait = 0;
+    let mut batch = 0;
     let reply = reply_of(Proto::Resp2, |out| {
-        let result;
-        if handles(spec) {
-            (wait, result) = execute(&mut state, |ctx| ctx.db = db, spec, &args, out);
-        } else {
+        if !handles(spec) {
+            let mut state = engine.lock();
+            state.tick();
             let mut ctx = state.ctx(db);
-            result = handler_of(spec).expect(line)(&mut ctx, &args, out);
-            wait = ctx.wait;
+            let result = handler_of(spec).expect(line)(&mut ctx, &args, out);
+            batch = ctx.wait;
+            return result.map_err(to_module_error);
         }
-        result.map_err(to_module_error)
+
+        loop {
+            while must_wait(&mut engine.lock(), CLIENT) {}
+            let (step, reply) = attempt(engine, CLIENT, db, false, line);
+            match step {
+                Step::Done { wait, result } => {
+                    stop_waiting(&mut engine.lock(), CLIENT);
+                    batch = wait;
+                    out.raw(reply.as_slice());
+                    return result.map_err(to_module_error);
+                }
+                Step::Started(query) => {
+                    let reply = finish(engine, query);
+                    batch = reply.wait;
+                    out.raw(&reply.reply);
+                    return Ok(());
+                }
+                Step::Wait | Step::Slow | Step::Unfinished => {}
+            }
+        }
     });
-    (reply, wait)
+    (reply, batch)
 }
 
 const CREATE: &str = "ft.create index prefix 1 doc: schema color tag note text";
@@ -264,7 +337,7 @@ fn a_standby_knows_that_a_short_entry_has_much_to_index() {
         assert_eq!(standby.is_expensive(100_000, &entry), is_indexed);
         let index = standby.applied.0 + 1;
         standby.apply(index, service.term, &entry).unwrap();
-        assert_eq!(status(&standby).documents, u64::from(is_indexed));
+        assert_eq!(status(&standby).backlog, u64::from(is_indexed));
         service
             .primary
             .lock()

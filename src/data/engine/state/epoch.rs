@@ -96,7 +96,7 @@ impl EngineState {
         let committed = std::mem::take(&mut self.committed);
         self.gate.clear();
         self.update_indexes();
-        self.indexes.forget_batches();
+        self.indexes.begin_era();
         self.pending = PendingBatch::new(1);
         self.pending_next_gen = self.ks.next_gen();
         self.force_proposal = false;

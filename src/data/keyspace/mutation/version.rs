@@ -36,6 +36,8 @@ pub const ASYNC_WRITES: u32 = 3;
 pub const MODULES: u32 = 3;
 /// From this version, an operator can correct cluster time. An older node would ignore the offset.
 pub const CLOCK_OFFSET: u32 = 4;
+/// From this version, an index can be TEMPORARY, or have other options that an older node refuses.
+pub const INDEX_OPTIONS: u32 = 4;
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
 /// The failpoint with which tests simulate a future cluster version. While it is enabled, the

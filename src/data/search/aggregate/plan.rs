@@ -3,12 +3,14 @@
 //! Before the first GROUPBY, a field of the schema is loaded when a step first names it.
 
 use pontoon_module::{Args, Error};
+use pontoon_resp::ReplyBuffer;
 
 use super::group::Groups;
 use super::reducer::Reducer;
 use super::request::{Reduction, Request, Step};
-use super::stage::{Sorter, Stage};
+use super::stage::{Row, Sorter, Stage};
 use crate::arguments::about;
+use crate::commands::write_properties;
 use crate::expression::Expression;
 use crate::limits::{self, FIELDS_MAX, NAME_LEN_MAX};
 use crate::property::Property;
@@ -20,8 +22,8 @@ const DEFAULT_SORTED_ROWS: usize = 10;
 pub(super) struct Plan<'a> {
     pub(super) stages: Vec<Stage>,
     /// The names of the columns after the last stage.
-    pub(super) columns: Vec<Vec<u8>>,
-    pub(super) loads_all: bool,
+    columns: Vec<Vec<u8>>,
+    loads_all: bool,
     is_grouped: bool,
     /// The columns that hold a SORTABLE field which is compared in lower case.
     caseless: Vec<usize>,
@@ -63,6 +65,14 @@ impl<'a> Plan<'a> {
             plan.stages.extend(stage);
         }
         Ok(plan)
+    }
+
+    /// Writes the names and values of a row that has left the last stage.
+    pub(super) fn write_row(&self, out: &mut ReplyBuffer, row: &Row) -> Result<(), Error> {
+        let names = self.columns.iter().map(Vec::as_slice);
+        let values: Vec<_> = names.zip(row.values.iter().cloned()).collect();
+        let document = row.document.filter(|_| self.loads_all);
+        write_properties(out, &values, document, self.context)
     }
 
     /// How many matches can affect the result.
@@ -179,7 +189,7 @@ impl<'a> Plan<'a> {
             return Err(about("Property", name, "not loaded nor in pipeline"));
         }
 
-        match Property::resolve(&self.context.index.schema, name)? {
+        match self.query.resolve(&self.context.index.schema, name)? {
             Property::Other(_) | Property::Absent if !self.loads_all => {
                 Err(about("Property", name, "not loaded nor in schema"))
             }

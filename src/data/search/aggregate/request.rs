@@ -1,8 +1,11 @@
 //! Splits the arguments of FT.AGGREGATE into steps and options. Names are resolved later.
 
+use std::time::Duration;
+
 use pontoon_module::{Args, Error};
 
 use crate::arguments::{Aliased, Arguments};
+use crate::cursors::CursorOptions;
 use crate::limits::{self, SORT_KEYS_MAX, STEPS_MAX};
 use crate::query::Options;
 
@@ -36,36 +39,52 @@ pub(super) enum Step<'a> {
 pub(super) struct Request<'a> {
     pub(super) options: Options<'a>,
     pub(super) adds_scores: bool,
+    pub(super) cursor: Option<CursorOptions>,
     pub(super) steps: Vec<Step<'a>>,
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn parse(mut args: Arguments<'a>) -> Result<Request<'a>, Error> {
+    pub(super) fn parse(query: &[u8], mut args: Arguments<'a>) -> Result<Request<'a>, Error> {
         let mut request = Request::default();
-        while let Some(option) = args.keyword().as_deref() {
-            let steps = &mut request.steps;
-            match option {
-                "LOAD" if args.accept("*") => steps.push(Step::LoadAll),
-                "LOAD" => steps.push(Step::Load(args.aliased_list(option)?)),
-                "APPLY" => steps.push(Step::Apply((args.value(option)?, args.alias()?))),
-                "FILTER" => steps.push(Step::Filter(args.value(option)?)),
-                "GROUPBY" => steps.push(group(&mut args)?),
-                "SORTBY" => {
-                    // As in Redis, a LIMIT directly before a SORTBY applies to the sorted rows.
-                    let follows_limit = matches!(steps[..], [.., Step::Limit { .. }])
-                        && !matches!(steps[..], [.., Step::Sort { .. }, _]);
-                    steps.insert(steps.len() - usize::from(follows_limit), sort(&mut args)?);
-                }
-                "LIMIT" => {
-                    let (offset, count) = args.limit(ROWS_MAX)?;
-                    steps.push(Step::Limit { offset, count });
-                }
-                "ADDSCORES" => request.adds_scores = true,
-                _ => request.options.parse(option, &mut args)?,
-            }
-            limits::check(steps.len(), STEPS_MAX, "steps in the aggregation")?;
+        while let Some(option) = args.keyword() {
+            request.parse_option(&option, &mut args)?;
+        }
+
+        request.options.infer_dialect(query);
+        if request.cursor.is_some() {
+            // The first command does the work of all the reads.
+            request.options.timeout.get_or_insert(Duration::MAX);
         }
         Ok(request)
+    }
+
+    pub(super) fn parse_option(
+        &mut self,
+        option: &str,
+        args: &mut Arguments<'a>,
+    ) -> Result<(), Error> {
+        let steps = &mut self.steps;
+        match option {
+            "LOAD" if args.accept("*") => steps.push(Step::LoadAll),
+            "LOAD" => steps.push(Step::Load(args.aliased_list(option)?)),
+            "APPLY" => steps.push(Step::Apply((args.value(option)?, args.alias()?))),
+            "FILTER" => steps.push(Step::Filter(args.value(option)?)),
+            "GROUPBY" => steps.push(group(args)?),
+            "SORTBY" => {
+                // As in Redis, a LIMIT directly before a SORTBY applies to the sorted rows.
+                let follows_limit = matches!(steps[..], [.., Step::Limit { .. }])
+                    && !matches!(steps[..], [.., Step::Sort { .. }, _]);
+                steps.insert(steps.len() - usize::from(follows_limit), sort(args)?);
+            }
+            "LIMIT" => {
+                let (offset, count) = args.limit(ROWS_MAX)?;
+                steps.push(Step::Limit { offset, count });
+            }
+            "ADDSCORES" => self.adds_scores = true,
+            "WITHCURSOR" => self.cursor = Some(CursorOptions::parse(args)?),
+            _ => self.options.parse(option, args)?,
+        }
+        limits::check(steps.len(), STEPS_MAX, "steps in the aggregation")
     }
 }
 

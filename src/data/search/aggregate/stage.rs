@@ -23,6 +23,12 @@ pub(super) struct Row {
     pub(super) values: Vec<Value>,
 }
 
+impl Row {
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Row>() + total_bytes(&self.values)
+    }
+}
+
 /// The stages that compute a value start with the column that receives it.
 pub(super) enum Stage {
     Load(usize, Property),
@@ -89,22 +95,38 @@ impl Sorter {
 }
 
 pub(super) struct Pipeline<'a> {
-    pub(super) query: &'a Query,
-    pub(super) scoring: Scoring<'a>,
-    pub(super) context: &'a Context<'a>,
-    pub(super) output: Vec<Row>,
+    query: &'a Query,
+    scoring: Scoring<'a>,
+    context: &'a Context<'a>,
+    output: Vec<Row>,
     /// The number of matches, or of the rows that left the last GROUPBY or FILTER.
-    pub(super) total: usize,
+    total: usize,
 }
 
-impl Pipeline<'_> {
+impl<'a> Pipeline<'a> {
+    pub(super) fn new(
+        query: &'a Query,
+        scoring: Scoring<'a>,
+        context: &'a Context<'a>,
+        matches: usize,
+    ) -> Self {
+        Pipeline {
+            query,
+            scoring,
+            context,
+            output: Vec::new(),
+            total: matches,
+        }
+    }
+
     /// Returns the total and the rows of the reply.
     pub(super) fn run(
         mut self,
         mut stages: &mut [Stage],
         ids: &[u32],
     ) -> Result<(usize, Vec<Row>), Error> {
-        for &id in ids {
+        let context = self.context;
+        for id in context.read_ahead(ids.iter().copied(), |&id| Some(id)) {
             self.push(
                 stages,
                 Row {
@@ -163,7 +185,7 @@ impl Pipeline<'_> {
             Some(_) => Ok(()),
             None => {
                 row.values.shrink_to_fit();
-                budget.reserve(size_of::<Row>() + total_bytes(&row.values))?;
+                budget.reserve(row.bytes())?;
                 self.output.push(row);
                 Ok(())
             }

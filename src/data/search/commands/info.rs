@@ -6,9 +6,9 @@ use pontoon_module::{Args, Error, command};
 use pontoon_resp::{Deferred, ReplyBuffer};
 use roaring::RoaringBitmap;
 
-use super::{check_access, exactly, with_index};
+use super::{check_access, exactly, with_index, writer};
 use crate::commands::Command;
-use crate::index::{Index, Store, TextIndex, Token};
+use crate::index::{Figures, Store, Token};
 use crate::query::Options;
 use crate::schema::{Field, FieldType, Schema};
 use crate::{Catalog, Host};
@@ -72,11 +72,11 @@ pub(super) fn list(
 ) -> Result<(), Error> {
     let [] = exactly("ft._list", args)?;
     let mut readable: Vec<_> = catalog.indexes.iter().collect();
-    readable.retain(|(_, index)| check_access(host, &index.schema, false).is_ok());
+    readable.retain(|index| check_access(host, &index.schema, false).is_ok());
 
     out.set(readable.len());
-    for (name, _) in readable {
-        out.bulk(name);
+    for index in readable {
+        out.bulk(&index.name);
     }
     Ok(())
 }
@@ -104,6 +104,7 @@ pub(super) fn tag_values(
             .schema
             .find(field)
             .ok_or(Error::new("No such field"))?;
+        context.require(field)?;
         let contents = &context.index.fields[field];
         let Store::Tags(tags) = &contents.store else {
             return Err(Error::new("Not a tag field"));
@@ -146,13 +147,21 @@ pub(super) fn info(
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
     let [name] = exactly("ft.info", args)?;
-    let (name, index) = catalog.find(name)?;
+    // Clients look for one or the other phrase, depending on the server that they were written for.
+    let index = catalog.find(name).map_err(|error| {
+        Error::text(format!(
+            "{error}: index `{}` not found",
+            Error::excerpt(name)
+        ))
+    })?;
     let schema = &index.schema;
     check_access(host, schema, false)?;
 
     let mut map = MapWriter::new(out);
-    map.key("index_name").bulk(name);
+    map.key("index_name").bulk(&index.name);
     let options = [
+        ("NOFREQS", schema.no_frequencies),
+        ("NOFIELDS", schema.no_fields),
         ("NOOFFSETS", schema.no_offsets),
         ("NOHL", schema.no_highlights),
         ("MAXTEXTFIELDS", schema.max_text_fields),
@@ -164,28 +173,36 @@ pub(super) fn info(
         write_field(map.out, field);
     }
 
-    let expired = index
-        .documents
-        .expiry
-        .order
-        .range(0..=host.now_ms())
-        .count();
+    let expired = index.contents().map_or(0, |contents| {
+        let times = &contents.documents.expiry.order;
+        times.range(0..=host.now_ms()).count()
+    });
     if expired > 0 {
         host.observed_expiry();
     }
-    map.key("num_docs").len_int(index.documents.len() - expired);
-    write_sizes(&mut map, index);
-    map.key("hash_indexing_failures").int(index.failures as i64);
-    map.key("indexing").int(index.is_building().into());
-    map.key("percent_indexed").double(index.progress(host));
+
+    // This command never waits, so it estimates the effect of the backlog.
+    let figures = index.figures();
+    let documents = figures
+        .documents
+        .saturating_add_signed(index.backlog.documents());
+    let is_indexing = index.is_building() || index.backlog.has_large_documents();
+    map.key("num_docs")
+        .len_int(documents.saturating_sub(expired));
+    write_sizes(&mut map, &figures);
+    map.key("hash_indexing_failures")
+        .int(figures.failures as i64);
+    map.key("indexing").int(is_indexing.into());
+    map.key("percent_indexed")
+        .double(catalog.progress_of(index, writer(host)));
     map.key("number_of_uses").int(index.uses as i64);
     if let Some(words) = &schema.stop_words {
         write_list(map.key("stopwords_list"), words);
     }
 
-    let failure = index.last_failure.as_ref();
+    let failure = figures.last_failure.as_ref();
     let mut errors = MapWriter::new(map.key("Index Errors"));
-    errors.key("indexing failures").int(index.failures as i64);
+    errors.key("indexing failures").int(figures.failures as i64);
     errors
         .key("last indexing error")
         .bulk_display(failure.map_or("N/A", |failure| &failure.error.0));
@@ -207,6 +224,9 @@ fn write_definition(out: &mut ReplyBuffer, schema: &Schema) {
     }
     map.key("default_language").simple(schema.language.name());
     map.key("default_score").double(schema.score);
+    if let Some(limit) = schema.idle_limit {
+        map.key("temporary").int(limit.as_secs() as i64);
+    }
 
     for (name, location) in [
         ("language_field", &schema.language_field),
@@ -268,53 +288,31 @@ fn write_field(out: &mut ReplyBuffer, field: &Field) {
     map.out.end_array(map.header, 2 * map.pairs + flags.len());
 }
 
-fn write_sizes(map: &mut MapWriter<'_>, index: &Index) {
-    let documents = &index.documents;
-    let text_total = |measure: fn(&TextIndex) -> usize| {
-        index.texts().map(|(_, text)| measure(text)).sum::<usize>()
-    };
-    let records = text_total(|text| text.record_count);
-    let tokens = text_total(|text| text.token_count);
-    let token_bytes = text_total(|text| text.token_bytes);
-    let vector_bytes: usize = index.vectors().map(|vectors| vectors.bytes()).sum();
-    let field_bytes: usize = index
-        .fields
-        .iter()
-        .map(|field| field.bytes(documents.len()))
-        .sum();
-    let inverted_bytes = field_bytes - vector_bytes - token_bytes;
-
-    map.key("max_doc_id").int(documents.last_sequence as i64);
-    map.key("num_terms")
-        .len_int(text_total(|text| text.dictionary.len()));
+fn write_sizes(map: &mut MapWriter<'_>, figures: &Figures) {
+    let Figures {
+        records, tokens, ..
+    } = *figures;
+    map.key("max_doc_id").int(figures.last_sequence as i64);
+    map.key("num_terms").len_int(figures.terms);
     map.key("num_records").len_int(records);
     map.key("unlinked_vectors")
-        .len_int(index.vectors().map(|vectors| vectors.unlinked()).sum());
+        .len_int(figures.unlinked_vectors);
 
     const MEBIBYTE: usize = 1 << 20;
+    let inverted_bytes = figures.field_bytes - figures.vector_bytes - figures.token_bytes;
+    let table_bytes = figures.document_bytes - figures.lookup_bytes;
+    let token_bits = 8 * size_of::<Token>() * tokens;
     for (name, dividend, divisor) in [
         ("inverted_sz_mb", inverted_bytes, MEBIBYTE),
-        ("vector_index_sz_mb", vector_bytes, MEBIBYTE),
-        ("offset_vectors_sz_mb", token_bytes, MEBIBYTE),
-        (
-            "doc_table_size_mb",
-            documents.bytes() - documents.lookup_bytes(),
-            MEBIBYTE,
-        ),
-        ("key_table_size_mb", documents.lookup_bytes(), MEBIBYTE),
-        ("total_index_memory_sz_mb", index.bytes(), MEBIBYTE),
-        ("records_per_doc_avg", records, documents.len()),
-        (
-            "bytes_per_record_avg",
-            text_total(|text| text.dictionary.bytes()),
-            records,
-        ),
+        ("vector_index_sz_mb", figures.vector_bytes, MEBIBYTE),
+        ("offset_vectors_sz_mb", figures.token_bytes, MEBIBYTE),
+        ("doc_table_size_mb", table_bytes, MEBIBYTE),
+        ("key_table_size_mb", figures.lookup_bytes, MEBIBYTE),
+        ("total_index_memory_sz_mb", figures.bytes, MEBIBYTE),
+        ("records_per_doc_avg", records, figures.documents),
+        ("bytes_per_record_avg", figures.term_bytes, records),
         ("offsets_per_term_avg", tokens, records),
-        (
-            "offset_bits_per_record_avg",
-            8 * size_of::<Token>() * tokens,
-            records,
-        ),
+        ("offset_bits_per_record_avg", token_bits, records),
     ] {
         map.key(name)
             .double(dividend as f64 / divisor.max(1) as f64);

@@ -4,19 +4,27 @@
 //! alias names an existing index, and no name is both an index and an alias. Every command here
 //! needs write access to the indexed keys, because it changes what other users find.
 
+use std::sync::Arc;
+
 use pontoon_module::{Args, Error, command};
 use pontoon_resp::ReplyBuffer;
 
-use super::{check_access, exactly, split, start_budget, with_index};
+use super::{check_access, exactly, split, with_entry, writer};
 use crate::arguments;
-use crate::catalog::UNKNOWN_INDEX;
+use crate::budget::Budget;
+use crate::catalog::{Entry, UNKNOWN_INDEX};
 use crate::commands::Command;
 use crate::definition::{self, Kind};
+use crate::host::UNFINISHED;
 use crate::index::Index;
 use crate::limits::{self, ALIASES_MAX, INDEXES_MAX, NAME_LEN_MAX};
-use crate::query::Options;
 use crate::schema::Schema;
-use crate::{Catalog, Host};
+use crate::{Catalog, Host, Writer};
+
+/// The documents that one slice of FT.DROPINDEX DD deletes, besides those that other clients have
+/// added since the last slice, and the most that it deletes with them.
+const DELETIONS_PER_SLICE: usize = 32;
+const DELETIONS_PER_SLICE_MAX: usize = 4096;
 
 pub(super) const FT_CREATE: Command = command! {
     name: "ft.create",
@@ -35,6 +43,7 @@ pub(super) fn create(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    let host = writer(host);
     let ([name], options) = split("ft.create", args)?;
     if catalog.find(name).is_ok() {
         return Err(Error::new("Index already exists"));
@@ -46,8 +55,11 @@ pub(super) fn create(
         "indexes in this database",
     )?;
 
-    let schema = Schema::parse(options.0)?;
+    let schema = Arc::new(Schema::parse(options.0)?);
     check_access(host, &schema, true)?;
+    if schema.has_additions {
+        host.check_upgraded()?;
+    }
     host.check_room(estimate_bytes(&schema, host))?;
     host.put_definition(&Kind::Index.row_name(name), &schema.encoded)?;
     out.ok();
@@ -70,8 +82,9 @@ pub(super) fn alter(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    let host = writer(host);
     let ([name], mut options) = split("ft.alter", args)?;
-    let (name, index) = catalog.find(name)?;
+    let index = catalog.find(name)?;
     check_access(host, &index.schema, true)?;
     if options.accept("SKIPINITIALSCAN") {
         return Err(arguments::unsupported("SKIPINITIALSCAN"));
@@ -82,17 +95,19 @@ pub(super) fn alter(
         ));
     }
 
-    let schema = index.schema.with_fields(options.0)?;
+    let schema = Arc::new(index.schema.with_fields(options.0)?);
     host.check_room(
         estimate_bytes(&schema, host).saturating_sub(estimate_bytes(&index.schema, host)),
     )?;
-    host.put_definition(&Kind::Index.row_name(name), &schema.encoded)?;
+    host.put_definition(&Kind::Index.row_name(&index.name), &schema.encoded)?;
     out.ok();
     Ok(())
 }
 
-fn estimate_bytes(schema: &Schema, host: &dyn Host) -> usize {
-    Index::estimate_bytes(schema.duplicate(), host, &start_budget(host, None))
+fn estimate_bytes(schema: &Arc<Schema>, host: &dyn Writer) -> usize {
+    Index::estimate_bytes(schema.clone(), host, &|bytes| {
+        host.check_room(bytes).is_ok()
+    })
 }
 
 pub(super) const FT_DROPINDEX: Command = command! {
@@ -113,11 +128,15 @@ pub(super) fn drop_index(
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
     let ([name], mut options) = split("ft.dropindex", args)?;
-    let deletes_documents = options.accept("DD");
+    // As in Redis, the documents of a TEMPORARY index never outlive it.
+    let is_temporary = catalog
+        .find(name)
+        .is_ok_and(|index| index.schema.idle_limit.is_some());
+    let deletes_documents = options.accept("DD") || is_temporary;
     // Older versions of redis-py send an empty argument in place of an absent option.
     options.accept("");
     options.finish()?;
-    remove_index(catalog, host, name, deletes_documents).map(|()| out.ok())
+    remove_index(catalog, writer(host), name, deletes_documents).map(|()| out.ok())
 }
 
 pub(super) const FT_DROP: Command = command! {
@@ -142,31 +161,49 @@ pub(super) fn drop_with_documents(
     let deletes_documents = !options.accept("KEEPDOCS");
     options.accept("");
     options.finish()?;
-    remove_index(catalog, host, name, deletes_documents).map(|()| out.ok())
+    remove_index(catalog, writer(host), name, deletes_documents).map(|()| out.ok())
 }
 
 fn remove_index(
     catalog: &mut Catalog,
-    host: &mut dyn Host,
+    host: &mut dyn Writer,
     name: &[u8],
     deletes_documents: bool,
 ) -> Result<(), Error> {
-    let (_, index) = catalog.find(name)?;
+    let index = catalog.find_mut(name)?;
     check_access(host, &index.schema, true)?;
-    let doomed = deletes_documents.then(|| {
-        with_index(catalog, host, name, &Options::default(), |context| {
-            context.live_documents()
-        })
-    });
-
-    let (name, index) = catalog.find(name)?;
-    for id in doomed.transpose()?.unwrap_or_default() {
-        host.delete_key(index.documents.key(id))?;
+    if deletes_documents {
+        delete_documents(index, host)?;
     }
+
+    let name = &catalog.find(name)?.name;
     for (alias, _) in catalog.aliases.iter().filter(|(_, target)| *target == name) {
         host.delete_definition(&Kind::Alias.row_name(alias))?;
     }
     host.delete_definition(&Kind::Index.row_name(name))
+}
+
+/// Deletes the documents of an index, or a slice of them. The definition is deleted last, so that
+/// an interrupted command can be repeated.
+fn delete_documents(entry: &mut Entry, host: &mut dyn Writer) -> Result<(), Error> {
+    let live = with_entry(entry, host, &Budget::untimed(), 1, |context| {
+        context.live_documents()
+    })?;
+    let total = live.len() as usize;
+    let added = entry
+        .undeleted
+        .map_or(0, |undeleted| total.saturating_sub(undeleted));
+    let count = match host.is_atomic() {
+        true => total,
+        false => (DELETIONS_PER_SLICE + added).min(DELETIONS_PER_SLICE_MAX),
+    };
+
+    let index = entry.contents().expect("the index was searchable");
+    for id in live.iter().take(count) {
+        host.delete_key(index.documents.key(id))?;
+    }
+    entry.undeleted = Some(total.saturating_sub(count)).filter(|&undeleted| undeleted > 0);
+    entry.undeleted.map_or(Ok(()), |_| Err(UNFINISHED))
 }
 
 pub(super) const FT_ALIASADD: Command = command! {
@@ -189,7 +226,7 @@ pub(super) fn add_alias(
     if catalog.aliases.contains_key(alias) {
         return Err(Error::new("Alias already exists"));
     }
-    put_alias(catalog, host, alias, name).map(|()| out.ok())
+    put_alias(catalog, writer(host), alias, name).map(|()| out.ok())
 }
 
 pub(super) const FT_ALIASUPDATE: Command = command! {
@@ -209,24 +246,25 @@ pub(super) fn update_alias(
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
     let [alias, name] = exactly("ft.aliasupdate", args)?;
-    put_alias(catalog, host, alias, name).map(|()| out.ok())
+    put_alias(catalog, writer(host), alias, name).map(|()| out.ok())
 }
 
 fn put_alias(
     catalog: &Catalog,
-    host: &mut dyn Host,
+    host: &mut dyn Writer,
     alias: &[u8],
     name: &[u8],
 ) -> Result<(), Error> {
-    let index = catalog.indexes.get(name).ok_or(UNKNOWN_INDEX)?;
+    let index_named = |name: &[u8]| catalog.find(name).ok().filter(|index| index.name == name);
+    let index = index_named(name).ok_or(UNKNOWN_INDEX)?;
     check_access(host, &index.schema, true)?;
     limits::check(alias.len(), NAME_LEN_MAX, "bytes in a name")?;
-    if catalog.indexes.contains_key(alias) {
+    if index_named(alias).is_some() {
         return Err(Error::new("Alias conflicts with an existing index name"));
     }
 
     match catalog.find(alias) {
-        Ok((_, previous)) => check_access(host, &previous.schema, true)?,
+        Ok(previous) => check_access(host, &previous.schema, true)?,
         Err(_) => limits::check(
             catalog.aliases.len() + 1,
             ALIASES_MAX,
@@ -252,12 +290,13 @@ pub(super) fn delete_alias(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    let host = writer(host);
     let [alias] = exactly("ft.aliasdel", args)?;
     if !catalog.aliases.contains_key(alias) {
         return Err(Error::new("Alias does not exist"));
     }
 
-    check_access(host, &catalog.find(alias)?.1.schema, true)?;
+    check_access(host, &catalog.find(alias)?.schema, true)?;
     host.delete_definition(&Kind::Alias.row_name(alias))?;
     out.ok();
     Ok(())

@@ -1,7 +1,10 @@
-//! FT.SEARCH: orders the matches of a query, and returns one page of them.
+//! FT.SEARCH: orders the matches of a query, and returns one page of them. FT.EXPLAIN takes
+//! the same arguments.
 //!
 //! Without SORTBY, matches are ordered by score and then by KNN distance. Insertion order breaks
 //! the remaining ties.
+
+mod excerpts;
 
 use std::cmp::Reverse;
 
@@ -10,17 +13,18 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::format_significant;
 use roaring::RoaringBitmap;
 
-use super::{label, split, with_index, write_properties, write_results};
+use super::{label, split, with_index, write_frame, write_properties, write_row};
 use crate::arguments::{Aliased, Arguments, about};
 use crate::commands::Command;
 use crate::index::number_key;
 use crate::language::lowercase;
-use crate::limits::{self, FIELDS_MAX, RESULTS_MAX};
+use crate::limits::{self, CLUSTER_VERSION_OF_ADDITIONS, FIELDS_MAX, RESULTS_MAX};
 use crate::property::Property;
 use crate::query::{Context, Options, Query, Scoring};
 use crate::ranking::{Ranking, SortKey};
 use crate::value::Value;
 use crate::{Catalog, Host};
+use excerpts::Excerpts;
 
 const DEFAULT_PAGE_LEN: usize = 10;
 
@@ -32,6 +36,7 @@ struct Request<'a> {
     sort_by: Option<&'a [u8]>,
     descending: bool,
     returned: Option<Vec<Aliased<'a>>>,
+    excerpts: Excerpts<'a>,
     no_content: bool,
     with_scores: bool,
     with_payloads: bool,
@@ -39,7 +44,7 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn parse(mut args: Arguments<'a>) -> Result<Request<'a>, Error> {
+    fn parse(query: &[u8], mut args: Arguments<'a>) -> Result<Request<'a>, Error> {
         let mut request = Request {
             count: DEFAULT_PAGE_LEN,
             ..Request::default()
@@ -59,6 +64,8 @@ impl<'a> Request<'a> {
                     .returned
                     .get_or_insert_default()
                     .extend(args.aliased_list(option)?),
+                "HIGHLIGHT" => request.excerpts.parse_highlight(&mut args)?,
+                "SUMMARIZE" => request.excerpts.parse_summary(&mut args)?,
                 "NOCONTENT" => request.no_content = true,
                 "WITHSCORES" => request.with_scores = true,
                 "WITHPAYLOADS" => request.with_payloads = true,
@@ -70,6 +77,7 @@ impl<'a> Request<'a> {
         }
 
         request.no_content |= request.returned.as_ref().is_some_and(Vec::is_empty);
+        request.options.infer_dialect(query);
         Ok(request)
     }
 
@@ -92,8 +100,8 @@ pub(super) const FT_SEARCH: Command = command! {
     name: "ft.search",
     summary: "Returns the documents that match a query.",
     arguments: "index:string query [NOCONTENT] [WITHSCORES] [RETURN (count field...)] \
-        [SORTBY (field [ASC | DESC])] [LIMIT (offset count)] [PARAMS (count parameter...)] \
-        [TIMEOUT milliseconds] [DIALECT version]",
+        [SUMMARIZE] [HIGHLIGHT] [SORTBY (field [ASC | DESC])] [LIMIT (offset count)] \
+        [PARAMS (count parameter...)] [TIMEOUT milliseconds] [DIALECT version]",
     arity: -3,
     since: "8.0.0",
     flags: READONLY,
@@ -107,10 +115,11 @@ pub(super) fn search(
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
     let ([name, text], options) = split("ft.search", args)?;
-    let request = Request::parse(options)?;
+    let request = Request::parse(text, options)?;
 
     let page = with_index(catalog, host, name, &request.options, |context| {
         let mut query = Query::parse(text, &request.options, context)?;
+        request.excerpts.check(&context.index.schema)?;
         let sort_by = request.sort_property(&query, context)?;
         let matches = query.run(&request.options, context)?;
         let scoring = Scoring::new(&query, &matches, &request.options, context)?;
@@ -128,11 +137,74 @@ pub(super) fn search(
         Ok(page)
     })?;
 
-    let (_, index) = catalog.find(name)?;
-    for id in page {
-        host.record_use(index.documents.key(id));
+    if let Some(index) = catalog.find(name)?.contents() {
+        for id in page {
+            host.record_use(index.documents.key(id));
+        }
     }
     Ok(())
+}
+
+pub(super) const FT_EXPLAIN: Command = command! {
+    name: "ft.explain",
+    summary: "Returns the tree of clauses that a query stands for.",
+    arguments: "index:string query [DIALECT version]",
+    arity: -3,
+    since: "8.0.0",
+    cluster_version: CLUSTER_VERSION_OF_ADDITIONS,
+    flags: READONLY,
+    run: explain,
+};
+
+fn explain(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), Error> {
+    let lines = explanation(catalog, host, "ft.explain", args)?;
+    out.verbatim(*b"txt", (lines.join("\n") + "\n").as_bytes());
+    Ok(())
+}
+
+pub(super) const FT_EXPLAINCLI: Command = command! {
+    name: "ft.explaincli",
+    summary: "Returns the lines of FT.EXPLAIN as an array.",
+    arguments: "index:string query [DIALECT version]",
+    arity: -3,
+    since: "8.0.0",
+    cluster_version: CLUSTER_VERSION_OF_ADDITIONS,
+    flags: READONLY,
+    run: explain_in_lines,
+};
+
+fn explain_in_lines(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), Error> {
+    let lines = explanation(catalog, host, "ft.explaincli", args)?;
+    out.array(lines.len());
+    for line in lines {
+        out.bulk(line.as_bytes());
+    }
+    Ok(())
+}
+
+fn explanation(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    command: &str,
+    args: Args<'_>,
+) -> Result<Vec<String>, Error> {
+    let ([name, text], options) = split(command, args)?;
+    let mut options = Request::parse(text, options)?.options;
+    options.explains = true;
+
+    with_index(catalog, host, name, &options, |context| {
+        Query::parse(text, &options, context)?.explain(context)
+    })
 }
 
 struct Search<'a> {
@@ -159,7 +231,8 @@ impl<'a> Search<'a> {
             _ => None,
         };
         let mut ranking = Ranking::new(count);
-        for id in leading.as_ref().unwrap_or(matches) {
+        let candidates = leading.as_ref().unwrap_or(matches).iter();
+        for id in context.read_ahead(candidates, |&id| Some(id)) {
             let score = if is_scored {
                 self.scoring.score(id)?
             } else {
@@ -219,14 +292,26 @@ impl<'a> Search<'a> {
         wanted
             .sort_by_cached_key(|(source, _)| leading().take_while(|name| name != source).count());
 
+        let schema = &self.context.index.schema;
         let mut columns = Vec::new();
         for (source, alias) in wanted {
             let name = alias.unwrap_or(source);
             if columns.iter().all(|(other, _)| *other != name) {
-                columns.push((
-                    name,
-                    self.query.resolve(&self.context.index.schema, source)?,
-                ));
+                columns.push((name, self.query.resolve(schema, source)?));
+            }
+        }
+
+        // Without RETURN, an excerpt takes the place of a hash's field, or joins a JSON document.
+        for (number, field) in schema.fields.iter().enumerate() {
+            let name = if schema.on_json {
+                &field.name
+            } else {
+                &field.location.identifier
+            };
+            let is_wanted =
+                self.request.returned.is_none() && self.request.excerpts.applies_to(field);
+            if is_wanted && columns.iter().all(|(other, _)| other != name) {
+                columns.push((name, Property::Field(number)));
             }
         }
         Ok(columns)
@@ -244,7 +329,7 @@ impl<'a> Search<'a> {
         ];
         let parts = 1 + extras.into_iter().map(usize::from).sum::<usize>();
 
-        write_results(out, total, page, parts, |&id, out| {
+        let write_parts = |id, out: &mut ReplyBuffer| {
             let key = context.index.documents.key(id);
             context.budget.spend_bytes(key.len())?;
             label(out, "id").bulk(key);
@@ -261,14 +346,48 @@ impl<'a> Search<'a> {
                 return Ok(());
             }
 
-            let values = context.budget.scoped(|| self.load(&columns, id))?;
-            write_properties(
-                out,
-                &values,
-                request.returned.is_none().then_some(id),
-                context,
-            )
+            let values = context
+                .budget
+                .scoped(|| self.load_with_excerpts(&columns, id))?;
+            let document = request.returned.is_none().then_some(id);
+            write_properties(label(out, "extra_attributes"), &values, document, context)
+        };
+
+        write_frame(out, total, page.len(), parts, |out| {
+            let mut ids = context.read_ahead(page.iter().copied(), |&id| Some(id));
+            ids.try_for_each(|id| write_row(out, parts, |out| write_parts(id, out)))
         })
+    }
+
+    fn load_with_excerpts(
+        &self,
+        columns: &[(&'a [u8], Property)],
+        id: u32,
+    ) -> Result<Vec<(&'a [u8], Value)>, Error> {
+        let excerpts = &self.request.excerpts;
+        let mut values = self.load(columns, id)?;
+        if !excerpts.is_wanted() {
+            return Ok(values);
+        }
+
+        let context = self.context;
+        let matching = self.query.matching_words(id, context)?;
+        for ((_, property), (_, value)) in columns.iter().zip(&mut values) {
+            let fields = &context.index.schema.fields;
+            let field = match property {
+                Property::Field(number) => fields.get(*number),
+                Property::Other(location) => fields
+                    .iter()
+                    .find(|field| field.location.identifier == location.identifier),
+                _ => None,
+            };
+            if let Some(field) = field.filter(|field| excerpts.applies_to(field))
+                && let Some(text) = value.as_text()
+            {
+                *value = Value::text(&excerpts.apply(field, text, &matching, context.budget)?);
+            }
+        }
+        Ok(values)
     }
 
     fn sort_key_text(&self, id: u32) -> Result<Option<Vec<u8>>, Error> {

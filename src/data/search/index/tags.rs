@@ -34,6 +34,10 @@ impl TagIndex {
             .then(|| self.dictionary.text(term))
     }
 
+    pub(super) fn count(&self, id: u32) -> usize {
+        self.terms.get(id).len()
+    }
+
     pub(super) fn set(
         &mut self,
         id: u32,

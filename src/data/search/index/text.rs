@@ -31,7 +31,16 @@ pub(crate) struct Passage {
     fingerprint: u64,
 }
 
+fn fingerprint_of(values: &[&[u8]], language: Language) -> u64 {
+    fingerprint(values) ^ u64::from(language.0)
+}
+
 impl Passage {
+    /// Whether this passage was made from these values.
+    pub(super) fn is(&self, values: &[&[u8]], language: Language) -> bool {
+        self.fingerprint == fingerprint_of(values, language)
+    }
+
     pub(crate) fn occurrences(&self, term: u32) -> &[Token] {
         let rest = &self.tokens[self.tokens.partition_point(|token| token.term < term)..];
         &rest[..rest.partition_point(|token| token.term == term)]
@@ -108,7 +117,7 @@ impl TextIndex {
         language: Language,
         quota: &mut Quota,
     ) -> Result<bool, Error> {
-        let fingerprint = fingerprint(values) ^ u64::from(language.0);
+        let fingerprint = fingerprint_of(values, language);
         if let Some(passage) = self.passages.get(id)
             && passage.fingerprint == fingerprint
         {

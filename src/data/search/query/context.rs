@@ -2,14 +2,15 @@
 //!
 //! Invariant: whatever hides an expired key or field also sets `observed_expiry`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use pontoon_module::Error;
 use roaring::RoaringBitmap;
+use smallvec::SmallVec;
 
 use crate::budget::Budget;
-use crate::host::Source;
-use crate::index::{Index, RangeIndex, Store, key_number};
+use crate::host::{Host, NOT_READY};
+use crate::index::{Index, RangeIndex, Store, TextIndex, key_number};
 use crate::property::Reader;
 use crate::ranking::Ranking;
 use crate::schema::FieldType;
@@ -18,17 +19,56 @@ use crate::value::Value;
 /// Ranking one match takes about as long as passing this many entries of an ordered list.
 const WALK_STEPS_PER_MATCH: usize = 8;
 
+/// The number of documents that are fetched together.
+const READ_AHEAD: usize = 64;
+
 pub(crate) struct Context<'a> {
     pub(crate) index: &'a Index,
-    pub(crate) source: &'a dyn Source,
+    pub(crate) index_id: u64,
+    /// The number of leading fields that can be searched. FT.ALTER is still filling the others.
+    pub(crate) complete_fields: usize,
+    pub(crate) host: &'a dyn Host,
     pub(crate) budget: &'a Budget,
     pub(crate) now_ms: u64,
     /// Whether a JSON path gives an array of all its matches.
     pub(crate) returns_arrays: bool,
     pub(crate) observed_expiry: Cell<bool>,
+    /// The documents to fetch together if any document is read.
+    pub(crate) upcoming: RefCell<SmallVec<[u32; READ_AHEAD]>>,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    /// Fails if the index cannot find documents by this field yet.
+    pub(crate) fn require(&self, field: usize) -> Result<(), Error> {
+        if field >= self.complete_fields {
+            return Err(NOT_READY);
+        }
+        Ok(())
+    }
+
+    /// The complete TEXT fields, with their positions in the schema.
+    pub(super) fn texts(&self) -> impl Iterator<Item = (usize, &'a TextIndex)> + use<'a> {
+        let complete = self.complete_fields;
+        self.index
+            .texts()
+            .take_while(move |(field, _)| *field < complete)
+    }
+
+    /// Passes `items` on, and notes the documents of those that come next.
+    pub(crate) fn read_ahead<T>(
+        &self,
+        mut items: impl Iterator<Item = T>,
+        document_of: impl Fn(&T) -> Option<u32>,
+    ) -> impl Iterator<Item = T> {
+        let batches = std::iter::from_fn(move || {
+            let batch: Vec<T> = items.by_ref().take(READ_AHEAD).collect();
+            self.upcoming
+                .replace(batch.iter().filter_map(&document_of).collect());
+            (!batch.is_empty()).then_some(batch)
+        });
+        batches.flatten()
+    }
+
     pub(crate) fn without_expired(
         &self,
         times: &RangeIndex,
@@ -74,6 +114,7 @@ impl Context<'_> {
 
     /// The value of a field, if the index can provide it. A list of numbers gives its first one.
     pub(super) fn indexed_value(&self, field: usize, id: u32) -> Option<Value> {
+        self.require(field).ok()?;
         if self.is_field_expired(field, id) {
             return Some(Value::Missing);
         }
@@ -89,6 +130,7 @@ impl Context<'_> {
     }
 
     fn numbers(&self, field: usize) -> Option<&RangeIndex> {
+        self.require(field).ok()?;
         match (
             &self.index.fields[field].store,
             self.index.schema.fields[field].field_type,
@@ -104,9 +146,17 @@ impl Context<'_> {
         id: u32,
         mut visit: impl FnMut(&Reader<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let key = self.index.documents.key(id);
+        let documents = &self.index.documents;
+        let upcoming = self.upcoming.take();
+        if !upcoming.is_empty() {
+            let keys = upcoming.into_iter().map(|id| documents.key(id));
+            self.host
+                .prefetch(&keys.collect::<SmallVec<[_; READ_AHEAD]>>());
+        }
+
+        let key = documents.key(id);
         let mut result = Ok(T::default());
-        self.source.read(key, &mut |document| {
+        self.host.read(key, &mut |document| {
             let mut reader = Reader::raw(&self.index.schema, key, document.content, self.budget);
             reader.now_ms = self.now_ms;
             reader.returns_arrays = self.returns_arrays;

@@ -145,7 +145,9 @@ impl Parser<'_> {
         let mut clauses = Vec::new();
         for args in &self.options.numeric_filters {
             let keys = Bound::parse(args[1])?.up_to(Bound::parse(args[2])?);
-            clauses.push(self.numeric(self.field(args[0], 0)?, keys)?.into());
+            let mut clause = self.numeric(self.field(args[0], 0)?, keys)?.into();
+            self.label(&mut clause, &args.join(&b' '));
+            clauses.push(clause);
         }
 
         for args in &self.options.geo_filters {
@@ -156,7 +158,9 @@ impl Parser<'_> {
                 number(args[3])?,
                 args[4],
             )?;
-            clauses.push(self.geo(self.field(args[0], 0)?, circle)?.into());
+            let mut clause = self.geo(self.field(args[0], 0)?, circle)?.into();
+            self.label(&mut clause, &args.join(&b' '));
+            clauses.push(clause);
         }
         Ok(clauses)
     }

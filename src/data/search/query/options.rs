@@ -8,7 +8,7 @@ use pontoon_module::{Args, Error};
 use super::proximity::Proximity;
 use super::score::Scorer;
 use crate::arguments::{self, Arguments};
-use crate::language::Language;
+use crate::language::{Language, word_len};
 
 #[derive(Default)]
 pub(crate) struct Parameters<'a>(BTreeMap<&'a [u8], &'a [u8]>);
@@ -38,7 +38,9 @@ impl<'a> Parameters<'a> {
 
 #[derive(Default)]
 pub(crate) struct Options<'a> {
-    dialect: Option<usize>,
+    pub(crate) dialect: Option<usize>,
+    /// Whether clauses remember their text, for FT.EXPLAIN.
+    pub(crate) explains: bool,
     pub(crate) parameters: Parameters<'a>,
     pub(crate) timeout: Option<Duration>,
     /// The arguments of each of FT.SEARCH's FILTER and GEOFILTER options, starting with the field.
@@ -59,14 +61,25 @@ impl<'a> Options<'a> {
         self.dialect.unwrap_or(1)
     }
 
+    /// Selects dialect 2 for a query that names no dialect but uses a parameter, as Valkey does.
+    /// Dialect 1 has no parameters.
+    pub(crate) fn infer_dialect(&mut self, query: &[u8]) {
+        let is_parameter = |rest: &[u8]| self.parameters.0.contains_key(&rest[..word_len(rest)]);
+        if self.dialect.is_none() && query.split(|&byte| byte == b'$').skip(1).any(is_parameter) {
+            self.dialect = Some(2);
+        }
+    }
+
     /// Reads the arguments of one option, or fails if the option is unknown.
     pub(crate) fn parse(&mut self, option: &str, args: &mut Arguments<'a>) -> Result<(), Error> {
         match option {
             "DIALECT" => self.dialect = Some(args.integer(option, 1..=4)?),
             "PARAMS" => self.parameters.add(args.list(option)?)?,
             "TIMEOUT" => {
-                let millis = args.integer(option, 0..=usize::MAX)? as u64;
-                self.timeout = (millis > 0).then(|| Duration::from_millis(millis));
+                self.timeout = Some(match args.integer(option, 0..=usize::MAX)? {
+                    0 => Duration::MAX,
+                    millis => Duration::from_millis(millis as u64),
+                });
             }
             "VERBATIM" => self.verbatim = true,
             "NOSTOPWORDS" => self.keeps_stop_words = true,
@@ -80,8 +93,10 @@ impl<'a> Options<'a> {
             "FORMAT" => _ = arguments::choice(option, args.value(option)?, &[("STRING", ())])?,
             // The count is always exact, which satisfies both of these.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            "WITHCURSOR" | "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" => {
-                return Err(arguments::unsupported(option));
+            "EXPANDER" | "EXPLAINSCORE" => return Err(arguments::unsupported(option)),
+            "WITHCURSOR" => return Err(Error::new("ERR WITHCURSOR needs FT.AGGREGATE")),
+            "HIGHLIGHT" | "SUMMARIZE" => {
+                return Err(Error::text(format!("ERR {option} needs FT.SEARCH")));
             }
             _ => return Err(arguments::unknown(option)),
         }

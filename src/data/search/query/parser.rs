@@ -101,6 +101,7 @@ impl<'a> Parser<'a> {
             root,
             vectors: self.vectors,
             nearest,
+            scores: Vec::new(),
         })
     }
 
@@ -155,7 +156,8 @@ impl<'a> Parser<'a> {
         self.context.budget.reserve(2 * size_of::<Clause>())?;
 
         self.peek();
-        let mut clause = if self.scanner.accept("-") {
+        let start = self.scanner.rest;
+        let mut clause = if !self.is_at_negative_number() && self.scanner.accept("-") {
             self.operand()?
                 .map(|clause| Kind::Not(Box::new(clause)).into())
         } else if self.scanner.accept("~") {
@@ -173,11 +175,22 @@ impl<'a> Parser<'a> {
             self.text()?
         };
 
+        if let Some(clause) = &mut clause {
+            self.label(clause, &start[..start.len() - self.scanner.rest.len()]);
+        }
+
         while self.scanner.accept_pair("=>", "{") {
             self.clause_attributes(clause.as_mut().unwrap_or(&mut Kind::Nothing.into()))?;
         }
         self.depth -= 1;
         Ok(clause)
+    }
+
+    /// Records the text of a clause for FT.EXPLAIN, unless it has one.
+    pub(super) fn label(&self, clause: &mut Clause, text: &[u8]) {
+        if self.options.explains && clause.label.is_none() {
+            clause.label = Some(Error::excerpt(text.trim_ascii()).into());
+        }
     }
 
     /// Parses what follows `@`.
@@ -237,6 +250,7 @@ impl<'a> Parser<'a> {
                 Error::excerpt(name)
             )));
         }
+        field.map_or(Ok(()), |field| self.context.require(field))?;
         Ok(field)
     }
 

@@ -21,6 +21,16 @@ impl Proximity {
         in_order: true,
     };
 
+    /// The name of an intersection with this condition, for FT.EXPLAIN.
+    pub(super) fn describe(self) -> String {
+        let order = if self.in_order { " INORDER" } else { "" };
+        match self.slop {
+            Some(0) if self.in_order => "EXACT".into(),
+            Some(slop) => format!("INTERSECT SLOP {slop}{order}"),
+            None => format!("INTERSECT{order}"),
+        }
+    }
+
     pub(super) fn set_slop(&mut self, text: &[u8]) -> Result<(), Error> {
         self.slop = match text {
             b"-1" => None,

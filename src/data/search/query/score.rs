@@ -88,7 +88,7 @@ impl<'a> Scoring<'a> {
         context: &'a Context<'a>,
     ) -> Result<Scoring<'a>, Error> {
         let index = context.index;
-        let lengths = index
+        let lengths = context
             .texts()
             .map(|(field, text)| text.token_count as f64 * index.schema.fields[field].weight);
         let mut scoring = Scoring {
@@ -123,7 +123,7 @@ impl<'a> Scoring<'a> {
             length: 0.0,
             top_frequency: 0.0,
         };
-        for (field, text) in index.texts() {
+        for (field, text) in self.context.texts() {
             if let Some(passage) = text.passages.get(id) {
                 let weight = index.schema.fields[field].weight;
                 profile.length += weight * passage.tokens.len() as f64;

@@ -39,6 +39,14 @@ pub(super) fn postings<'a>(context: &Context<'a>, field: usize, term: u32) -> &'
         .postings(term)
 }
 
+/// The word of a term of a TEXT field.
+pub(super) fn word<'a>(context: &Context<'a>, field: usize, term: u32) -> &'a [u8] {
+    match &context.index.fields[field].store {
+        Store::Text(text) => text.word(term),
+        _ => unreachable!("only TEXT fields have words"),
+    }
+}
+
 impl Terms {
     pub(super) fn add(
         &mut self,
@@ -64,6 +72,20 @@ impl Terms {
             terms
                 .iter()
                 .map(move |&(term, role)| (postings(context, *field, term), role))
+        })
+    }
+
+    /// Each term of a TEXT field as `@field:word`, for FT.EXPLAIN.
+    pub(super) fn describe(&self, context: &Context<'_>) -> impl Iterator<Item = String> {
+        self.fields.iter().flat_map(move |(field, terms)| {
+            let name = Error::excerpt(&context.index.schema.fields[*field].name);
+            let runs = terms.chunk_by(|left, right| left.0 == right.0);
+            runs.map(move |run| {
+                format!(
+                    "@{name}:{}",
+                    Error::excerpt(word(context, *field, run[0].0))
+                )
+            })
         })
     }
 

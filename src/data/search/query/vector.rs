@@ -1,22 +1,41 @@
 //! KNN and VECTOR_RANGE clauses.
 
 use pontoon_module::Error;
-use pontoon_vector::{Filter, Neighbor};
+use pontoon_vector::{Filter, Metric, Neighbor};
 use roaring::RoaringBitmap;
 
 use super::parser::Parser;
-use super::{Context, Kind};
+use super::{Context, Kind, Query};
 use crate::arguments::{self, about};
-use crate::budget::TIMED_OUT;
+use crate::host::TIMED_OUT;
 use crate::index::Store;
 use crate::language::unescape;
 use crate::limits::{self, FIELDS_MAX, NEIGHBORS_MAX};
 use crate::schema::FieldType;
 
 #[derive(Clone, Copy)]
-enum Extent {
+pub(crate) enum Extent {
     Nearest(usize),
     Radius(f32),
+}
+
+/// A vector search that a command describes with arguments instead of in a query.
+pub(crate) struct VectorRequest<'a> {
+    pub(crate) field: &'a [u8],
+    pub(crate) blob: &'a [u8],
+    pub(crate) extent: Extent,
+    pub(crate) options: Vec<(String, &'a [u8])>,
+}
+
+impl VectorRequest<'_> {
+    pub(crate) fn nearest(count: usize) -> Self {
+        VectorRequest {
+            field: b"",
+            blob: b"",
+            extent: Extent::Nearest(count),
+            options: Vec::new(),
+        }
+    }
 }
 
 pub(super) struct VectorSearch {
@@ -48,6 +67,43 @@ impl Filter for Candidates {
 }
 
 impl VectorSearch {
+    fn new(
+        field: usize,
+        blob: &[u8],
+        extent: Extent,
+        context: &Context<'_>,
+    ) -> Result<Self, Error> {
+        let definition = &context.index.schema.fields[field];
+        let Some(options) = &definition.vector else {
+            return Err(about("Field", &definition.name, "is not a VECTOR field"));
+        };
+
+        context
+            .budget
+            .reserve(options.dimensions * size_of::<f32>())?;
+        Ok(VectorSearch {
+            name: matches!(extent, Extent::Nearest(_))
+                .then(|| [b"__", &definition.name[..], b"_score"].concat()),
+            field,
+            vector: options.decode(blob)?,
+            extent,
+            ef_runtime: options.ef_runtime,
+            epsilon: options.epsilon,
+            neighbors: Vec::new(),
+        })
+    }
+
+    /// Describes a KNN search, for FT.EXPLAIN.
+    pub(super) fn describe(&self, context: &Context<'_>) -> String {
+        let field = Error::excerpt(&context.index.schema.fields[self.field].name);
+        let name = Error::excerpt(self.name.as_deref().unwrap_or_default());
+        let extent = match self.extent {
+            Extent::Nearest(count) => format!("K={count}"),
+            Extent::Radius(radius) => format!("RADIUS={radius}"),
+        };
+        format!("{extent} @{field} EF_RUNTIME={} AS {name}", self.ef_runtime)
+    }
+
     pub(super) fn set_option(&mut self, option: &str, value: &[u8]) -> Result<(), Error> {
         match (option, self.extent) {
             ("AS" | "YIELD_DISTANCE_AS", _) => self.name = Some(unescape(value)),
@@ -88,7 +144,7 @@ impl VectorSearch {
         let query = pontoon_vector::Query {
             vector: &self.vector,
             filter: is_filtered.then_some(&candidates),
-            deadline: context.budget.deadline().expect("a query has a deadline"),
+            must_stop: &|| context.budget.check_time().is_err(),
         };
         let neighbors = match self.extent {
             Extent::Nearest(count) => vectors.nearest(&query, count, self.ef_runtime),
@@ -104,6 +160,36 @@ impl VectorSearch {
             .iter()
             .map(|neighbor| neighbor.document)
             .collect())
+    }
+}
+
+impl Query {
+    /// Makes a vector search run on the matches of this query. Returns the search's position.
+    pub(crate) fn add_vector_search(
+        &mut self,
+        request: &VectorRequest<'_>,
+        context: &Context<'_>,
+    ) -> Result<usize, Error> {
+        let field = context.index.schema.find(request.field);
+        let field = field.ok_or_else(|| about("Unknown field", request.field, "after VSIM"))?;
+        context.require(field)?;
+
+        let mut search = VectorSearch::new(field, request.blob, request.extent, context)?;
+        for (option, value) in &request.options {
+            search.set_option(option, value)?;
+        }
+        self.vectors.push(search);
+        Ok(*self.nearest.insert(self.vectors.len() - 1))
+    }
+
+    /// Maps a result's distance to a score that is 1 for an equal vector, and falls toward 0.
+    pub(crate) fn similarity(&self, search: usize, id: u32, context: &Context<'_>) -> f64 {
+        let search = &self.vectors[search];
+        let distance = search.distance(id).unwrap_or(f64::INFINITY);
+        match &context.index.schema.fields[search.field].vector {
+            Some(options) if options.metric == Metric::L2 => 1.0 / (1.0 + distance),
+            _ => 1.0 - distance / 2.0,
+        }
     }
 }
 
@@ -143,26 +229,13 @@ impl Parser<'_> {
         let number = self
             .typed(field, FieldType::Vector)?
             .expect("dialect 2 refuses other fields");
-        let field = &self.context.index.schema.fields[number];
-        let options = field.vector.as_ref().expect("a VECTOR field has options");
 
         self.scanner.peek();
         let blob = self
             .parameter()?
             .ok_or_else(|| self.scanner.error("a parameter with the vector"))?;
-        self.context
-            .budget
-            .reserve(options.dimensions * size_of::<f32>())?;
-        self.vectors.push(VectorSearch {
-            name: matches!(extent, Extent::Nearest(_))
-                .then(|| [b"__", &field.name[..], b"_score"].concat()),
-            field: number,
-            vector: options.decode(blob)?,
-            extent,
-            ef_runtime: options.ef_runtime,
-            epsilon: options.epsilon,
-            neighbors: Vec::new(),
-        });
+        self.vectors
+            .push(VectorSearch::new(number, blob, extent, self.context)?);
         limits::check(
             self.vectors.len(),
             FIELDS_MAX,

@@ -1,5 +1,7 @@
 //! Parses the clauses that name terms: words, phrases, patterns and tags.
 
+use std::borrow::Cow;
+
 use pontoon_module::Error;
 
 use super::parser::{Parsed, Parser, intersection};
@@ -8,7 +10,7 @@ use super::proximity::Proximity;
 use super::terms::{Role, Terms};
 use super::{Clause, Kind};
 use crate::index::Store;
-use crate::language::{lowercase, unescape, word_len, words};
+use crate::language::{cjk, lowercase, normalize, pieces, unescape_punctuation, word_len, words};
 use crate::limits::{self, EXPANSIONS_MAX};
 use crate::schema::FieldType;
 
@@ -28,20 +30,28 @@ impl<'a> Parser<'a> {
             return self.fuzzy();
         }
 
+        let start = self.scanner.rest;
         let open_start = self.scanner.accept("*");
         if open_start && word_len(self.scanner.rest) == 0 && !self.scanner.rest.starts_with(b"$") {
             return Ok(Some(Kind::All.into()));
         }
-        let word = self.word_or_parameter()?;
-        let open_end = self.scanner.accept_adjacent("*");
-        if open_start || open_end {
-            return self.text_pattern(&Pattern::affix(&word, open_start, open_end));
+
+        let mut clauses = Vec::from_iter(self.word_or_affix(open_start)?);
+        // As in documents, a hyphen between two words only separates them.
+        while let [b'-', rest @ ..] = self.scanner.rest
+            && word_len(rest) > 0
+        {
+            self.scanner.take(1);
+            clauses.extend(self.word_or_affix(false)?);
         }
 
-        let mut clauses = Vec::from_iter(self.word(&word, self.options.verbatim)?);
-        while self.is_legacy && self.is_at_plain_word() {
-            let word = self.word_or_parameter()?;
-            clauses.extend(self.word(&word, self.options.verbatim)?);
+        // In dialect 1, a run of plain words is one operand.
+        let is_affix = open_start || start[..start.len() - self.scanner.rest.len()].ends_with(b"*");
+        while self.is_legacy && !is_affix && self.is_at_plain_word() {
+            clauses.extend(self.word_or_affix(false)?);
+            if matches!(self.scanner.rest, [b'-', rest @ ..] if word_len(rest) > 0) {
+                self.scanner.take(1);
+            }
         }
         Ok(intersection(clauses, self.options.proximity))
     }
@@ -52,11 +62,81 @@ impl<'a> Parser<'a> {
         len > 0 && self.scanner.rest.get(len) != Some(&b'*')
     }
 
+    /// Whether a word such as `-20` comes next. Redis reads that as one word, not as a negation.
+    pub(super) fn is_at_negative_number(&self) -> bool {
+        let [b'-', rest @ ..] = self.scanner.rest else {
+            return false;
+        };
+        let word = &rest[..word_len(rest)];
+        !word.is_empty() && word.iter().all(u8::is_ascii_digit)
+    }
+
+    fn word_or_affix(&mut self, open_start: bool) -> Parsed {
+        let word = self.word_or_parameter()?;
+        let open_end = self.scanner.accept_adjacent("*");
+        if cjk::is_present(&word) {
+            return self.cjk_word(&word, open_end);
+        }
+        if open_start || open_end {
+            return self.text_pattern(&Pattern::affix(&word, open_start, open_end));
+        }
+        self.word(&word, self.options.verbatim)
+    }
+
     fn word_or_parameter(&mut self) -> Result<Vec<u8>, Error> {
-        Ok(match self.parameter()? {
-            Some(value) => lowercase(value).into_owned(),
-            None => lowercase(&unescape(self.scanner.word()?)).into_owned(),
-        })
+        if let Some(value) = self.parameter()? {
+            return Ok(lowercase(&unescape_punctuation(value)).into_owned());
+        }
+
+        let sign = self.scanner.take(usize::from(self.is_at_negative_number()));
+        Ok([sign, &normalize(self.scanner.word()?)].concat())
+    }
+
+    /// Matches CJK text anywhere in a sentence. Its parts between separators can be in any order.
+    fn cjk_word(&mut self, word: &[u8], open_end: bool) -> Parsed {
+        let has_positions = !self.context.index.schema.no_offsets;
+        let proximity = if has_positions {
+            Proximity::PHRASE
+        } else {
+            Proximity::default()
+        };
+
+        let mut clauses = Vec::new();
+        let mut parts = cjk::parts(word).peekable();
+        while let Some(part) = parts.next() {
+            let open_end = open_end && parts.peek().is_none();
+            clauses.extend(intersection(
+                self.consecutive(pieces(part), open_end)?,
+                proximity,
+            ));
+        }
+        Ok(intersection(clauses, self.options.proximity))
+    }
+
+    /// Returns a clause for each of the words of a phrase. With `open_end`, the last is a prefix.
+    fn consecutive<'w>(
+        &mut self,
+        words: impl Iterator<Item = Cow<'w, [u8]>>,
+        open_end: bool,
+    ) -> Result<Vec<Clause>, Error> {
+        let mut clauses = Vec::new();
+        let mut follows_pair = false;
+        let mut words = words.peekable();
+        while let Some(word) = words.next() {
+            let is_last = words.peek().is_none();
+            // In a document, more characters can follow the last one, and form a pair with it.
+            let clause = match is_last && cjk::is_single(&word) {
+                true if follows_pair => None,
+                false if !(is_last && open_end) => self.word(&word, true)?,
+                _ => self.text_pattern(&Pattern::affix(&word, false, true))?,
+            };
+            clauses.extend(clause.map(|mut clause| {
+                self.label(&mut clause, &word);
+                clause
+            }));
+            follows_pair = cjk::is_pair(&word);
+        }
+        Ok(clauses)
     }
 
     /// Reads `w'pattern'`, if that comes next.
@@ -85,6 +165,9 @@ impl<'a> Parser<'a> {
         self.scanner.expect(marks)?;
         let word = self.word_or_parameter()?;
         self.scanner.expect(marks)?;
+        if cjk::is_present(&word) {
+            return self.cjk_word(&word, false);
+        }
         self.text_pattern(&Pattern::fuzzy(&word, marks.len())?)
     }
 
@@ -93,10 +176,7 @@ impl<'a> Parser<'a> {
             return self.word(text, true);
         }
 
-        let mut clauses = Vec::new();
-        for word in words(text) {
-            clauses.extend(self.word(&word, true)?);
-        }
+        let clauses = self.consecutive(words(text), false)?;
         Ok(intersection(clauses, Proximity::PHRASE))
     }
 
@@ -120,6 +200,7 @@ impl<'a> Parser<'a> {
         let stem = if verbatim { None } else { language.stem(word) };
         let mut terms = Terms::default();
         for &field in &self.scope {
+            self.context.require(field)?;
             let Store::Text(text) = &index.fields[field].store else {
                 continue;
             };
@@ -137,12 +218,16 @@ impl<'a> Parser<'a> {
             budget.spend_bytes(word.len())?;
             terms.add(field, found, budget)?;
         }
-        Ok(Some(Kind::Words(terms).into()))
+
+        let mut clause = Kind::Words(terms).into();
+        self.label(&mut clause, word);
+        Ok(Some(clause))
     }
 
     fn text_pattern(&mut self, pattern: &Pattern) -> Parsed {
         let mut terms = Terms::default();
         for field in self.scope.clone() {
+            self.context.require(field)?;
             let mut found = Vec::new();
             self.expand(field, pattern, &mut found)?;
             terms.add(field, found, self.context.budget)?;
@@ -238,14 +323,14 @@ impl<'a> Parser<'a> {
 
     fn tag_text(&mut self) -> Result<Vec<u8>, Error> {
         if let Some(value) = self.parameter()? {
-            return Ok(value.to_vec());
+            return Ok(unescape_punctuation(value));
         }
         if let Some(text) = self.scanner.quoted() {
-            return Ok(unescape(text));
+            return Ok(unescape_punctuation(text));
         }
         match self.scanner.until(b"|{}*") {
             [] => Err(self.scanner.error("a tag")),
-            text => Ok(unescape(text)),
+            text => Ok(unescape_punctuation(text)),
         }
     }
 }

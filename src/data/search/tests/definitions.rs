@@ -4,7 +4,7 @@ use expect_test::expect;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use crate::testing::{Harness, sample};
-use crate::{Source, creation_commands};
+use crate::{Scan, creation_commands};
 
 #[test]
 fn the_stored_format_is_fixed() {
@@ -46,7 +46,7 @@ fn aliases_follow_their_index() {
         [2, p1, p2]
         OK
         -Alias does not exist
-        -Unknown index name
+        -Unknown index name: index `people` not found
         [books]
         OK
     "#]]
@@ -74,8 +74,7 @@ fn alter_indexes_existing_documents_and_can_be_undone() {
         harness.run("FT.ALTER books SCHEMA ADD tags AS words TEXT"),
         "OK"
     );
-    assert!(harness.catalog.is_index_building(b"books"));
-    assert!(!harness.catalog.is_index_building(b"people"));
+    assert_eq!(harness.catalog.stats().building, 1);
     assert_eq!(harness.ranked("books sci"), "b1");
     assert_eq!(harness.ranked("books *"), "b1 b2 b3 b4");
 

@@ -77,7 +77,7 @@ fn a_short_page_is_the_start_of_the_whole_result() {
 }
 
 #[test]
-fn an_unfinished_or_slow_search_fails() {
+fn a_build_shows_its_progress_and_a_slow_search_fails() {
     let mut harness = sample();
     add_books(&mut harness, 3000, 0);
     harness.catalog.reset();
@@ -87,9 +87,10 @@ fn an_unfinished_or_slow_search_fails() {
     );
 
     harness.database.time_limit = Some(Duration::ZERO);
-    harness.assert_refused(
-        "FT.SEARCH books *",
-        "LOADING index `books` is being built (68% done)",
+    assert!(
+        harness
+            .run("FT.INFO books")
+            .contains("percent_indexed, 0.68")
     );
     harness.finish_building();
     assert_eq!(harness.catalog.stats().documents, 3006);

@@ -8,20 +8,24 @@ use crate::testing::sample;
 fn errors_name_their_cause() {
     let mut harness = sample();
     for (line, cause) in [
-        ("FT.CREATE i TEMPORARY 5 SCHEMA t TAG", "TEMPORARY"),
+        ("FT.CREATE i TEMPORARY 0 SCHEMA t TAG", "TEMPORARY"),
         ("FT.CREATE i SCHEMA t TEXT PHONETIC dm:en", "PHONETIC"),
         ("FT.CREATE i SCHEMA g GEOSHAPE", "GEOSHAPE"),
-        ("FT.CREATE i LANGUAGE chinese SCHEMA t TEXT", "chinese"),
+        ("FT.CREATE i LANGUAGE klingon SCHEMA t TEXT", "klingon"),
         ("FT.CREATE i SCHEMA v VECTOR FLAT 2 DIM 32769", "32768"),
         ("FT.ALTER books SCHEMA ADD price TAG", "Duplicate field"),
         ("FT.ALTER books SCHEMA ADD INDEXMISSING t TAG", "only add"),
-        ("FT.SEARCH books * highlight", "HIGHLIGHT"),
+        (
+            "FT.AGGREGATE books * highlight",
+            "HIGHLIGHT needs FT.SEARCH",
+        ),
+        ("FT.INFO none", "Unknown index name: index `none` not found"),
         ("FT.SEARCH books * LIMIT 0 1000001", "1000000"),
         ("FT.SEARCH books (a", "Syntax error at offset 2"),
         ("FT.SEARCH books @x:y DIALECT 2", "Unknown field"),
         ("FT.SEARCH books @price:{1} DIALECT 2", "Expected a TAG"),
         ("FT.SEARCH books `*=>[KNN 1 @v $v]`", "DIALECT 2"),
-        ("FT.AGGREGATE books * WITHCURSOR", "WITHCURSOR"),
+        ("FT.SEARCH books * WITHCURSOR", "WITHCURSOR"),
         ("FT.AGGREGATE books * GROUPBY 0 SORTBY 1 @price", "price"),
     ] {
         harness.assert_refused(line, cause);
@@ -46,6 +50,9 @@ fn commands_check_the_prefixes() {
         "FT.SEARCH a *",
         "FT.AGGREGATE books *",
         "FT.INFO books",
+        "FT.CURSOR READ books 1",
+        "FT.EXPLAIN books *",
+        "FT.HYBRID books SEARCH * VSIM @v aa",
         "FT.TAGVALS books tags",
         "FT.ALIASADD c books",
         "FT.ALIASUPDATE a people",

@@ -37,6 +37,7 @@ use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, blocking, table};
 use pontoon_engine::durability::take_barrier;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::indexes;
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_resp::ProtocolError;
 
@@ -295,7 +296,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // After READONLY, the forwarding standby may serve the following requests itself.
         let sent_readonly = self.state_sender.is_some() && self.session.last_command == "readonly";
         // A full batch must be proposed before more commands run.
-        sent_readonly || core.is_batch_full() || self.server.engine.pause.active()
+        sent_readonly
+            || core.is_batch_full()
+            || self.server.engine.pause.active()
+            || indexes::must_release_lock(core)
     }
 
     /// Makes sure that the turn's reads saw current data. They did if the leader's lease is still

@@ -24,7 +24,7 @@ use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes};
 use pontoon_resp::ReplyBuffer;
 
-use super::{Blocked, DispatchResult, Exec, check_cross_database, tally};
+use super::{Blocked, DispatchResult, Exec, check_cross_database, search, tally};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
@@ -71,11 +71,16 @@ pub fn execute(
 
     let failed = outcome.result.is_err();
     let mut wait = outcome.wait;
+    let is_repeated =
+        matches!(outcome.pending.as_deref(), Some(Pending::Index)) && out.len() == call.reply_at;
     let blocked = outcome
         .pending
         .and_then(|pending| reply_later(server, core, session, spec, args, out, (*pending, wait)));
     if !session.in_exec {
         wait = wait.max(call.publish_effects(core));
+    }
+    if is_repeated {
+        return search::held();
     }
 
     call.record_statistics(core, session, out, failed, blocked.is_some());
@@ -197,8 +202,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Rolls back a command that must run again: a slow script, or a read for whose reply there
-    /// will soon be memory. Returns `None` for any other command.
+    /// Rolls back a command that must run again: a slow script, one that waits for an index, or a
+    /// read for whose reply there will soon be memory. Returns `None` for any other command.
     #[inline]
     fn roll_back_for_retry(
         &self,
@@ -211,7 +216,12 @@ impl<'a> Call<'a> {
             // Keep the flag set inside EXEC, so that the whole transaction restarts on the worker
             // thread.
             session.overran = session.in_exec;
-            core.rollback(self.savepoint);
+            // A rollback invalidates every client's cache, so a search avoids a needless one.
+            let has_effects =
+                core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint);
+            if has_effects || !session.progress.search.must_restart() {
+                core.rollback(self.savepoint);
+            }
             DispatchResult::Long
         } else if exceeded.reply == Some(CommandError::NO_MEMORY_FOR_REPLY)
             && !self.is_nested
@@ -339,6 +349,8 @@ enum Pending {
     Standbys(wait::WaitTarget),
     /// A background task, which delivers the reply in this slot.
     Task(Arc<ReplySlot>),
+    /// A search index. The command is not blocked, but dispatched again.
+    Index,
 }
 
 impl HandlerOutcome {
@@ -396,8 +408,15 @@ fn call_handler(
     }
 
     if indexes::handles(spec) {
-        let (wait, result) = indexes::execute(core, |ctx| identify(ctx, session), spec, args, out);
-        return HandlerOutcome::new(wait, result);
+        let pending = match search::execute(server, core, session, spec, args, out) {
+            search::Outcome::Done { wait, result } => return HandlerOutcome::new(wait, result),
+            search::Outcome::Running(reply_slot) => Pending::Task(reply_slot),
+            search::Outcome::Again => Pending::Index,
+        };
+        return HandlerOutcome {
+            pending: Some(Box::new(pending)),
+            ..HandlerOutcome::new(0, Ok(()))
+        };
     }
 
     if let Some(handler) = commands::handler_of(spec) {
@@ -427,7 +446,7 @@ fn call_handler(
 
 /// Enters the client and its database in a command's context.
 #[inline]
-fn identify(ctx: &mut Ctx<'_>, session: &Session) {
+pub(super) fn identify(ctx: &mut Ctx<'_>, session: &Session) {
     ctx.db = session.db;
     ctx.client = session.client.id;
     ctx.no_touch = session.no_touch;
@@ -473,6 +492,7 @@ fn reply_later(
             command: spec.id,
             timeout_ms: 0,
         }),
+        Pending::Index => None,
     }
 }
 

@@ -8,6 +8,7 @@
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{self, Args};
 use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::indexes;
 
 use super::{Action, Request, Stop};
 
@@ -31,7 +32,9 @@ impl LastCommand {
             && spec.container.is_none()
             && spec.subcommands().is_empty();
         // The memory check also collects the invalidations of a client with CLIENT TRACKING.
-        let is_simple = request.core.is_primary() && !request.session.tracking.on;
+        let is_simple = request.core.is_primary()
+            && !request.session.tracking.on
+            && !indexes::has_large_backlog(request.core);
         self.0 = (is_plain && is_simple).then_some(spec);
     }
 }

@@ -215,6 +215,7 @@ fn finish(
     let server = exec.server;
     let on_worker = exec.session.patient.is_some();
     match ended {
+        _ if exec.session.progress.search.must_restart() => {}
         Ended::OutOfTime if on_worker => {
             exec.core.rollback(savepoint);
             return Err(TOO_LONG);
@@ -437,6 +438,9 @@ impl Host for Caller<'_, '_> {
                 transactions::free_temporaries(core, &command_start, &self.savepoint);
                 if let DispatchResult::Replied { wait: batch } = result {
                     *wait = (*wait).max(batch);
+                } else if session.progress.search.must_restart() {
+                    // This ends the script, unless it catches the error. It runs again later.
+                    out.error(dispatch::search::NOT_READY.as_str());
                 }
                 if frees_memory(spec) {
                     self.popped_bytes += out.len();
@@ -460,7 +464,7 @@ impl Host for Caller<'_, '_> {
             self.exec.session.client.footprint.spare();
         }
 
-        if out.error_count() > 0 && should_count {
+        if out.error_count() > 0 && should_count && !self.exec.session.overran {
             self.exec.server.counters.errors.fetch_add(1, Relaxed);
         }
         if out.len() > SMALL_REPLY_LEN || out.error_count() > 0 {

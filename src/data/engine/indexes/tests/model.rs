@@ -1,5 +1,5 @@
 //! Compares searches with a scan of the keys, after random writes, undos, expiry, eviction,
-//! failovers and restarts.
+//! failovers and restarts, and while those go on.
 
 use std::collections::BTreeSet;
 
@@ -196,7 +196,14 @@ fn random_step(service: &mut Service, rng: &mut SmallRng) {
                 call(&service.primary, db, &random_write(rng));
             }
             let last = ["flushall", "ft.dropindex hash dd", "dbsize", "dbsize"];
-            call(&service.primary, db, last.choose(rng).unwrap());
+            match *last.choose(rng).unwrap() {
+                // This would wait for a running query, which is the test's own.
+                line if line.starts_with("ft.") => {
+                    _ = attempt(&service.primary, 0, db, false, line)
+                }
+                line => _ = call(&service.primary, db, line),
+            }
+            stop_waiting(&mut service.primary.lock(), 0);
             service.primary.lock().rollback(savepoint);
         }
         _ => _ = call(&service.primary, db, &random_write(rng)),
@@ -225,4 +232,63 @@ fn searches_agree_with_a_scan_of_the_keys() {
         }
     }
     assert!(compared > 20_000, "the indexes were mostly empty");
+}
+
+/// The key and the note of each row of an aggregation.
+fn notes(reply: &Value) -> BTreeMap<Vec<u8>, String> {
+    let rows = reply.as_slice().unwrap_or_else(|| panic!("{reply:?}"));
+    let note = |row: &Value| {
+        let text = |at: usize| row.as_slice()?.get(at)?.as_bytes();
+        let note = String::from_utf8_lossy(text(3).unwrap_or_default());
+        (text(1).unwrap().to_vec(), note.into_owned())
+    };
+    rows[1..].iter().map(note).collect()
+}
+
+#[test]
+fn a_running_query_agrees_with_a_scan_at_its_start() {
+    let mut compared = 0;
+    for seed in 0..10 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut service = Service::new();
+        (0..2).for_each(|db| create_indexes(&service, db));
+        service.commit();
+
+        for round in 0..200 {
+            let engine = [&service.primary, &service.standby][rng.random_range(0..2)].clone();
+            let db = rng.random_range(0..2);
+            let index = *["hash", "ReJSON-RL"].choose(&mut rng).unwrap();
+            let (text, matches) = QUERIES.choose(&mut rng).unwrap();
+            let context = format!("seed {seed}, round {round}: {index} {text}");
+            compare(&engine, db, index, &context);
+
+            let documents = scan(&engine, db, index).into_iter();
+            let expected = documents.filter(|(_, fields)| matches(fields));
+            let expected: BTreeMap<_, _> =
+                expected.map(|(key, fields)| (key, fields.note)).collect();
+            let line = format!(
+                "ft.aggregate {index} '{text}' load 2 @__key @note params 2 origin a dialect 2"
+            );
+            let query = start(&engine, 1, db, &line);
+
+            // Some changes precede the query's first read, and the others race with it.
+            for _ in 0..rng.random_range(0..20) {
+                random_step(&mut service, &mut rng);
+            }
+            let reply = std::thread::scope(|scope| {
+                let reply = scope.spawn(|| finish(&engine, query));
+                for _ in 0..5 {
+                    call(&service.primary, db, &random_write(&mut rng));
+                }
+                reply.join().unwrap()
+            });
+
+            crate::indexes::cancel(&mut engine.lock(), 1);
+            if reply.unserved.is_none() {
+                assert_eq!(notes(&parse(&reply)), expected, "{context}");
+                compared += expected.len();
+            }
+        }
+    }
+    assert!(compared > 500, "only {compared} rows were compared");
 }

@@ -25,4 +25,9 @@ pub(super) fn search(exec: &Exec<'_>, text: &mut String) {
     field(text, "search_errors_indexing_failures", status.failures);
     field(text, "search_unlinked_vectors", status.unlinked_vectors);
     field(text, "search_used_memory_indexes", status.bytes);
+    field(text, "search_used_memory_queries", status.query_bytes);
+    field(text, "search_backlog", status.backlog);
+    field(text, "search_running_queries", status.running_queries);
+    field(text, "search_waiting_requests", status.waiting_requests);
+    field(text, "search_cursors", status.cursors);
 }

@@ -34,7 +34,8 @@ pub(super) fn from_info(info: &Value) -> anyhow::Result<Definition> {
             "PREFIXES" => put_list(&mut words, "PREFIX", value)?,
             "DEFAULT_LANGUAGE" => put_option(&mut words, "LANGUAGE", value)?,
             "DEFAULT_SCORE" => put_option(&mut words, "SCORE", value)?,
-            name @ ("FILTER" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD") => {
+            name
+            @ ("FILTER" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY") => {
                 put_option(&mut words, name, value)?;
             }
             "INDEXES_ALL" if text(value) == "false" => {}
@@ -44,7 +45,9 @@ pub(super) fn from_info(info: &Value) -> anyhow::Result<Definition> {
 
     for option in list("index_options").unwrap_or_default() {
         match &keyword(option)[..] {
-            name @ ("NOOFFSETS" | "NOHL" | "MAXTEXTFIELDS") => words.push(name.into()),
+            name @ ("NOOFFSETS" | "NOHL" | "MAXTEXTFIELDS" | "NOFREQS" | "NOFIELDS") => {
+                words.push(name.into())
+            }
             other => return Err(unsupported(other)),
         }
     }
