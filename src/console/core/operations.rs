@@ -42,6 +42,7 @@ use pontoon_console_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::{Create, DesiredState, Overview, Principal, Role, Service};
 use pontoon_control::workload::Workload;
+use pontoon_proto::transfer_request;
 
 use crate::console::Console;
 pub use plan_change::PlanChange;
@@ -407,7 +408,7 @@ impl Operations {
             .console
             .services
             .status_cache
-            .switch_over(id, &mut client, successor)
+            .switch_over(id, &mut client, transfer_request(successor, to.is_some()))
             .await;
         let reply = reply.map_err(|status| Error::Conflict(status.message().to_string()))?;
 

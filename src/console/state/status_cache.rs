@@ -120,18 +120,18 @@ impl StatusCache {
         }
     }
 
-    /// Asks a service's `primary` to switch over to node `to`.
+    /// Asks a service's `primary` to switch over.
     pub async fn switch_over(
         &self,
         id: &str,
         primary: &mut grpc::Client,
-        to: u64,
+        request: tonic::Request<NodeRequest>,
     ) -> Result<tonic::Response<ChangeReply>, tonic::Status> {
         // Record the request before sending it, because the reconciler may observe the new primary
         // before the reply arrives.
         let requests = &self.switchovers;
         let earlier = requests.lock().insert(id.into(), Instant::now());
-        let result = with_timeout(primary.transfer(NodeRequest { id: to })).await;
+        let result = with_timeout(primary.transfer(request)).await;
         // A refused request must not cancel an earlier one that is still in progress.
         if result.is_err() && earlier.is_none_or(|at| at.elapsed() >= SWITCHOVER_WINDOW) {
             requests.lock().remove(id);

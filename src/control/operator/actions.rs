@@ -16,7 +16,7 @@ use pontoon_control::planner::{self, Action, ServiceSpec};
 use pontoon_kube::launch::Origin;
 use pontoon_kube::names::{reason, slice};
 use pontoon_kube::spec::REPLACE_AFTER_SECONDS;
-use pontoon_proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest};
+use pontoon_proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest, transfer_request};
 
 use crate::context::names;
 use crate::observe::CONNECT_TIMEOUT;
@@ -213,7 +213,7 @@ impl Pass<'_> {
     async fn hand_over(&mut self, id: u64) -> anyhow::Result<()> {
         self.memory.history.switching_from = self.observed.service.primary;
         let mut primary = self.primary().await?;
-        with_timeout(primary.transfer(NodeRequest { id }))
+        with_timeout(primary.transfer(transfer_request(id, false)))
             .await
             .map_err(request_error)?;
         Ok(())

@@ -45,6 +45,9 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
             let Some(to) = successor(shared, group) else {
                 return;
             };
+            let ready = shared.slices.replicas();
+            let to =
+                pontoon_raft::successor::prefer_ready(group, to, |id| ready.contains(&id)).await;
             match group.transfer_leadership(to, SWITCHOVER_TIMEOUT).await {
                 Ok(to) => tracing::info!(to, "switched over before shutdown"),
                 Err(error) => tracing::warn!(

@@ -392,7 +392,10 @@ impl Admin for Service {
         request: Request<NodeRequest>,
     ) -> Result<Response<ChangeReply>, Status> {
         self.require_leader()?;
-        let id = request.into_inner().id;
+        let mut id = request.get_ref().id;
+        if request.metadata().contains_key(pontoon_proto::ANY_STANDBY) {
+            id = crate::successor::prefer_ready(&self.0, id, |_| true).await;
+        }
 
         match self.member(id) {
             None => return Err(refused(format!("node {id} is not a member"))),

@@ -173,6 +173,7 @@ impl Group {
         if self.is_leader()
             && let Some(to) = self.successor()
         {
+            let to = super::successor::prefer_ready(self, to, |_| true).await;
             tokio::select! {
                 biased;
                 result = self.transfer_leadership(to, timeout) => match result {

@@ -48,6 +48,7 @@ pub mod snapshot_stream;
 mod snapshots;
 pub mod standby_progress;
 pub mod state_machine;
+pub mod successor;
 mod throttle;
 pub mod types;
 pub mod wire;

@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout};
 use tonic::{Code, Request, Response, Status};
 
-use pontoon_proto::AppliedIndex;
+use pontoon_engine::indexes;
 use pontoon_proto::standby_progress_client::StandbyProgressClient;
 use pontoon_proto::standby_progress_server::StandbyProgress;
+use pontoon_proto::{AppliedIndex, IndexProgress, IndexProgressRequest};
 
 use super::group::Group;
 use super::peers::Lane;
@@ -115,6 +116,19 @@ impl StandbyProgress for ProgressService {
             return Err(Status::unavailable("this node is loading its data"));
         }
         Ok(Response::new(AppliedIndex { index }))
+    }
+
+    async fn indexes(
+        &self,
+        _: Request<IndexProgressRequest>,
+    ) -> Result<Response<IndexProgress>, Status> {
+        let engine = &self.0.engine;
+        let unfinished = if engine.loading() {
+            u64::MAX
+        } else {
+            indexes::status(&*engine.locked().await).building
+        };
+        Ok(Response::new(IndexProgress { unfinished }))
     }
 }
 

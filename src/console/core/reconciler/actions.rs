@@ -12,7 +12,9 @@ use pontoon_console_base::provider::{Deployment, Provider};
 use pontoon_console_base::{Error, now_ms};
 use pontoon_console_state::admin_client::{self, with_timeout};
 use pontoon_control::planner::Action;
-use pontoon_proto::{AddRequest, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
+use pontoon_proto::{
+    AddRequest, Empty, NodeRequest, PromoteRequest, ReplaceRequest, transfer_request,
+};
 
 use super::Reconciler;
 use super::observe::observe;
@@ -115,7 +117,9 @@ impl Reconciler {
         let id = &self.service.id;
         let mut leader = self.leader(view).await?;
         let status_cache = &self.context.services.status_cache;
-        let result = status_cache.switch_over(id, &mut leader, to).await;
+        let result = status_cache
+            .switch_over(id, &mut leader, transfer_request(to, false))
+            .await;
         result.map_err(request_failed)?;
 
         let why = "requested a switchover so that the current primary can be restarted or removed";

@@ -91,7 +91,7 @@ pub(super) struct Promote {
 /// The target of a switchover.
 #[derive(Debug, clap::Args)]
 pub(super) struct Transfer {
-    /// Id of the new primary [default: the most up-to-date standby]
+    /// Id of the new primary [default: the standby that is best prepared]
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
 }
@@ -231,9 +231,10 @@ pub(super) async fn transfer(
     };
     ensure!(to != current, "node {current} is already the primary");
 
+    let request = pontoon_proto::transfer_request(to, args.to.is_some());
     let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     let reply = cluster
-        .call_within(timeout, leader.client.transfer(NodeRequest { id: to }))
+        .call_within(timeout, leader.client.transfer(request))
         .await
         .with_context(|| format!("switchover to node {to} failed"))?;
 
