@@ -91,6 +91,24 @@ def test_a_full_cache_fits_its_own_size_and_no_smaller_one(new_cluster, backup, 
     assert done.returncode == 0 and "the cache is full" in done.stdout, done
 
 
+def test_a_restore_counts_the_indexes(new_cluster, backup, tmp_path):
+    cluster = new_cluster("hobbyist", "--memory", 128)
+    client = cluster.client()
+    # The index keeps each one-byte element as a float, so it is four times as large as the data.
+    field = "v VECTOR FLAT 6 TYPE UINT8 DIM 32768 DISTANCE_METRIC L2"
+    wait_for("the index", lambda: client.execute_command(*f"FT.CREATE i SCHEMA {field}".split()))
+    pipeline = client.pipeline(transaction=False)
+    for number in range(250):
+        pipeline.hset(number, "v", bytes([number]) * 32768)
+    pipeline.execute()
+    backup("create", "--dir", cluster.dir)
+
+    target = ["--to", tmp_path / "new", "--port", free_port()]
+    refused = backup("restore", *target, "--memory", 40, check=False)
+    assert refused.returncode == 1 and "including 32 MiB of search indexes" in refused.stderr
+    backup("restore", *target, "--memory", 64)
+
+
 class Node:
     """A `pontoon node` that is configured by variables, as in cluster/nodes/."""
 

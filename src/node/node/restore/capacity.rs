@@ -1,4 +1,4 @@
-//! Decides whether restored data fits into the node that will serve it.
+//! Decides whether restored data, with its search indexes, fits into the node that will serve it.
 //!
 //! A node accepts a write whenever its data is below `maxmemory`, so a full cache can end up
 //! somewhat above that limit. A backup does not record the `maxmemory` of the node that it came
@@ -11,7 +11,7 @@ use anyhow::bail;
 
 use pontoon_backup::rules::Installed;
 use pontoon_config as config;
-use pontoon_engine::EngineState;
+use pontoon_engine::{EngineState, indexes};
 use pontoon_keyspace::Keys;
 
 const MIB: u64 = 1 << 20;
@@ -48,10 +48,18 @@ impl Capacity {
     /// plausibly could. A smaller excess is reported in `installed.notes`.
     pub(super) fn check(self, data: &EngineState, installed: &mut Installed) -> anyhow::Result<()> {
         let keyspace = &data.ks;
-        let used = data.memory();
         let setting = installed.rules.settings.get(&b"maxmemory"[..]);
         let setting = setting.and_then(|value| str::from_utf8(value).ok()?.parse().ok());
         let limit = self.limit(setting);
+
+        // Indexes that need more than this cannot be accepted, so their exact size does not matter.
+        let index_bytes_max = limit.max(self.memory_mib * MIB);
+        let index_bytes = indexes::measure(
+            keyspace,
+            limit.saturating_sub(data.memory()),
+            index_bytes_max,
+        );
+        let used = data.memory() + index_bytes;
         if used <= limit {
             return Ok(());
         }
@@ -71,15 +79,22 @@ impl Capacity {
 
         let used_mib = used.div_ceil(MIB);
         let limit_mib = limit / MIB;
+        let contents = match index_bytes {
+            0 => "data".into(),
+            bytes => format!(
+                "data, including {} MiB of search indexes",
+                bytes.div_ceil(MIB)
+            ),
+        };
         if setting == Some(limit) {
             bail!(
-                "the backup holds {used_mib} MiB of data, but the maxmemory setting allows only \
-                 {limit_mib} MiB; raise that setting first"
+                "the backup holds {used_mib} MiB of {contents}, but the maxmemory setting allows \
+                 only {limit_mib} MiB; raise that setting first"
             );
         }
         bail!(
-            "the backup holds {used_mib} MiB of data, but a node with {} MiB of memory allows only \
-             {limit_mib} MiB; choose a plan or size with at least {} MiB of memory",
+            "the backup holds {used_mib} MiB of {contents}, but a node with {} MiB of memory \
+             allows only {limit_mib} MiB; choose a plan or size with at least {} MiB of memory",
             self.memory_mib,
             used_mib * 100 / self.maxmemory_percent + 1
         )
