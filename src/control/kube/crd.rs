@@ -323,6 +323,7 @@ fn restrict_settings(schema: &mut Schema) {
     schema.range("spec.settings.databases", 1, DATABASES_MAX);
 
     schema.range("spec.settings.searchTimeout", 1, 5000);
+    schema.range("spec.settings.searchTimeoutMax", 1, 30_000);
     schema.pattern(
         "spec.settings.reportedVersion",
         11,

@@ -196,6 +196,7 @@ impl CacheSpec {
             ("redirect", switch(s.redirect)),
             ("allowed-subcommands", words(&s.allowed_subcommands)),
             ("search-timeout", number(s.search_timeout)),
+            ("search-timeout-max", number(s.search_timeout_max)),
             ("reported-version", s.reported_version.clone()),
         ]
         .into_iter()
@@ -243,6 +244,9 @@ pub struct Settings {
     /// The milliseconds after which a search fails. The default is 500.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub search_timeout: Option<u32>,
+    /// The milliseconds to which a search can raise that limit with TIMEOUT. The default is 10000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub search_timeout_max: Option<u32>,
     /// The Redis version that INFO and HELLO report. The default is 7.2.6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reported_version: Option<String>,

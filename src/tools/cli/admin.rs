@@ -92,7 +92,7 @@ enum Action {
     /// restarts and failovers. In addition to Redis's parameters, you can set allow-list (the
     /// addresses and CIDR blocks that may connect), restricted-commands, allowed-subcommands,
     /// lua-scripting, functions, redirect, durability (sync or async), async-lag-ms,
-    /// search-timeout, reported-version and close-subscribers-on-failover.
+    /// search-timeout, search-timeout-max, reported-version and close-subscribers-on-failover.
     #[command(
         after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST"
     )]

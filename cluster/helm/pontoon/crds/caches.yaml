@@ -1161,6 +1161,14 @@ spec:
                     maximum: 5000
                     minimum: 1
                     type: integer
+                  searchTimeoutMax:
+                    description: >-
+                      The milliseconds to which a search can raise that limit with TIMEOUT. The
+                      default is 10000.
+                    format: int64
+                    maximum: 30000
+                    minimum: 1
+                    type: integer
                   timeout:
                     description: The seconds after which an idle client is disconnected. 0 = never.
                     format: int64

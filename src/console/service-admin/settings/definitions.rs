@@ -114,6 +114,11 @@ pub const SETTINGS: &[Setting] = &[
         choices: &[],
     },
     Setting {
+        name: "search-timeout-max",
+        about: "Milliseconds to which a search can raise that limit with TIMEOUT, from 1 to 30000",
+        choices: &[],
+    },
+    Setting {
         name: "reported-version",
         about: "The Redis version that INFO and HELLO report; some libraries use hash field \
                 expiry only with 7.4.0 or later",

@@ -57,6 +57,7 @@ pub const GROUPS: &[Group] = &[
             ("restricted-commands", "Restricted commands"),
             ("allowed-subcommands", "Exceptions to restricted commands"),
             ("search-timeout", "Search timeout"),
+            ("search-timeout-max", "Longest search"),
             ("reported-version", "Reported Redis version"),
         ],
     },

@@ -24,7 +24,9 @@ pub(super) fn normalize(name: &str, choices: &[&str], value: &str) -> Result<Str
             items.join(" ")
         }
         "allowed-subcommands" => input::list(value).join(" "),
-        "async-lag-ms" | "search-timeout" => input::milliseconds(value)?.to_string(),
+        "async-lag-ms" | "search-timeout" | "search-timeout-max" => {
+            input::milliseconds(value)?.to_string()
+        }
         "timeout" => input::seconds(value)?.to_string(),
         "lfu-decay-time" => input::duration(value, input::MINUTE)?.to_string(),
         "client-output-buffer-limit" => buffer_limits(value)?,

@@ -154,7 +154,7 @@ pub(super) fn describe(name: &str, value: &str) -> String {
         (BACKUP_HOUR | MAINTENANCE_HOUR, _) => format!("{value:0>2}:00"),
         (MAINTENANCE_DAY, _) => capitalized(value),
         ("timeout", _) => format!("{value} s"),
-        ("async-lag-ms" | "search-timeout", _) => format!("{value} ms"),
+        ("async-lag-ms" | "search-timeout" | "search-timeout-max", _) => format!("{value} ms"),
         ("lfu-decay-time", _) => format!("{value} min"),
         (_, Kind::Switch) => if value == "yes" { "on" } else { "off" }.into(),
         (_, Kind::Select) => choice_label(value).into(),
