@@ -121,10 +121,13 @@ fn mutated_seeds_are_handled() {
     let seconds = std::env::var("FUZZ_SECONDS")
         .ok()
         .and_then(|s| s.parse().ok());
-    let time_per_target =
-        Duration::from_secs_f64(seconds.unwrap_or(6.0) / targets::ALL.len() as f64);
+    let only = std::env::var("FUZZ_TARGET").ok();
+    let is_chosen = |name: &str| only.as_ref().is_none_or(|only| only == name);
+    let chosen: Vec<_> = targets::ALL.iter().filter(|it| is_chosen(it.0)).collect();
+    assert!(!chosen.is_empty(), "FUZZ_TARGET names no target");
+    let time_per_target = Duration::from_secs_f64(seconds.unwrap_or(6.0) / chosen.len() as f64);
 
-    for (target, function) in targets::ALL {
+    for (target, function) in chosen {
         let seeds = seeds(target);
         let end = Instant::now() + time_per_target;
         let mut rng = StdRng::seed_from_u64(7);
