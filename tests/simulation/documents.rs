@@ -1,5 +1,5 @@
 //! Clients that edit JSON documents and a Bloom filter, and look for their writes with JSON.GET,
-//! BF.EXISTS and FT.SEARCH. `documents/history.rs` checks the replies.
+//! BF.EXISTS, FT.SEARCH and FT.AGGREGATE. `documents/history.rs` checks the replies.
 //!
 //! Each write has a unique number and is sent only once. No write removes an earlier number, so a
 //! write that has taken effect must stay visible.
@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(600);
 /// The average number of requests after which a client chooses a node again.
 const REQUESTS_PER_CONNECTION: u32 = 25;
 /// The pipeline depth of the final reads.
-const FINAL_READS_PER_BATCH: usize = 128;
+const FINAL_READS_PER_BATCH: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {

@@ -29,7 +29,7 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     }
 }
 
-const CASES: [Case; 21] = [
+const CASES: [Case; 23] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -60,6 +60,8 @@ const CASES: [Case; 21] = [
     case("async-unbounded", &["lag"]),
     case("lossy-switchover", &["switchover"]),
     case("search-before-commit", &["gate"]),
+    case("slow-search-before-commit", &["gate"]),
+    case("search-reads-later-writes", &["whole"]),
     case("stale-standby-index", &["fresh", "linearizable"]),
 ];
 

@@ -75,7 +75,7 @@ impl Read {
 
         let confirmed_at = observed.documents.confirmed.get(&write);
         let is_due = confirmed_at.is_some_and(|at| *at + self.staleness < self.sent_at);
-        let is_search = matches!(self.probe, Probe::Search | Probe::Count);
+        let is_search = matches!(self.probe, Probe::Search | Probe::Count | Probe::Aggregate);
         observed.documents.searches += u64::from(is_due && is_search);
 
         if is_due && !found {

@@ -16,7 +16,7 @@ const LONG_NOTE_LEN: u64 = 17_000;
 const SHORT_NOTE_LEN_MAX: u64 = 300;
 
 pub(super) const CREATE_INDEX: &str = "FT.CREATE documents ON JSON PREFIX 1 document: SCHEMA \
-    $.writes[*] AS writes NUMERIC $.tags[*] AS tags TAG";
+    $.writes[*] AS writes NUMERIC $.tags[*] AS tags TAG $.count AS count NUMERIC";
 
 /// One write. The SET puts the write's mark into the log entry, however the edits are encoded. The
 /// filter starts small, so that it adds layers during the run.
@@ -63,9 +63,17 @@ pub(super) enum Probe {
     Search,
     /// A search that returns no key, so that only the index can make its reply wait for a commit.
     Count,
+    /// An aggregation that returns a value from the index beside the document itself.
+    Aggregate,
 }
 
-pub(super) const PROBES: [Probe; 4] = [Probe::Document, Probe::Filter, Probe::Search, Probe::Count];
+pub(super) const PROBES: [Probe; 5] = [
+    Probe::Document,
+    Probe::Filter,
+    Probe::Search,
+    Probe::Count,
+    Probe::Aggregate,
+];
 
 impl Probe {
     pub(super) fn name(self) -> &'static str {
@@ -74,6 +82,7 @@ impl Probe {
             Probe::Filter => "BF.EXISTS",
             Probe::Search => "FT.SEARCH by number",
             Probe::Count => "FT.SEARCH by tag",
+            Probe::Aggregate => "FT.AGGREGATE",
         }
     }
 
@@ -86,6 +95,13 @@ impl Probe {
                 request(&[b"FT.SEARCH", b"documents", query.as_bytes(), b"NOCONTENT"])
             }
             Probe::Count => command(&format!("FT.SEARCH documents @tags:{{t{write}}} LIMIT 0 0")),
+            Probe::Aggregate => {
+                let first = write - write % WRITES_PER_DOCUMENT;
+                let last = first + WRITES_PER_DOCUMENT - 1;
+                command(&format!(
+                    "FT.AGGREGATE documents @writes:[{first},{last}] LOAD 2 @count $"
+                ))
+            }
         }
     }
 
@@ -100,6 +116,15 @@ impl Probe {
                 [Value::Int(1)] if self == Probe::Count => Some(true),
                 [Value::Int(1), Value::Bulk(name)] if self == Probe::Search => {
                     (name == key(write).as_bytes()).then_some(true)
+                }
+                _ => None,
+            },
+            (Probe::Aggregate, Value::Array(items)) => match &items[..] {
+                [Value::Int(0)] => Some(false),
+                [Value::Int(1), Value::Array(row)] => {
+                    let writes = writes_in(row.get(3)?.as_bytes()?)?;
+                    let is_whole = row[1].as_bytes()? == writes.len().to_string().as_bytes();
+                    is_whole.then(|| writes.contains(&write))
                 }
                 _ => None,
             },
