@@ -23,6 +23,7 @@ NO_TELEMETRY = {
     "LANGCHAIN_TRACING_V2": "false",
     "LANGSMITH_TRACING": "false",
     "LITELLM_LOCAL_MODEL_COST_MAP": "True",
+    "MEM0_TELEMETRY": "False",
     "ORT_DISABLE_TELEMETRY": "1",
 }
 
@@ -86,6 +87,7 @@ def variables(service):
         **NO_TELEMETRY,
         "REDIS_URL": url,
         "REDIS_OM_URL": url,
+        "MEM0_DIR": str(INSTALLED / "mem0-home"),
         "HF_HOME": str(INSTALLED / "models"),
         # Bytecode makes later runs several times as fast, but must stay out of the checkout.
         "PYTHONDONTWRITEBYTECODE": "",

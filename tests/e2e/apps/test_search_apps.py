@@ -77,6 +77,7 @@ def test_the_manuals_python_runs_as_pasted(service):
     [
         ("redisvl", "common"),
         ("langchain", "common"),
+        pytest.param("mem0", "mem0", marks=[pytest.mark.long, needs_packages("mem0")]),
         pytest.param("litellm", "litellm", marks=[pytest.mark.long, needs_packages("litellm")]),
         pytest.param(
             "llamaindex", "llamaindex", marks=[pytest.mark.long, needs_packages("llamaindex")]

@@ -1,5 +1,6 @@
 """Every node has the same documents, Bloom filters and search results, however it got its data."""
 
+import itertools
 import json
 import re
 import struct
@@ -208,6 +209,28 @@ def test_the_indexes_are_rebuilt_after_every_node_restarts(cluster):
     for standby in cluster.nodes("standby"):
         check_data(caught_up_reader(cluster, standby))
     cluster.admin("digest")
+
+
+@pytest.mark.long
+def test_a_switchover_prefers_a_standby_whose_indexes_are_ready(new_cluster):
+    cluster = new_cluster("premium")
+    client = cluster.client()
+    wait_for("the index", lambda: client.execute_command(*"FT.CREATE i SCHEMA t TEXT".split()))
+    text = " ".join(f"w{number}" for number in range(2000))
+    for number in range(5000):
+        client.hset(number, "t", text)
+
+    # Each standby takes a turn, because the first choice among equals is always the same.
+    primary = cluster.primary()
+    for restarted, ready in itertools.permutations(cluster.nodes("standby")):
+        wait_for("the indexes", lambda ready=ready: search_metrics(ready)["indexes_building"] == 0)
+        cluster.admin("snapshot", "--node", restarted["id"])
+        pontoon("cluster", "restart-node", "--dir", cluster.dir, "--node", restarted["id"])
+        wait_for("a build", lambda node=restarted: search_metrics(node)["indexes_building"] == 1)
+
+        cluster.admin("switchover")
+        wait_for("the ready standby", lambda ready=ready: cluster.primary()["id"] == ready["id"])
+        cluster.switch_over(primary)
 
 
 @pytest.mark.long

@@ -1,10 +1,19 @@
-"""redisvl's index, semantic cache, router and message history."""
+"""redisvl's index, queries, caches, router and message history."""
 
+from redisvl.extensions.cache.embeddings import EmbeddingsCache
 from redisvl.extensions.cache.llm import SemanticCache
 from redisvl.extensions.message_history import SemanticMessageHistory
 from redisvl.extensions.router import Route, SemanticRouter
 from redisvl.index import SearchIndex
-from redisvl.query import CountQuery, FilterQuery, VectorQuery, VectorRangeQuery
+from redisvl.query import (
+    AggregateHybridQuery,
+    CountQuery,
+    FilterQuery,
+    HybridQuery,
+    TextQuery,
+    VectorQuery,
+    VectorRangeQuery,
+)
 from redisvl.query.filter import Num, Tag, Text
 from redisvl.utils.vectorize import CustomVectorizer
 from shared import URL, embed, embed_all, expect
@@ -43,6 +52,17 @@ def check_index(algorithm):
     expect(names(VectorRangeQuery([0, 1], "shape", distance_threshold=0.5)), ["cy-2", "bea"])
     expect(names(FilterQuery((Text("use") % "race") & (Tag("name") != "cy-2"))), ["ada"])
 
+    expect(names(TextQuery("fishing", "use", stopwords=None)), ["bea"])
+
+    both = {"text": "fishing", "text_field_name": "use", "vector": [0.6, 0.8]}
+    both |= {"vector_field_name": "shape", "return_fields": ["name"], "stopwords": None}
+    hybrids = [HybridQuery(combination_method=method, **both) for method in ("LINEAR", "RRF")]
+    for query in [*hybrids, AggregateHybridQuery(**both)]:
+        expect([found["name"] for found in index.query(query)], ["bea", "cy-2", "ada"])
+
+    index.update_by_filter(long_boats, {"use": "moored"}, batch_size=1)
+    expect(sorted(names(FilterQuery(Text("use") % "moored"))), ["bea", "cy-2"])
+
     reopened = SearchIndex.from_existing("boats", redis_url=URL)
     expect(reopened.query(CountQuery(long_boats)), 2)
 
@@ -62,6 +82,12 @@ def check_cache():
 
     cache.clear()
     expect(second.check("when does the ferry leave"), [])
+
+
+def check_embeddings_cache():
+    cache = EmbeddingsCache("embeddings", redis_url=URL, ttl=3600)
+    CustomVectorizer(embed, cache=cache).embed("which pier")
+    expect(cache.get("which pier", "custom")["embedding"], embed("which pier"))
 
 
 def check_router():
@@ -97,5 +123,6 @@ def check_history():
 check_index("flat")
 check_index("hnsw")
 check_cache()
+check_embeddings_cache()
 check_router()
 check_history()
