@@ -1,6 +1,6 @@
-"""Starts compare.py in a virtual environment with faiss, which it creates in the cache directory.
+"""Starts compare.py or sharing.py in a virtual environment with faiss, in the cache directory.
 
-usage: PONTOON_BIN=FILE python3 tests/e2e/vector_bench [--help]
+usage: PONTOON_BIN=FILE python3 tests/e2e/vector_bench [sharing] [--help]
 """
 
 import os
@@ -42,7 +42,9 @@ def main() -> None:
         "OMP_NUM_THREADS": "1",
         "OPENBLAS_NUM_THREADS": "1",
     }
-    os.execve(python, [python, HERE / "compare.py", *sys.argv[1:]], environment)
+    arguments = sys.argv[1:]
+    program = arguments.pop(0) if arguments[:1] == ["sharing"] else "compare"
+    os.execve(python, [python, HERE / f"{program}.py", *arguments], environment)
 
 
 if __name__ == "__main__":

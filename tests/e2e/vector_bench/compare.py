@@ -7,6 +7,7 @@ commandstats divided by faiss's time in one batch, so that neither includes Pyth
 
 import argparse
 import bisect
+import functools
 import json
 import re
 import shutil
@@ -37,6 +38,13 @@ CLUSTERS = 100
 # make all vectors almost equally distant.
 INTRINSIC_DIMENSIONS = 32
 NOISE = 0.1
+# With the inner product, lengths are log-normal with this sigma, as in recommender systems.
+LENGTH_SIGMA = 0.8
+METRICS = {
+    "cosine": faiss.METRIC_INNER_PRODUCT,
+    "ip": faiss.METRIC_INNER_PRODUCT,
+    "l2": faiss.METRIC_L2,
+}
 WRITES_PER_PIPELINE = 500
 PROGRESS_STEP = 10_000
 PROGRESS_SECONDS = 5
@@ -48,9 +56,10 @@ def progress(text: str) -> None:
 
 
 class Distribution:
-    """Overlapping clusters of unit vectors, near a subspace with few dimensions."""
+    """Overlapping clusters of vectors, near a subspace with few dimensions."""
 
-    def __init__(self, dimensions: int) -> None:
+    def __init__(self, dimensions: int, metric: str = "cosine") -> None:
+        self.metric = metric
         self.random = np.random.default_rng(1)
         self.centers = self.normal(CLUSTERS, INTRINSIC_DIMENSIONS)
         self.basis = self.normal(INTRINSIC_DIMENSIONS, dimensions) / INTRINSIC_DIMENSIONS**0.5
@@ -62,7 +71,10 @@ class Distribution:
         centers = self.random.choice(self.centers, count)
         vectors = (centers + self.normal(*centers.shape)) @ self.basis
         vectors += NOISE * self.normal(*vectors.shape)
-        faiss.normalize_L2(vectors)
+        if self.metric != "l2":
+            faiss.normalize_L2(vectors)
+        if self.metric == "ip":
+            vectors *= np.exp(LENGTH_SIGMA * self.normal(count, 1))
         return vectors
 
 
@@ -81,7 +93,7 @@ class Pontoon:
         wait_for("the search commands", lambda: connection.call("FT._LIST") == [])
 
         create = f"""FT.CREATE vectors PREFIX 1 v: SCHEMA vector VECTOR HNSW 10 TYPE FLOAT32
-            DIM {options.dimensions} DISTANCE_METRIC COSINE
+            DIM {options.dimensions} DISTANCE_METRIC {options.metric}
             M {options.m} EF_CONSTRUCTION {options.ef_construction}"""
         reply = connection.call(*create.split())
         assert reply == "+OK", reply
@@ -104,6 +116,7 @@ class Pontoon:
             replies = {self.connection.reply() for _ in batch}
             assert replies <= {":0", ":1"}, replies
 
+    def wait_until_complete(self, vectors: Vectors) -> None:
         self.wait_until_linked()
         indexed = self.info("search", "search_total_indexed_documents:")
         assert indexed == len(vectors), f"only {indexed} vectors are indexed; raise --memory"
@@ -200,14 +213,14 @@ def smallest_ef(name: str, search: Search, queries: Vectors, exact: Numbers) -> 
 
 
 def compare(
-    searches: dict[str, Search], vectors: Vectors, queries: Vectors, pairs: int
+    searches: dict[str, Search], vectors: Vectors, queries: Vectors, options: argparse.Namespace
 ) -> Comparison:
-    _, exact = faiss.knn(queries, vectors, NEIGHBORS, faiss.METRIC_INNER_PRODUCT)
+    _, exact = faiss.knn(queries, vectors, NEIGHBORS, METRICS[options.metric])
     efs = {name: smallest_ef(name, search, queries, exact) for name, search in searches.items()}
 
     runs: dict[str, list[Answers]] = {name: [] for name in searches}
-    for pair in range(pairs):
-        progress(f"pair {pair + 1} of {pairs}")
+    for pair in range(options.pairs):
+        progress(f"pair {pair + 1} of {options.pairs}")
         for name in sorted(searches, reverse=pair % 2 == 1):
             runs[name].append(searches[name](queries, efs[name]))
 
@@ -228,38 +241,42 @@ def compare(
 
 
 def measure(pontoon: Pontoon, options: argparse.Namespace) -> dict[str, Comparison]:
-    distribution = Distribution(options.dimensions)
+    distribution = Distribution(options.dimensions, options.metric)
     vectors = distribution.sample(options.vectors)
     queries = distribution.sample(options.queries)
     half = options.vectors // 2
 
     # Both of faiss's graphs start from one graph of the vectors that are never replaced.
-    empty = faiss.IndexHNSWFlat(options.dimensions, options.m, faiss.METRIC_INNER_PRODUCT)
+    empty = faiss.IndexHNSWFlat(options.dimensions, options.m, METRICS[options.metric])
     empty.hnsw.efConstruction = options.ef_construction
-    kept = Faiss(empty).with_vectors(vectors[:half])
+    kept = functools.cache(lambda: Faiss(empty).with_vectors(vectors[:half]))
 
     def write_and_compare(first: int) -> Comparison:
         # The random order spreads the replaced vectors over old and new parts of the graph.
         pontoon.write(vectors, distribution.random.permutation(np.arange(first, len(vectors))))
-        searches = {"pontoon": pontoon.search, "faiss": kept.with_vectors(vectors[half:]).search}
-        return compare(searches, vectors, queries, options.pairs)
+
+        # Pontoon links its graph while faiss builds its own.
+        peer = kept().with_vectors(vectors[half:])
+        pontoon.wait_until_complete(vectors)
+        searches = {"pontoon": pontoon.search, "faiss": peer.search}
+        return compare(searches, vectors, queries, options)
 
     fresh = write_and_compare(0)
+    if options.fresh_only:
+        return {"fresh": fresh}
     vectors[half:] = distribution.sample(len(vectors) - half)
     return {"fresh": fresh, "replaced": write_and_compare(half)}
 
 
 @contextmanager
-def running_node(memory: int) -> Iterator[Connection]:
+def running_cluster(memory: int) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory(prefix="vector-bench-", dir=CACHE) as directory:
         flags = ["--unrestricted", "--memory", memory]
         cluster = Cluster(Path(directory) / "pontoon", "hobbyist", flags)
-        connections = Connections(cluster)
         try:
             cluster.start()
-            yield connections.open(cluster.primary())
+            yield cluster
         finally:
-            connections.close()
             cluster.stop()
 
 
@@ -271,7 +288,8 @@ def report(options: argparse.Namespace, results: dict[str, Comparison]) -> None:
 
     print(
         f"Pontoon and faiss {faiss.__version__}: {options.vectors} vectors of "
-        f"{options.dimensions} dimensions, M {options.m}, ef_construction {options.ef_construction}"
+        f"{options.dimensions} dimensions, {options.metric}, M {options.m}, "
+        f"ef_construction {options.ef_construction}"
     )
     for state, comparison in results.items():
         print(f"\n{state:<9}   ef  recall  search us  client us")
@@ -303,6 +321,8 @@ def parse_options() -> argparse.Namespace:
     add_number("--queries", 500, 1, "queries in each run")
     add_number("--pairs", 7, 1, "pairs of timed runs")
     add_number("--memory", 2048, 64, "memory of the node, in MiB")
+    parser.add_argument("--metric", choices=METRICS, default="cosine", help="distance metric")
+    parser.add_argument("--fresh-only", action="store_true", help="replace no vectors")
     parser.add_argument("--output", choices=["text", "json"], default="text", help="output format")
 
     options = parser.parse_args()
@@ -313,7 +333,8 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> None:
     options = parse_options()
-    with running_node(options.memory) as connection:
+    with running_cluster(options.memory) as cluster:
+        connection = Connections(cluster).open(cluster.primary())
         report(options, measure(Pontoon(connection, options), options))
 
 
