@@ -147,6 +147,7 @@ impl Call<'_> {
             let start = Start {
                 client,
                 slot: self.slot,
+                index_id: catalog.state(self.args[1]).ok_or(UNKNOWN_INDEX)?.id,
                 now_ms: request.now_ms(),
                 records_use: !request.ctx.no_touch && !request.ctx.standby,
                 wait: request.ctx.wait,
@@ -172,7 +173,8 @@ impl Call<'_> {
             return done((0, Err(to_module_error(error))));
         }
 
-        let Some((catalog, start)) = shared.ok().filter(|_| state.indexes.may_start(client)) else {
+        let may_start = |(_, start): &(_, Start)| state.indexes.may_start(client, start.index_id);
+        let Some((catalog, start)) = shared.ok().filter(may_start) else {
             return Step::Slow;
         };
         let command = (self.handler, blocking::own(self.args));

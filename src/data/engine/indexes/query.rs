@@ -46,7 +46,8 @@ const SNAPSHOT_BYTES_MIN: usize = 8 << 20;
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
 const CHANGED_TOO_MUCH: CommandError = CommandError::new(
-    "TRYAGAIN too many documents changed while the query ran: make it more selective, or try later",
+    "TRYAGAIN the documents that changed during the query were too many or too large to copy: \
+     make the query faster, or try later",
 );
 const PANICKED: Error = Error::new("ERR the query failed because of a bug; see the node's log");
 
@@ -54,6 +55,7 @@ const PANICKED: Error = Error::new("ERR the query failed because of a bug; see t
 pub(super) struct Start {
     pub(super) client: u64,
     pub(super) slot: u32,
+    pub(super) index_id: u64,
     pub(super) now_ms: u64,
     pub(super) records_use: bool,
     /// The batch that the reply waits for.
@@ -86,7 +88,7 @@ impl Query {
         proto: Proto,
     ) -> Query {
         let queue = &mut state.indexes.queue;
-        let (number, stop) = queue.start(start.client);
+        let (number, stop) = queue.start(start.client, start.index_id);
         let is_restarted = queue.restarted.remove(&start.client);
 
         let share = memory::share_of_plan(SNAPSHOT_SHARE).unwrap_or(usize::MAX);

@@ -3,8 +3,9 @@
 //! A waiting request stays in its connection, which is woken to dispatch it again. So a query
 //! passes all checks at the moment at which it starts, and sees the data of that moment.
 //!
-//! Invariants: slow queries start in the order of their arrival. None starts on an index for which
-//! another kind of request waits, so that request waits only for those that are already running.
+//! Invariants: the slow queries of an index start in the order of their arrival. None starts on an
+//! index for which another kind of request waits, so that request waits only for those that are
+//! already running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +29,8 @@ const TOO_MANY_WAITING: CommandError = CommandError::new(
 static RUNNING_MAX: LazyLock<usize> = LazyLock::new(|| {
     std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, 8))
 });
+/// More may run if each is the only one on its index, so that reports do not hold up other indexes.
+const RESERVED_THREADS: usize = 2;
 
 /// A waiting request tries again at least this often, and loses its place if it misses several
 /// turns.
@@ -58,6 +61,12 @@ impl Waiter {
     }
 }
 
+struct Running {
+    client: u64,
+    index_id: u64,
+    stop: Arc<AtomicBool>,
+}
+
 #[derive(Default)]
 pub(super) struct Queue {
     /// The requests that will run under the lock, by client.
@@ -65,8 +74,8 @@ pub(super) struct Queue {
     /// The slow queries by their order of arrival, and each client's position in that order.
     slow: BTreeMap<u64, Waiter>,
     arrivals: BTreeMap<u64, u64>,
-    /// The running queries by their number, each with its client and the flag that stops it.
-    running: BTreeMap<u64, (u64, Arc<AtomicBool>)>,
+    /// The running queries by their number.
+    running: BTreeMap<u64, Running>,
     last_number: u64,
     /// The clients whose last query lost a document, and runs again.
     pub(super) restarted: BTreeSet<u64>,
@@ -81,8 +90,8 @@ impl Queue {
         self.quick.len() + self.slow.len()
     }
 
-    fn free_threads(&self) -> usize {
-        RUNNING_MAX.saturating_sub(self.running.len())
+    fn indexes_in_use(&self) -> Vec<u64> {
+        self.running.values().map(|query| query.index_id).collect()
     }
 
     pub(super) fn add_quick(&mut self, client: u64, need: Need, waker: Waker) {
@@ -131,11 +140,15 @@ impl Queue {
     }
 
     /// Records that a query has started. Returns its number and the flag that stops it.
-    pub(super) fn start(&mut self, client: u64) -> (u64, Arc<AtomicBool>) {
+    pub(super) fn start(&mut self, client: u64, index_id: u64) -> (u64, Arc<AtomicBool>) {
         let stop = Arc::<AtomicBool>::default();
         self.last_number += 1;
-        self.running
-            .insert(self.last_number, (client, stop.clone()));
+        let running = Running {
+            client,
+            index_id,
+            stop: stop.clone(),
+        };
+        self.running.insert(self.last_number, running);
         (self.last_number, stop)
     }
 
@@ -190,24 +203,42 @@ impl Indexes {
     fn startable(&self) -> impl Iterator<Item = (&u64, &Waiter)> {
         let now = Instant::now();
         let mut verdicts = BTreeMap::new();
-        let may_start = move |(_, waiter): &(&u64, &Waiter)| {
-            let is_free = |state: State| {
-                let decide = || state.is_searchable && !self.is_awaited(Some(state.id));
-                *verdicts.entry(state.id).or_insert_with(decide)
-            };
-            waiter.is_present(now) && self.state_of(&waiter.needs[0]).is_none_or(is_free)
+        let mut in_use = self.queue.indexes_in_use();
+        let mut takes_thread = move |state: State| {
+            let decide = || state.is_searchable && !self.is_awaited(Some(state.id));
+            let may_start =
+                has_thread(&in_use, state.id) && *verdicts.entry(state.id).or_insert_with(decide);
+            in_use.extend(may_start.then_some(state.id));
+            may_start
         };
-        self.queue
+
+        let present = self
+            .queue
             .slow
             .iter()
-            .filter(may_start)
-            .take(self.queue.free_threads())
+            .filter(move |(_, waiter)| waiter.is_present(now));
+        present.filter(move |(_, waiter)| {
+            self.state_of(&waiter.needs[0])
+                .is_none_or(&mut takes_thread)
+        })
     }
 
-    pub(super) fn may_start(&self, client: u64) -> bool {
+    pub(super) fn may_start(&self, client: u64, index_id: u64) -> bool {
+        // The first check spares most retries a walk through a long queue.
         let arrival = self.queue.arrivals.get(&client);
-        self.startable().any(|(other, _)| Some(other) == arrival)
+        has_thread(&self.queue.indexes_in_use(), index_id)
+            && self.startable().any(|(other, _)| Some(other) == arrival)
     }
+}
+
+/// Whether one more query may run on an index. `in_use` has the index of each running query.
+fn has_thread(in_use: &[u64], index_id: u64) -> bool {
+    let reserve = if in_use.contains(&index_id) {
+        0
+    } else {
+        RESERVED_THREADS
+    };
+    in_use.len() < *RUNNING_MAX + reserve
 }
 
 impl EngineState {
@@ -267,7 +298,11 @@ pub fn cancel(state: &mut EngineState, client: u64) {
     stop_waiting(state, client);
     let queue = &mut state.indexes.queue;
     queue.restarted.remove(&client);
-    for (_, stop) in queue.running.values().filter(|(other, _)| *other == client) {
-        stop.store(true, Ordering::Relaxed);
+    for query in queue
+        .running
+        .values()
+        .filter(|query| query.client == client)
+    {
+        query.stop.store(true, Ordering::Relaxed);
     }
 }

@@ -67,6 +67,11 @@ fn queries_beyond_the_threads_wait_in_order() {
     let first = running.len() as u64;
     assert!((2..=8).contains(&first));
 
+    // Another index has a thread in reserve.
+    service.run("ft.create other prefix 1 other: schema color tag");
+    let other = start(&service.primary, 50, 0, "ft.aggregate other *");
+    finish(&service.primary, other);
+
     finish(&service.primary, running.remove(0));
     assert!(matches!(
         attempt(&service.primary, 99, 0, true, NOTES).0,
