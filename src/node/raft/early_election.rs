@@ -59,6 +59,11 @@ impl Group {
 
     /// The last contact with the leader, or `None` if this node follows no leader.
     async fn last_contact(&self) -> Option<Contact> {
+        // Raft logs an error if it is asked after a shutdown.
+        if self.raft.metrics().borrow_watched().running_state.is_err() {
+            return None;
+        }
+
         let state = self
             .raft
             .with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
