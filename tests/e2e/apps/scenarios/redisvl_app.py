@@ -56,9 +56,11 @@ def check_index(algorithm):
 
     both = {"text": "fishing", "text_field_name": "use", "vector": [0.6, 0.8]}
     both |= {"vector_field_name": "shape", "return_fields": ["name"], "stopwords": None}
-    hybrids = [HybridQuery(combination_method=method, **both) for method in ("LINEAR", "RRF")]
-    for query in [*hybrids, AggregateHybridQuery(**both)]:
+    for query in HybridQuery(combination_method="LINEAR", **both), AggregateHybridQuery(**both):
         expect([found["name"] for found in index.query(query)], ["bea", "cy-2", "ada"])
+    # The text is optional, so the other two have a text rank too, and their sums are equal.
+    best, *others = index.query(HybridQuery(combination_method="RRF", **both))
+    expect((best["name"], len(others)), ("bea", 2))
 
     index.update_by_filter(long_boats, {"use": "moored"}, batch_size=1)
     expect(sorted(names(FilterQuery(Text("use") % "moored"))), ["bea", "cy-2"])
