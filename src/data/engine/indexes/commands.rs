@@ -231,11 +231,10 @@ impl Call<'_> {
                 && catalog
                     .state(self.args[1])
                     .is_some_and(|state| !state.is_searchable || state.is_building)
-                && match must_finish {
-                    true => catalog.work_in_place(&database, deadline),
-                    false => {
-                        catalog.catch_up(&database, deadline) || catalog.build(&database, deadline)
-                    }
+                && if must_finish {
+                    catalog.work_in_place(&database, deadline)
+                } else {
+                    catalog.catch_up(&database, deadline) || catalog.build(&database, deadline)
                 }
             {}
         }

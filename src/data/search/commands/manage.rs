@@ -193,9 +193,10 @@ fn delete_documents(entry: &mut Entry, host: &mut dyn Writer) -> Result<(), Erro
     let added = entry
         .undeleted
         .map_or(0, |undeleted| total.saturating_sub(undeleted));
-    let count = match host.is_atomic() {
-        true => total,
-        false => (DELETIONS_PER_SLICE + added).min(DELETIONS_PER_SLICE_MAX),
+    let count = if host.is_atomic() {
+        total
+    } else {
+        (DELETIONS_PER_SLICE + added).min(DELETIONS_PER_SLICE_MAX)
     };
 
     let index = entry.contents().expect("the index was searchable");
