@@ -29,7 +29,7 @@ const TOO_MANY_WAITING: CommandError = CommandError::new(
 static RUNNING_MAX: LazyLock<usize> = LazyLock::new(|| {
     std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, 8))
 });
-/// More may run if each is the only one on its index, so that reports do not hold up other indexes.
+/// More may run if each is the only one on its index, so that reports do not delay other indexes.
 const RESERVED_THREADS: usize = 2;
 
 /// A waiting request tries again at least this often, and loses its place if it misses several
