@@ -91,3 +91,20 @@ pub fn make_new(data_dir: &Path) -> std::io::Result<()> {
 pub fn take_new(data_dir: &Path) -> bool {
     std::fs::remove_file(data_dir.join(NEW)).is_ok()
 }
+
+/// Creates the [`CORRUPT_MARKER`] file with a description of the corruption, unless it exists.
+pub fn mark_corrupt(data_dir: &Path, what: &str) {
+    let path = data_dir.join(CORRUPT_MARKER);
+    let write = || -> std::io::Result<()> {
+        std::fs::write(&path, format!("{what}\n"))?;
+        // Sync the marker, because the node is about to exit and the machine may fail too.
+        std::fs::File::open(&path)?.sync_all()?;
+        fs::sync_dir(data_dir)
+    };
+
+    if !path.exists()
+        && let Err(error) = write()
+    {
+        tracing::error!(path = %path.display(), %error, "cannot write the corruption marker");
+    }
+}

@@ -142,7 +142,8 @@ keys! {
     /// maxmemory as a percentage of memory_mib. The rest is for buffers, RocksDB and the log.
     maxmemory_percent: u64, Number, MAXMEMORY_PERCENT, "";
     /// The eviction policy at maxmemory: noeviction, allkeys-lru, allkeys-lfu, allkeys-s3fifo,
-    /// allkeys-random, volatile-lru, volatile-lfu, volatile-s3fifo, volatile-random or volatile-ttl.
+    /// allkeys-random, volatile-lru, volatile-lfu, volatile-s3fifo, volatile-random or
+    /// volatile-ttl.
     maxmemory_policy: Eviction, Text, Eviction::Noeviction, "";
     /// The number of databases available to SELECT.
     databases: u64, Number, 16, "";
@@ -227,6 +228,10 @@ keys! {
     /// Asynchronous replies wait while a write has been uncommitted for this many milliseconds,
     /// from 1 to 10000. This limits what a crash can lose.
     async_lag_ms: u64, Number, 100;
+    /// Keeps rarely used values only on disk, so that the service holds four times memory_mib in
+    /// data. The disk should have sixteen times memory_mib. Once a primary has started with this
+    /// key, the whole service is tiered until CONFIG SET tiered no.
+    tiered: bool, Switch, false;
 }
 
 /// The commands that are refused by default (`restricted_commands`).
@@ -309,6 +314,20 @@ pub const MAXMEMORY_PERCENT: u64 = 70;
 /// The memory limit of the data set in bytes: `percent` of `memory_mib`.
 pub fn maxmemory(memory_mib: u64, percent: u64) -> u64 {
     (memory_mib << 20) / 100 * percent
+}
+
+/// A tiered node holds this many times its memory in data, and should have this many times as much
+/// disk space: for the store, a compaction of all of it, the log and a backup's checkpoint.
+pub const TIERED_DATA_FACTOR: u64 = 4;
+pub const TIERED_DISK_FACTOR: u64 = 16;
+
+/// The default limit on the data of a tiered node in bytes. It is lower if a disk of `disk_bytes`
+/// could not hold so much safely, but never below the node's memory.
+#[must_use]
+pub fn maxdata(memory_mib: u64, disk_bytes: u64) -> u64 {
+    let memory = memory_mib << 20;
+    (disk_bytes / (TIERED_DISK_FACTOR / TIERED_DATA_FACTOR))
+        .clamp(memory, memory.saturating_mul(TIERED_DATA_FACTOR))
 }
 
 /// The client limit of a node with `memory_mib` MiB of memory.

@@ -17,7 +17,10 @@ mod source;
 mod types;
 
 pub use check::{check_cluster_id, is_host_port, parse_cluster_id};
-pub use keys::{Extras, KEYS, MAXMEMORY_PERCENT, Node, RESTRICTED, maxclients, maxmemory};
+pub use keys::{
+    Extras, KEYS, MAXMEMORY_PERCENT, Node, RESTRICTED, TIERED_DATA_FACTOR, TIERED_DISK_FACTOR,
+    maxclients, maxdata, maxmemory,
+};
 pub use load::{Error, Problem};
 pub use print::documented;
 pub use source::{Source, load_with_extras};

@@ -17,7 +17,7 @@ use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, deco
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::undo::retained;
-use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Mutate, evict, lazyfree};
+use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Mutate, evict, lazyfree, tiering};
 
 use super::command::ctx::payload_len;
 use super::lock_times::{self, Cause};
@@ -120,6 +120,7 @@ impl EngineState {
 
         let mut effects = Effects::default();
         self.ks.shift_expiry(by_ms, (slice, of), &mut effects)?;
+        self.seal_replayed(&mut effects);
         self.flush_invalidations(true);
         self.committed_digest = self.ks.digest();
 
@@ -129,6 +130,12 @@ impl EngineState {
             digest: self.committed_digest,
             garbage: effects.garbage,
         })
+    }
+
+    /// Completes the rows of an entry that this node has executed after its commit.
+    fn seal_replayed(&mut self, effects: &mut Effects) {
+        let tick = tiering::seal(&mut self.ks, &mut effects.rows);
+        self.record_sealed_commit(tick);
     }
 
     /// Returns the result for an entry that changed no data.
@@ -230,6 +237,7 @@ impl EngineState {
             .front()
             .map_or(self.pending_next_gen(), |b| b.next_gen_before);
 
+        self.record_sealed_commit(batch.tick);
         self.record_async_lag(&batch);
         self.commit(header.sequence, batch.size.changes, batch.proposed_us);
         if let Some(sink) = self.sink.as_ref().filter(|_| !batch.events.is_empty()) {
@@ -279,6 +287,7 @@ impl EngineState {
         }
 
         let digest = self.verify_digest(header)?;
+        self.seal_replayed(&mut effects);
         self.flush_invalidations(true);
         self.committed_digest = digest;
         self.committed_gen = self.ks.next_gen();
@@ -415,7 +424,8 @@ impl EngineState {
         let mut reader = Reader::new(mutations);
         let mut hints = Hints::default();
         let mut group = SmallVec::<[Mutation<'_>; PREFETCH_LEN]>::new();
-        let tracks_access = evict::ranks_by_use(self.settings.eviction.policy);
+        let tracks_access =
+            evict::ranks_by_use(self.settings.eviction.policy) || crate::tiering::is_active(self);
         let mut previous_key: Option<(u32, &[u8])> = None;
 
         loop {

@@ -1,4 +1,7 @@
 //! Eviction and active expiry. Both run on the primary and use ordinary mutations.
+//!
+//! The size that eviction compares with maxmemory is `EngineState::charged`, which is the memory
+//! usage unless the service is tiered.
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
@@ -22,15 +25,10 @@ const CONTINUED_PER_COMMAND: usize = 16;
 pub fn maintain(state: &mut EngineState) {
     let primary = state.is_primary();
     let now_ms = state.now_ms();
-    let settings = &state.settings;
+    let capacity = state.capacity();
 
     evict::set_time(&mut state.ks, now_ms);
-    evict::maintain(
-        &mut state.ks,
-        &settings.eviction,
-        settings.maxmemory,
-        primary,
-    );
+    evict::maintain(&mut state.ks, &state.settings.eviction, capacity, primary);
 }
 
 impl EngineState {
@@ -49,7 +47,7 @@ impl EngineState {
     fn make_room_within(&mut self, keys_max: usize) -> bool {
         self.update_indexes();
         let max = self.data_limit();
-        if self.memory() <= max || !self.may_evict() {
+        if self.charged(max) <= max || !self.may_evict() {
             return true;
         }
 
@@ -59,12 +57,12 @@ impl EngineState {
         // removes it.
         let catch_up_target = match self.evicted_to {
             0 => u64::MAX,
-            last => last.max(self.memory().saturating_sub(CATCH_UP_MAX)),
+            last => last.max(self.charged(max).saturating_sub(CATCH_UP_MAX)),
         };
         let fits = self.evict_down_to(max, keys_max, catch_up_target);
 
-        let unfinished = fits && self.memory() > max;
-        self.evicted_to = if unfinished { self.memory() } else { 0 };
+        let charged = self.charged(max);
+        self.evicted_to = if fits && charged > max { charged } else { 0 };
         self.report_latency("eviction-cycle", started_us);
         fits
     }
@@ -72,7 +70,7 @@ impl EngineState {
     /// Makes [`Self::evict_more`] check the limit, after memory has grown without a command.
     pub(crate) fn schedule_eviction(&mut self) {
         if self.is_primary() && self.evicted_to == 0 {
-            self.evicted_to = self.memory();
+            self.evicted_to = self.charged(self.settings.maxmemory);
         }
     }
 
@@ -83,7 +81,8 @@ impl EngineState {
         }
 
         self.tick();
-        if self.memory() <= self.data_limit() || !self.may_evict() {
+        let max = self.data_limit();
+        if self.charged(max) <= max || !self.may_evict() {
             self.evicted_to = 0;
             return false;
         }
@@ -96,8 +95,8 @@ impl EngineState {
 
     /// Evicts some keys to make room for a large request that needs `bytes` more memory than the
     /// node has free. Redis does the same for its query buffers. Eviction stops once the data is
-    /// down to half of maxmemory. Returns true if memory was freed, or if eviction must wait
-    /// because the pending batch is full.
+    /// down to half of maxmemory. A tiered service cools values first. Returns true if memory was
+    /// freed, or if that must wait because the pending batch is full.
     pub fn evict_ahead(&mut self, bytes: usize) -> bool {
         let max = self.settings.maxmemory;
         let before = self.memory();
@@ -106,7 +105,7 @@ impl EngineState {
         if !self.is_primary() || !self.may_evict() || before <= target {
             return false;
         }
-        if self.is_batch_full() {
+        if self.cool_ahead(target) || self.is_batch_full() {
             return true;
         }
 
@@ -126,7 +125,7 @@ impl EngineState {
     /// evicted.
     fn evict_down_to(&mut self, max: u64, keys_max: usize, catch_up_target: u64) -> bool {
         let mut evicted = 0;
-        while self.memory() > max {
+        while self.charged(max) > max {
             let now_ms = self.now_ms();
             let eviction = &self.settings.eviction;
             let Some((db, key)) = self.ks.victim(eviction, now_ms, &mut self.rng) else {
@@ -147,7 +146,7 @@ impl EngineState {
 
             self.stats.evicted += 1;
             evicted += 1;
-            if evicted >= keys_max && self.memory() <= catch_up_target {
+            if evicted >= keys_max && self.charged(max) <= catch_up_target {
                 // Let this command proceed, since the excess is shrinking. The next one continues
                 // the eviction.
                 return true;

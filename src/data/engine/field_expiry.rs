@@ -118,6 +118,7 @@ impl EngineState {
         self.stats = Stats::default();
         self.record.expired_fields = 0;
         self.lock_times.reset();
+        self.tiering.counters = Default::default();
         pontoon_keyspace::evict::reset_estimate(&mut self.ks);
     }
 

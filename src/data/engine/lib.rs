@@ -42,6 +42,7 @@ pub mod state;
 pub mod sweeper;
 #[cfg(test)]
 mod tests;
+pub mod tiering;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -489,6 +490,7 @@ impl Drop for Guard<'_> {
         state.ks.drop_unpacked();
         state.report_user_changes();
         state.refresh_settings();
+        let cooled = state.cool_excess();
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 
@@ -510,5 +512,6 @@ impl Drop for Guard<'_> {
         for waker in wakers {
             waker.wake();
         }
+        drop(cooled);
     }
 }

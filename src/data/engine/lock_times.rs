@@ -30,6 +30,8 @@ pub enum Cause {
     Indexing,
     /// A slow query reads documents.
     Search,
+    /// A tiered service moves values between memory and the store in the background.
+    Tiering,
     /// Uncommitted writes are undone, or the data is replaced.
     RoleChange,
     Other,
@@ -46,6 +48,7 @@ const NAMES: [&str; Cause::Other as usize + 1] = [
     "defrag",
     "indexing",
     "search",
+    "tiering",
     "role_change",
     "other",
 ];
@@ -56,7 +59,12 @@ impl Cause {
     pub(crate) fn is_sliced(self) -> bool {
         matches!(
             self,
-            Cause::Expiry | Cause::Eviction | Cause::Defrag | Cause::Indexing | Cause::Search
+            Cause::Expiry
+                | Cause::Eviction
+                | Cause::Defrag
+                | Cause::Indexing
+                | Cause::Search
+                | Cause::Tiering
         )
     }
 }

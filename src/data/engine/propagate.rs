@@ -2,7 +2,7 @@
 
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::Reader;
-use pontoon_keyspace::{Keys, ValueRef};
+use pontoon_keyspace::{KeyRef, Keys};
 
 use super::state::EngineState;
 use crate::command::Args;
@@ -43,9 +43,9 @@ pub fn record_command(
 ) {
     let bytes = state.pending.mutations.bytes();
     let changes = bytes.get(mark.mutations..).unwrap_or_default();
-    let first = args.get(1).and_then(|key| state.ks.entry_ref(db, key));
-    let stream_len = match first.map(|entry| entry.value()) {
-        Some(ValueRef::Stream(stream)) => stream.len(),
+    let first = args.get(1).and_then(|key| state.ks.key(db, key));
+    let stream_len = match first {
+        Some(KeyRef::Entry(entry)) => entry.value().as_stream().map_or(0, |stream| stream.len()),
         _ => 0,
     };
 

@@ -20,6 +20,7 @@ use pontoon_common::memory;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::tiering::Tick;
 use pontoon_keyspace::{Effects, Freed, Keys, Keyspace, Sequence, SystemTables, evict};
 
 use super::budget::transactions::Allowance;
@@ -29,6 +30,7 @@ use super::group_commit::GroupCommit;
 use super::indexes::Indexes;
 use super::lock_times::{self, Cause, LockTimes};
 use super::pipeline::{BatchSize, Pipeline};
+use super::tiering::Tiering;
 use super::{EventSink, LatencySink, Outcome, SettingsSink, UsersSink};
 use crate::command::acl::{Operator, Users};
 use crate::command::batch::{Event, Savepoint};
@@ -68,6 +70,7 @@ pub(super) struct InFlight {
     /// commit does not prove that the node was still the leader when those commands ran.
     pub later_events: Vec<Event>,
     pub next_gen_before: u64,
+    pub tick: Tick,
     pub size: BatchSize,
     /// The time of the proposal, in microseconds of the boot clock.
     pub proposed_us: u64,
@@ -153,6 +156,7 @@ pub struct EngineState {
     pipeline: Pipeline,
     pub(super) async_writes: AsyncWrites,
     pub(super) indexes: Indexes,
+    pub(super) tiering: Tiering,
     pub(super) lock_times: LockTimes,
     /// The maximum bytes of mutations in one log entry.
     piece_len: usize,
@@ -248,6 +252,7 @@ impl EngineState {
             pipeline: Pipeline::default(),
             async_writes: AsyncWrites::default(),
             indexes: Indexes::default(),
+            tiering: Tiering::default(),
             lock_times: LockTimes::default(),
             piece_len: PIECE_LEN_MAX,
             needs_hold_timer: false,
@@ -294,6 +299,7 @@ impl EngineState {
         self.end_epoch();
         evict::inherit(&mut ks, &self.ks);
         self.ks = ks;
+        self.tiering.reset();
         self.rebuild_indexes();
         self.committed_digest = self.ks.digest();
         self.committed_gen = self.ks.next_gen();
@@ -322,6 +328,7 @@ impl EngineState {
         let empty = self.ks.layout().keyspace(databases, seed);
         let old = std::mem::replace(&mut self.ks, empty);
         self.ks.limits = limits;
+        self.tiering.reset();
         evict::inherit(&mut self.ks, &old);
         self.rebuild_indexes();
         self.next_era();

@@ -12,9 +12,10 @@ use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
 use super::entries::Contents;
 use super::rows;
 use super::strings::ByteString;
+use super::tiering::sweep;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Effects, Keys, Keyspace};
+use super::{Effects, KeyRef, Keys, Keyspace};
 
 /// The fewest bytes that the row of a new key adds to a batch.
 const KEY_ROW_LEN_MIN: usize = 16;
@@ -23,6 +24,9 @@ const KEY_ROW_LEN_MIN: usize = 16;
 /// collections would write millions.
 const ROW_DELETES_MAX: usize = 16;
 const ROW_DELETE_BYTES_MAX: usize = 4096;
+/// A tiered service leaves the rows of a value of up to this many bytes to `tiering::sweep`. Larger
+/// values are too few for their range tombstones to matter.
+const SWEPT_BYTES_MAX: u64 = 256 * 1024;
 
 /// A mutation cannot be applied, so this node's data differs from its peers'. The node must stop.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +50,8 @@ fn diverged(operation: &'static str, mutation: &Mutation<'_>) -> Diverged {
 
 /// Changes the data set. This is a trait to keep it out of the stable public API of [`Keyspace`].
 pub trait Mutate {
-    /// Applies one mutation. An error means that this node's data has diverged; nothing was changed.
+    /// Applies one mutation. An error means that this node's data has diverged; nothing was
+    /// changed.
     fn mutate(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged>;
 }
 
@@ -65,13 +70,21 @@ impl Keyspace {
         mutation: &Mutation<'_>,
         effects: &mut Effects,
     ) -> Result<(), Diverged> {
+        if self.system.has_tiered_rows {
+            return self.apply_tiered(mutation, effects);
+        }
+
         self.dispatch(mutation, effects)?;
         self.delete_stale_deltas(mutation, effects);
         Ok(())
     }
 
     #[inline]
-    fn dispatch(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged> {
+    pub(crate) fn dispatch(
+        &mut self,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Diverged> {
         use Mutation::*;
         if let Some((db, _)) = mutation.key()
             && !self.ensure_database(db)
@@ -362,7 +375,7 @@ impl Keyspace {
             access: effects.access,
         });
 
-        rows::put_key(self.dbs[db as usize].slot, entry.view(), &mut effects.rows);
+        rows::put_key(self.row_slot(db), entry.view(), &mut effects.rows);
         self.put_entry(db, entry);
         Self::retire_entry(db, key, None, effects);
     }
@@ -400,7 +413,7 @@ impl Keyspace {
         effects
             .rows
             .delete(&rows::key_row(self.dbs[db as usize].slot, key));
-        delete_element_rows(&entry, &mut effects.rows);
+        self.delete_element_rows(&entry, &mut effects.rows);
         Self::retire_entry(db, key, Some(entry), effects);
         Some(())
     }
@@ -467,7 +480,7 @@ impl Keyspace {
         expire_at: u64,
         effects: &mut Effects,
     ) -> bool {
-        let slot = self.dbs[db as usize].slot;
+        let slot = self.row_slot(db);
         let replaced = self.change(db, key, |entry| {
             let Value::Str(old) = &mut entry.value else {
                 return None;
@@ -506,10 +519,10 @@ impl Keyspace {
         let old = self.take_entry(db, &entry.key);
         if let Some(old) = &old {
             entry.access = old.access;
-            delete_element_rows(old, &mut effects.rows);
+            self.delete_element_rows(old, &mut effects.rows);
         }
 
-        rows::put_all(self.dbs[db as usize].slot, entry.view(), &mut effects.rows);
+        rows::put_all(self.row_slot(db), entry.view(), &mut effects.rows);
         self.put_entry(db, entry);
         old
     }
@@ -555,7 +568,7 @@ impl Keyspace {
             access: old.as_ref().map_or(effects.access, |e| e.access),
         });
 
-        rows::put_all(self.dbs[db as usize].slot, entry.view(), &mut effects.rows);
+        rows::put_all(self.row_slot(db), entry.view(), &mut effects.rows);
         self.put_entry(db, entry);
         Self::retire_entry(db, key, old, effects);
         self.delete_deltas(db, key, effects);
@@ -577,16 +590,16 @@ impl Keyspace {
         let mut entry = self.take_entry(db, key)?;
         let replaced = self.take_entry(to_db, to);
 
-        let slots = (self.dbs[db as usize].slot, self.dbs[to_db as usize].slot);
-        effects.rows.delete(&rows::key_row(slots.0, key));
+        let slot = self.dbs[db as usize].slot;
+        effects.rows.delete(&rows::key_row(slot, key));
         if let Some(replaced) = &replaced {
-            delete_element_rows(replaced, &mut effects.rows);
+            self.delete_element_rows(replaced, &mut effects.rows);
         }
 
         entry.key = Small::new(to);
         // As in Redis, eviction treats a renamed or moved key as new.
         entry.access = effects.access;
-        rows::put_key(slots.1, entry.view(), &mut effects.rows);
+        rows::put_key(self.row_slot(to_db), entry.view(), &mut effects.rows);
         self.put_entry(to_db, entry);
 
         match &mut effects.undo {
@@ -630,11 +643,10 @@ impl Keyspace {
 
         let old = self.take_entry(to_db, to);
         if let Some(old) = &old {
-            delete_element_rows(old, &mut effects.rows);
+            self.delete_element_rows(old, &mut effects.rows);
         }
 
-        let slot = self.dbs[to_db as usize].slot;
-        rows::put_all(slot, entry.view(), &mut effects.rows);
+        rows::put_all(self.row_slot(to_db), entry.view(), &mut effects.rows);
         self.put_entry(to_db, entry);
         Self::retire_entry(to_db, to, old, effects);
         Some(())
@@ -644,6 +656,9 @@ impl Keyspace {
         let slot = self.dbs[db as usize].slot;
         let may_be_all_new = self.db_size(db).keys <= effects.rows.len() / KEY_ROW_LEN_MIN;
         rows::delete_slot(slot, &mut effects.rows);
+        if self.system.has_tiered_rows {
+            rows::delete_value_rows(slot, &mut effects.rows);
+        }
 
         // Delete the rows of this database's collections. They are not keyed by database, and
         // visiting ten million keys to find them takes a second. So if no other database has
@@ -653,10 +668,11 @@ impl Keyspace {
             self.dbs.iter().map(|db| db.generations).sum::<usize>() > own_generations;
         match own_generations {
             0 => {}
-            _ if others_have_rows => rows::delete_generations(
-                self.keys(db).flat_map(|key| key.row_generations()),
-                &mut effects.rows,
-            ),
+            _ if others_have_rows => {
+                for key in self.keys(db) {
+                    self.delete_generations_of(key, &mut effects.rows);
+                }
+            }
             _ => rows::delete_generations_before(self.next_gen, &mut effects.rows),
         }
 
@@ -692,7 +708,8 @@ impl Keyspace {
     /// Removes a database's large values one by one ahead of a flush, so that those which the
     /// current batch has created can be freed before it commits. Writes no rows.
     fn retire_large_values(&mut self, db: u32, effects: &mut Effects) {
-        let large = self.keys(db).filter(|key| key.bytes() > STR_ROW_MAX as u64);
+        let warm = self.keys(db).filter(|key| !matches!(key, KeyRef::Cold(_)));
+        let large = warm.filter(|key| key.bytes() > STR_ROW_MAX as u64);
         let names: Vec<_> = large.map(|key| Small::new(key.name())).collect();
 
         for name in names {
@@ -700,32 +717,41 @@ impl Keyspace {
             Self::retire_entry(db, &name, old, effects);
         }
     }
+
+    fn delete_element_rows(&self, entry: &Entry, batch: &mut WriteBatch) {
+        let is_small = matches!(
+            entry.value,
+            Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)
+        ) && entry.value.view().elements() <= ROW_DELETES_MAX
+            && entry.view().value_bytes() <= ROW_DELETE_BYTES_MAX;
+        if !is_small {
+            return self.delete_generations_of(KeyRef::Entry(entry.view()), batch);
+        }
+
+        let mut stored = WriteBatch::with_capacity(ROW_DELETE_BYTES_MAX);
+        rows::put_all(rows::Slot::plain(0), entry.view(), &mut stored);
+        for row in stored.iter() {
+            if let RowOp::Put {
+                key: key @ [rows::ELEMENT, ..],
+                ..
+            } = row
+            {
+                batch.delete(key);
+            }
+        }
+    }
+
+    /// Deletes all element rows of a value without naming them.
+    fn delete_generations_of(&self, key: KeyRef<'_>, batch: &mut WriteBatch) {
+        if self.system.has_tiered_rows && key.bytes() <= SWEPT_BYTES_MAX {
+            sweep::mark_dead(key.row_generations(), batch);
+        } else {
+            rows::delete_generations(key.row_generations(), batch);
+        }
+    }
 }
 
 fn patched<T: ByteString>(mut string: T, offset: usize, bytes: &[u8]) -> T {
     string.set_range(offset, bytes);
     string
-}
-
-fn delete_element_rows(entry: &Entry, batch: &mut WriteBatch) {
-    let is_small = matches!(
-        entry.value,
-        Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)
-    ) && entry.value.view().elements() <= ROW_DELETES_MAX
-        && entry.view().value_bytes() <= ROW_DELETE_BYTES_MAX;
-    if !is_small {
-        return rows::delete_generations(entry.view().row_generations(), batch);
-    }
-
-    let mut stored = WriteBatch::with_capacity(ROW_DELETE_BYTES_MAX);
-    rows::put_all(0, entry.view(), &mut stored);
-    for row in stored.iter() {
-        if let RowOp::Put {
-            key: key @ [rows::ELEMENT, ..],
-            ..
-        } = row
-        {
-            batch.delete(key);
-        }
-    }
 }

@@ -9,6 +9,7 @@
 //! Invariant: the unpacked copies are cached only until the next change to any table, so a copy is
 //! never stale.
 
+pub(crate) mod cooling;
 pub(crate) mod defrag;
 mod eviction;
 pub(crate) mod record;
@@ -22,7 +23,7 @@ pub(crate) mod times;
 use std::sync::OnceLock;
 
 use self::record::Record;
-use self::slab::Item;
+use self::slab::{Class, Item};
 use self::table::{CompactTable, Handle};
 use crate::compat::value::Copies;
 use crate::keys::KeyRef;
@@ -73,6 +74,12 @@ impl Compact {
         &mut self.tables_mut()[db as usize]
     }
 
+    /// Returns a table, and a buffer for [`with_item`].
+    pub(crate) fn table_and_buffer(&mut self, db: u32) -> (&mut CompactTable, &mut Vec<u8>) {
+        self.drop_unpacked();
+        (&mut self.tables[db as usize], &mut self.buffer)
+    }
+
     #[inline]
     pub(crate) fn drop_unpacked(&mut self) {
         if self.unpacked.get().is_some() || self.released.get().is_some() {
@@ -82,17 +89,13 @@ impl Compact {
         }
     }
 
-    /// Returns the key at `handle` as an [`Entry`]. A packed record is unpacked into a copy, which
-    /// is kept until the next change.
-    pub(crate) fn entry(&self, db: u32, handle: Handle) -> EntryRef<'_> {
-        let record = match self.tables[db as usize].at(handle) {
-            KeyRef::Entry(entry) => return entry,
-            KeyRef::Record(record) => record,
-        };
+    /// Returns the copy of the record at `handle` that `unpack` makes, and keeps it until the next
+    /// change.
+    pub(crate) fn copy(&self, db: u32, handle: Handle, unpack: impl Fn() -> Entry) -> EntryRef<'_> {
         let source = (db, handle);
         let unpack = || Unpacked {
             source,
-            entry: record.unpack(),
+            entry: unpack(),
         };
 
         let first = self.unpacked.get_or_init(unpack);
@@ -145,11 +148,14 @@ impl Compact {
             return Some(result);
         }
 
+        let class = table.slabs[handle.slab()].class;
         let (result, must_move) = table.edit(handle, |entry| {
-            let had_expiry = entry.expire_at != 0;
             let result = edit(entry);
             let can_pack = Record::pack(entry, &mut self.buffer).is_some();
-            (result, can_pack || had_expiry != (entry.expire_at != 0))
+            (
+                result,
+                can_pack || Class::of(KeyRef::Entry(entry.view())) != class,
+            )
         })?;
         if must_move && let Some(entry) = table.remove(hash, handle, seed) {
             self.insert(db, hash, entry, seed);
@@ -160,13 +166,19 @@ impl Compact {
     /// Clears the cache of unpacked records. Returns an unpacked copy of the key at `handle`, or
     /// `None` if that key is not stored as a record.
     fn take_unpacked(&mut self, db: u32, handle: Handle) -> Option<Entry> {
+        let copy = self.take_copy(db, handle);
+        match self.tables[db as usize].at(handle) {
+            KeyRef::Record(record) => copy.or_else(|| Some(record.unpack())),
+            _ => None,
+        }
+    }
+
+    /// Clears the cache of unpacked records, and returns its copy of the key at `handle`, if any.
+    pub(crate) fn take_copy(&mut self, db: u32, handle: Handle) -> Option<Entry> {
         self.released.take();
         self.more_unpacked.take();
-        match (self.unpacked.take(), self.tables[db as usize].at(handle)) {
-            (_, KeyRef::Entry(_)) => None,
-            (Some(first), _) if first.source == (db, handle) => Some(first.entry),
-            (_, KeyRef::Record(record)) => Some(record.unpack()),
-        }
+        let first = self.unpacked.take()?;
+        (first.source == (db, handle)).then_some(first.entry)
     }
 }
 

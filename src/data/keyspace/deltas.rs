@@ -5,7 +5,7 @@
 //! byte. A row with an index below 128 holds that 128-byte *piece* of the string, and the row with
 //! index 128 holds its expiry time. They override the key's row, and a piece can extend the string.
 //! Delta rows sort like their keys' rows, so a reader merges the two in one pass. They exist from
-//! cluster version 3, and do not affect the digest.
+//! cluster version 3, and do not affect the digest. A tiered service writes no new ones.
 //!
 //! Invariant: the in-memory [`Index`] lists exactly the delta rows that exist in the store. A key's
 //! delta rows are deleted whenever the key's row is rewritten or deleted.
@@ -21,7 +21,7 @@ use super::edits::Edit;
 use super::rows::{self, Kind};
 use super::strings::{ByteString, PIECE_LEN, piece, pieces_of};
 use super::value::{STR_ROW_MAX, Value};
-use super::{Effects, Keys, Keyspace};
+use super::{Effects, KeyRef, Keys, Keyspace, tiering};
 use crate::mutation::Mutation;
 use crate::mutation::codec::put_u64;
 use crate::types::{Keyed, Small, Table};
@@ -107,7 +107,7 @@ impl Keyspace {
     /// Writes a key's new expiry time to the store, either as a delta row or by rewriting the key's
     /// row.
     pub(super) fn put_expiry_row(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
-        let slot = self.dbs[db as usize].slot;
+        let slot = self.row_slot(db);
         let Some(stored) = self.key(db, key) else {
             return;
         };
@@ -116,16 +116,17 @@ impl Keyspace {
         };
 
         let is_delta = len > REWRITTEN_LEN_MAX || !self.deltas(db, key).is_empty();
-        if !is_delta || key.len() > KEY_LEN_MAX || !self.has_partial_writes() {
+        if !is_delta || key.len() > KEY_LEN_MAX || !self.has_partial_writes() || slot.is_tiered {
             let rows = &mut effects.rows;
-            return match stored.string() {
+            match stored.string() {
                 Some(string) => rows::put_string(slot, key, &string, stored.expire_at(), rows),
                 None => stored.with_entry(|entry| rows::put_key(slot, entry, rows)),
-            };
+            }
+            return self.delete_deltas(db, key, effects);
         }
 
         let at = stored.expire_at().to_be_bytes();
-        effects.rows.put(&row_key(slot, key, EXPIRY), &at);
+        effects.rows.put(&row_key(slot.number, key, EXPIRY), &at);
         self.index_deltas(db, key, RowSet::from_iter([EXPIRY]), effects);
     }
 
@@ -193,7 +194,7 @@ impl Keyspace {
         effects.record(db, key, Edit::Deltas(old));
     }
 
-    fn deltas(&self, db: u32, key: &[u8]) -> RowSet {
+    pub(crate) fn deltas(&self, db: u32, key: &[u8]) -> RowSet {
         let index = self.delta_index(db);
         let entry = index.and_then(|index| index.keys.find(self.seed.hash(key), key));
         entry.map_or_else(RowSet::default, |entry| entry.rows)
@@ -290,6 +291,11 @@ pub(super) fn put_pieces(
     true
 }
 
+/// Returns the keys of a key's delta rows.
+pub(crate) fn row_keys(slot: u32, key: &[u8], rows: RowSet) -> impl Iterator<Item = RowKey> {
+    rows.iter().map(move |index| row_key(slot, key, index))
+}
+
 fn slot_prefix(slot: u32) -> RowKey {
     let mut row = RowKey::from_slice(&[DELTA]);
     row.extend_from_slice(&slot.to_be_bytes());
@@ -316,15 +322,15 @@ pub trait RowCursor {
     fn advance(&mut self) -> io::Result<()>;
 }
 
-/// Merges delta rows into key rows, for readers that do not load the data set.
-pub struct Overlay<C> {
+/// Merges delta rows into key rows, for [`tiering::Resolver`].
+pub(crate) struct Overlay<C> {
     cursor: C,
     next: Option<KeyDeltas>,
 }
 
 impl<C: RowCursor> Overlay<C> {
     /// Creates an overlay. `cursor` must be positioned at the first delta row, if there is one.
-    pub fn new(cursor: C) -> io::Result<Self> {
+    pub(crate) fn new(cursor: C) -> io::Result<Self> {
         let mut overlay = Overlay { cursor, next: None };
         overlay.read_next()?;
         Ok(overlay)
@@ -332,7 +338,7 @@ impl<C: RowCursor> Overlay<C> {
 
     /// Returns the value of a key's row with the key's delta rows applied. The caller must pass the
     /// rows of all keys, in ascending order.
-    pub fn resolve<'v>(&mut self, row: &[u8], value: &'v [u8]) -> io::Result<Cow<'v, [u8]>> {
+    pub(crate) fn resolve<'v>(&mut self, row: &[u8], value: &'v [u8]) -> io::Result<Cow<'v, [u8]>> {
         let Some(deltas) = self.next.take_if(|next| next.key_row() == row) else {
             return Ok(value.into());
         };
@@ -342,7 +348,7 @@ impl<C: RowCursor> Overlay<C> {
     }
 
     /// Checks that all delta rows were consumed. Fails if one matched no key's row.
-    pub fn finish(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         self.next.map_or(Ok(()), |_| Err(malformed()))
     }
 
@@ -464,6 +470,8 @@ impl KeyDeltas {
         let slot = u32::from_be_bytes(*slot);
         let db = keyspace.dbs.iter().position(|db| db.slot == slot)? as u32;
 
+        let was_cold = matches!(keyspace.key(db, key), Some(KeyRef::Cold(_)));
+        keyspace.warm(db, key);
         keyspace.change(db, key, |entry| {
             match &mut entry.value {
                 Value::Str(string) => self.patch(string),
@@ -482,6 +490,10 @@ impl KeyDeltas {
             rows.insert(EXPIRY);
         }
         keyspace.set_deltas(db, key, rows);
+
+        if was_cold {
+            tiering::cool(keyspace, db, key);
+        }
         Some(())
     }
 }

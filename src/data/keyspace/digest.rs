@@ -153,6 +153,11 @@ fn short_string(key: &[u8], value: &[u8], expire_at: u64, buffer: &mut [u8]) -> 
     xxh3_128(buffer)
 }
 
+/// Digest of a key whose value is a short byte string with this [`rows::type_number`].
+pub(crate) fn byte_string(name: &[u8], type_number: u8, bytes: &[u8], expire_at: u64) -> u128 {
+    hash_key(name, expire_at, [&[type_number], bytes])
+}
+
 /// Digest of one key.
 pub fn key(entry: EntryRef<'_>) -> u128 {
     let name = entry.key();
@@ -238,9 +243,8 @@ impl Keyspace {
         self.digest_with(self.system.digest())
     }
 
-    /// Returns the digest that clients see. It excludes two internal system table entries, the
-    /// cluster version and `ASYNC_MARKER`, so it is 0 for an empty service and does not change with
-    /// an upgrade.
+    /// Returns the digest that clients see. It excludes internal system table entries such as the
+    /// cluster version, so it is 0 for an empty service and does not change with an upgrade.
     pub fn digest_without_version(&self) -> u128 {
         self.digest_with(self.system.digest_for_clients())
     }

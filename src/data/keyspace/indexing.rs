@@ -72,9 +72,14 @@ impl ChangeLog {
         if !self.snapshots.is_empty() && is_document(entry) {
             self.snapshots.preserve(slot, entry, is_old);
         }
-        if !self.watched.is_empty() {
-            self.record_if_watched(slot, entry);
+        if !self.watched.is_empty() && is_document(entry) {
+            self.record_name(slot, &entry.key);
         }
+    }
+
+    /// Whether an open snapshot must copy this document before it changes.
+    pub(crate) fn needs_old_value(&self, slot: u32, key: &[u8]) -> bool {
+        self.snapshots.any_lacks(slot, key)
     }
 
     fn watches(&self, slot: u32, key: &[u8]) -> bool {
@@ -83,13 +88,14 @@ impl ChangeLog {
             .is_some_and(|prefixes| covers(prefixes, key))
     }
 
-    fn record_if_watched(&mut self, slot: u32, entry: &Entry) {
+    /// Lists a change of a document, if it is under a watched prefix.
+    pub(crate) fn record_name(&mut self, slot: u32, name: &[u8]) {
         let is_repeated = matches!(
             self.changes.last(),
-            Some((last_slot, Change::Key(key))) if *last_slot == slot && *key == entry.key
+            Some((last_slot, Change::Key(key))) if *last_slot == slot && **key == *name
         );
-        if is_document(entry) && !is_repeated && self.watches(slot, &entry.key) {
-            self.changes.push((slot, Change::Key(entry.key.clone())));
+        if !is_repeated && self.watches(slot, name) {
+            self.changes.push((slot, Change::Key(Small::new(name))));
         }
     }
 

@@ -12,11 +12,12 @@ use rand::RngCore;
 use pontoon_module::ValueType;
 use pontoon_resp::number::parse_u64;
 
-use crate::compact::record::Record;
+use crate::compact::record::{Kind, Record};
 use crate::compact::slab;
 use crate::compact::table::Handle;
 use crate::compact::times::Times;
 use crate::system::Table;
+use crate::tiering::{ColdKey, ColdRef, ValueKind};
 use crate::types::{Place, Seed, Small, Str, View};
 use crate::value::{Entry, EntryRef, TABLE_SLOT_BYTES, ValueRef};
 use crate::{IMPORT_LEASE, Keyspace, SystemTables, field_expiry};
@@ -44,11 +45,14 @@ pub enum Position {
     Compact(Handle),
 }
 
-/// A reference to a stored key and its value: either a full entry or a packed record.
+/// A reference to a stored key and its value: a full entry, a packed record or a cold key.
+///
+/// The methods that return a cold key's value block while they read it from the store.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyRef<'a> {
     Entry(EntryRef<'a>),
     Record(Record<'a>),
+    Cold(ColdRef<'a>),
 }
 
 impl<'a> KeyRef<'a> {
@@ -57,6 +61,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.key(),
             KeyRef::Record(record) => record.key,
+            KeyRef::Cold(cold) => cold.record().key,
         }
     }
 
@@ -66,6 +71,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.expire_at(),
             KeyRef::Record(record) => record.expire_at,
+            KeyRef::Cold(cold) => cold.record().expire_at,
         }
     }
 
@@ -74,6 +80,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.access(),
             KeyRef::Record(record) => record.access,
+            KeyRef::Cold(cold) => cold.record().access,
         }
     }
 
@@ -82,17 +89,17 @@ impl<'a> KeyRef<'a> {
     pub fn expired(&self, now_ms: u64) -> bool {
         match self {
             KeyRef::Entry(entry) => entry.expired(now_ms),
-            KeyRef::Record(record) => (1..=now_ms).contains(&record.expire_at),
+            _ => (1..=now_ms).contains(&self.expire_at()),
         }
     }
 
-    /// See [`ValueRef::earliest_field_expiry`]. Returns `None` for a packed record, because a hash
-    /// with expiring fields is never packed.
+    /// See [`ValueRef::earliest_field_expiry`]. A hash with expiring fields is never packed or
+    /// cold.
     #[inline]
     pub fn earliest_field_expiry(&self) -> Option<u64> {
         match self {
             KeyRef::Entry(entry) => entry.value().earliest_field_expiry(),
-            KeyRef::Record(_) => None,
+            _ => None,
         }
     }
 
@@ -101,6 +108,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.value().type_name(),
             KeyRef::Record(record) => record.type_name(),
+            KeyRef::Cold(cold) => cold.summary().type_name(),
         }
     }
 
@@ -110,6 +118,24 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.value().as_str().map(Str::as_bytes),
             KeyRef::Record(record) => record.string().map(View::Bytes),
+            KeyRef::Cold(cold) if cold.summary().kind == ValueKind::String => {
+                cold.entry().value().as_str().map(Str::as_bytes)
+            }
+            KeyRef::Cold(_) => None,
+        }
+    }
+
+    /// The length of the value, if it is a string. A cold value is not read for that.
+    pub fn string_len(&self) -> Option<usize> {
+        self.byte_len().filter(|_| self.type_name() == "string")
+    }
+
+    /// Returns what is needed to read the value without the keyspace, if it is cold.
+    #[inline]
+    pub fn cold_key(&self) -> Option<ColdKey> {
+        match self {
+            KeyRef::Cold(cold) => Some(cold.detach()),
+            _ => None,
         }
     }
 
@@ -118,6 +144,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.value().byte_string().map(|bytes| bytes.len()),
             KeyRef::Record(record) => record.string().map(<[u8]>::len),
+            KeyRef::Cold(cold) => cold.summary().byte_len(),
         }
     }
 
@@ -126,15 +153,19 @@ impl<'a> KeyRef<'a> {
     pub fn module_value(self) -> Option<(ValueType, &'a [u8])> {
         match self {
             KeyRef::Entry(entry) => entry.value().module_value(),
-            KeyRef::Record(_) => None,
+            KeyRef::Cold(cold) if matches!(cold.summary().kind, ValueKind::Module(_)) => {
+                cold.entry().value().module_value()
+            }
+            _ => None,
         }
     }
 
-    /// Calls `read` with the key's entry. A packed record is unpacked for the duration of the call.
+    /// Calls `read` with the key's entry. A packed record or a cold value is copied for the
+    /// duration of the call.
     pub fn with_entry<R>(self, read: impl FnOnce(EntryRef<'_>) -> R) -> R {
         match self {
             KeyRef::Entry(entry) => read(entry),
-            KeyRef::Record(record) => read(record.unpack().view()),
+            _ => read(self.to_entry().view()),
         }
     }
 
@@ -143,6 +174,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.to_entry(),
             KeyRef::Record(record) => record.unpack(),
+            KeyRef::Cold(cold) => cold.read(),
         }
     }
 
@@ -151,15 +183,20 @@ impl<'a> KeyRef<'a> {
         let (of_entry, of_record) = match self {
             KeyRef::Entry(entry) => (Some(entry.row_generations()), None),
             KeyRef::Record(record) => (None, record.generation()),
+            KeyRef::Cold(cold) => (None, cold.summary().generation),
         };
         of_entry.into_iter().flatten().chain(of_record)
     }
 
     /// Returns the memory usage in bytes of the key and its value, including their share of the
-    /// hash index.
+    /// hash index. A cold value counts as if it were in memory.
     pub fn bytes(&self) -> u64 {
         const INDEX_BYTES_PER_KEY: u64 = 11;
-        self.compact_bytes() + INDEX_BYTES_PER_KEY
+        let bytes = match self {
+            KeyRef::Cold(cold) => cold.summary().bytes,
+            _ => self.compact_bytes(),
+        };
+        bytes + INDEX_BYTES_PER_KEY
     }
 
     /// The bytes that the key takes in the compact layout, without the hash index.
@@ -168,6 +205,7 @@ impl<'a> KeyRef<'a> {
         let expiry = usize::from(self.expire_at() != 0) * Times::BYTES_PER_KEY;
         let stored = match self {
             KeyRef::Record(record) => slab::slot_len(record.encoded_len()),
+            KeyRef::Cold(cold) => slab::slot_len(cold.record().encoded_len()),
             KeyRef::Entry(entry) => entry.bytes() as usize - TABLE_SLOT_BYTES + index_bytes(*entry),
         };
         (stored + expiry) as u64
@@ -179,6 +217,7 @@ impl<'a> KeyRef<'a> {
         match self {
             KeyRef::Entry(entry) => entry.bytes(),
             KeyRef::Record(record) => record.classic_bytes() as u64,
+            KeyRef::Cold(cold) => cold.record().classic_bytes() as u64,
         }
     }
 }
@@ -224,9 +263,9 @@ pub trait Keys {
     /// Looks up a key, even if it has expired.
     fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>>;
 
-    /// Returns the key at `position` as an entry. A packed record is unpacked into a copy that
-    /// is kept until the next change or [`Keys::drop_unpacked`], so a loop over many keys should
-    /// use [`KeyRef::with_entry`] instead.
+    /// Returns the key at `position` as an entry. A packed record or a cold value is copied. The
+    /// copy is kept until the next change or [`Keys::drop_unpacked`], so a loop over many keys
+    /// should use [`KeyRef::with_entry`] instead.
     fn unpack(&self, db: u32, position: Position) -> EntryRef<'_>;
 
     /// Looks up a key, even if it has expired, and unpacks it as [`Keys::unpack`] does.
@@ -307,7 +346,14 @@ impl Keys for Keyspace {
     #[inline(always)]
     fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
         match position {
-            Position::Compact(handle) => self.compact.tables()[db as usize].at(handle),
+            Position::Compact(handle) => match self.compact.tables()[db as usize].at(handle) {
+                KeyRef::Record(record) if record.kind == Kind::Cold => KeyRef::Cold(ColdRef {
+                    keyspace: self,
+                    db,
+                    handle,
+                }),
+                key => key,
+            },
             Position::Classic(place) => KeyRef::Entry(self.classic(db).table.at(place).view()),
         }
     }
@@ -319,9 +365,10 @@ impl Keys for Keyspace {
 
     #[inline]
     fn unpack(&self, db: u32, position: Position) -> EntryRef<'_> {
-        match position {
-            Position::Compact(handle) => self.compact.entry(db, handle),
-            Position::Classic(place) => self.classic(db).table.at(place).view(),
+        match (self.key_at(db, position), position) {
+            (KeyRef::Entry(entry), _) => entry,
+            (key, Position::Compact(handle)) => self.compact.copy(db, handle, || key.to_entry()),
+            (_, Position::Classic(_)) => unreachable!("the classic layout has only entries"),
         }
     }
 
@@ -377,7 +424,8 @@ impl Keys for Keyspace {
     }
 
     fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>> {
-        let compact = self.compact.table(db).into_iter().flat_map(|t| t.iter());
+        let handles = self.compact.table(db).into_iter().flat_map(|t| t.handles());
+        let compact = handles.map(move |handle| self.key_at(db, Position::Compact(handle)));
         let classic = self.classic(db).table.iter();
         compact.chain(classic.map(|entry| KeyRef::Entry(entry.view())))
     }
@@ -385,7 +433,9 @@ impl Keys for Keyspace {
     fn scan(&self, db: u32, cursor: u64, count: usize, mut visit: impl FnMut(KeyRef<'_>)) -> u64 {
         let classic = &self.classic(db).table;
         match self.compact.table(db) {
-            Some(table) => table.scan(&self.seed, cursor, count, visit),
+            Some(table) => table.scan(&self.seed, cursor, count, |handle| {
+                visit(self.key_at(db, Position::Compact(handle)));
+            }),
             None => classic.scan(&self.seed, cursor, count, |e| {
                 visit(KeyRef::Entry(e.view()))
             }),
@@ -394,7 +444,7 @@ impl Keys for Keyspace {
 
     fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
         match self.compact.table(db) {
-            Some(table) => table.random(rng),
+            Some(table) => Some(self.key_at(db, Position::Compact(table.random(rng)?))),
             None => self
                 .classic(db)
                 .table

@@ -40,6 +40,7 @@ pub mod system;
 mod testing;
 #[cfg(test)]
 mod tests;
+pub mod tiering;
 pub mod types;
 pub mod undo;
 pub mod value;
@@ -185,6 +186,7 @@ pub struct Keyspace {
     /// In the compact layout, one table for each of `dbs`.
     compact: Compact,
     change_log: indexing::ChangeLog,
+    tiering: tiering::Tiering,
 }
 
 /// Creates an empty data set. The `databases` setting can override the number of databases.
@@ -209,6 +211,7 @@ impl Keyspace {
             layout,
             compact: Compact::default(),
             change_log: indexing::ChangeLog::default(),
+            tiering: tiering::Tiering::default(),
         };
 
         keyspace.grow_to(databases);
@@ -263,6 +266,15 @@ impl Keyspace {
     #[inline]
     fn classic(&self, db: u32) -> &Db {
         self.dbs.get(db as usize).unwrap_or(&self.empty_db)
+    }
+
+    /// Returns where and in which layout the store keeps the rows of an allocated database.
+    #[inline]
+    fn row_slot(&self, db: u32) -> rows::Slot {
+        rows::Slot {
+            number: self.dbs[db as usize].slot,
+            is_tiered: self.system.has_tiered_rows,
+        }
     }
 
     /// Whether a key or field with the expiry time `expire_at` has expired at the cluster time

@@ -48,6 +48,9 @@ pub struct Part {
     elements: Vec<(u64, Elements)>,
     system: Vec<(u8, Row)>,
     deltas: Vec<KeyDeltas>,
+    /// The rows of the keys that have a value row, each with its access word, and those value rows.
+    separate_keys: Vec<(Row, u32)>,
+    values: Vec<Row>,
 }
 
 /// The short strings of one database, with their total digest and memory usage. They have no
@@ -117,6 +120,8 @@ impl Part {
             elements: Vec::new(),
             system: Vec::new(),
             deltas: Vec::new(),
+            separate_keys: Vec::new(),
+            values: Vec::new(),
         }
     }
 
@@ -132,6 +137,12 @@ impl Part {
                 let slot = value.try_into().ok().map(u32::from_be_bytes);
                 self.slots.push(db.zip(slot).ok_or_else(|| malformed(key))?);
             }
+            _ if rows::has_separate_value(key, value) => {
+                self.separate_keys
+                    .push(((key.into(), value.into()), access));
+            }
+            Some(&rows::VALUE) => self.values.push((key.into(), value.into())),
+            Some(&rows::DEAD) => {}
             Some(&rows::KEY) if key.len() >= 5 => {
                 let slot = u32::from_be_bytes([key[1], key[2], key[3], key[4]]);
                 let entry = empty_entry(key, value, access)?;
@@ -241,6 +252,9 @@ fn check_digest(keyspace: &Keyspace, recorded: &Recorded) -> Result<(), Error> {
 
 /// Builds the data set from all parts, which must be in the order of their key ranges.
 pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Keyspace, Error> {
+    let joined = join_values(&mut parts, recorded.seed)?;
+    parts.push(joined);
+
     let mut keyspace = without_keys(Layout::Classic, &mut parts, recorded, limits)?;
     let by_slot = databases_by_slot(&keyspace);
     let database = |keyspace: &mut Keyspace, slot: u32| database_of(keyspace, &by_slot, slot);
@@ -301,6 +315,23 @@ pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Resul
     Ok(keyspace)
 }
 
+/// Moves the keys that have a value row from `parts` to a new part, together with their values.
+fn join_values(parts: &mut [Part], seed: Seed) -> Result<Part, Error> {
+    let keys = parts.iter_mut().flat_map(|p| p.separate_keys.drain(..));
+    let keys: Vec<_> = keys.collect();
+    let mut values = parts.iter_mut().flat_map(|p| p.values.drain(..));
+
+    let mut joined = Part::new(seed);
+    for ((row, value), access) in keys {
+        let join = |(value_row, bytes): Row| rows::join((&row, &value), (&value_row, &bytes));
+        let value = values.next().and_then(join);
+        joined.row(&row, &value.ok_or_else(|| malformed(&row))?, access)?;
+    }
+    values
+        .next()
+        .map_or(Ok(joined), |(row, _)| Err(malformed(&row)))
+}
+
 fn apply_deltas(
     keyspace: &mut Keyspace,
     mut all: impl Iterator<Item = KeyDeltas>,
@@ -312,18 +343,26 @@ fn apply_deltas(
     })
 }
 
-/// Decodes a key's row into an entry. A collection starts empty, and a long string as zeros.
+/// Decodes a key's row into an entry; see [`empty_value`].
 fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
     let name = key.get(5..).filter(|_| key[0] == rows::KEY);
     let (name, (expire_at, kind)) = name
         .zip(rows::read_key(value))
         .ok_or_else(|| malformed(key))?;
 
-    let zeros = |len: u64| match u32::try_from(len) {
-        Ok(len) => Ok(vec![0; len as usize]),
-        Err(_) => Err(malformed(key)),
-    };
-    let value = match kind {
+    Ok(Entry {
+        key: Small::new(name),
+        value: empty_value(&kind).ok_or_else(|| malformed(key))?,
+        expire_at,
+        access,
+    })
+}
+
+/// Returns the value that a key's row describes, before its element rows are added. A collection
+/// starts empty, and a long string as zeros.
+pub(crate) fn empty_value(kind: &Kind<'_>) -> Option<Value> {
+    let zeros = |len: u64| u32::try_from(len).ok().map(|len| vec![0; len as usize]);
+    Some(match *kind {
         Kind::Str(bytes) => Value::Str(Str::new(bytes)),
         Kind::Long { generation, len } => {
             Value::Long(Box::new(Coll::new(generation, Str::buffer(zeros(len)?))))
@@ -338,14 +377,15 @@ fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
         Kind::Hash(generation) => Value::Hash(Box::new(Coll::new(generation, Hash::new()))),
         Kind::ZSet(generation) => Value::ZSet(Box::new(Coll::new(generation, ZSet::new()))),
         Kind::Stream(generation) => Value::Stream(Box::new(Coll::new(generation, Stream::new()))),
-    };
-
-    Ok(Entry {
-        key: Small::new(name),
-        value,
-        expire_at,
-        access,
     })
+}
+
+/// Completes a value to which all element rows have been added.
+pub(crate) fn finish_value(value: &mut Value) {
+    if let Value::ZSet(zset) = value {
+        zset.data.fill_nodes();
+    }
+    value.recompute_sum();
 }
 
 /// Splits the key of an element row into the collection's generation and the element's name.
@@ -356,7 +396,7 @@ fn split_element_row(key: &[u8]) -> Option<(u64, &[u8])> {
 
 /// Adds one element row to a value. Rows must arrive in key order. Returns `None` for a malformed
 /// row.
-fn add_element_row(
+pub(crate) fn add_element_row(
     target: &mut Value,
     generation: u64,
     name: &[u8],

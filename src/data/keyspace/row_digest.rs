@@ -3,8 +3,8 @@
 //! A collection or long string takes two steps: [`RowDigest::add_row`] reads the key's row, and the
 //! caller then passes the element rows, in order, to a [`KeyDigest`].
 //!
-//! Invariants: the result equals [`Keyspace::digest`] of the loaded rows. Memory grows only with the
-//! number of databases and with the system tables.
+//! Invariants: the result equals [`Keyspace::digest`] of the loaded rows. Memory grows only with
+//! the number of databases and with the system tables.
 
 use std::collections::BTreeMap;
 
@@ -57,17 +57,18 @@ impl Default for RowDigest {
 }
 
 impl RowDigest {
-    /// Adds the row of a key, a database slot or a system table entry. A key's row must already
-    /// have its delta rows applied.
+    /// Adds any row but that of an element, a delta or a value. A key's row must come from
+    /// a [`crate::tiering::Resolver`].
     pub fn add_row(&mut self, row: &[u8], value: &[u8]) -> Option<Added> {
         match row {
             [rows::KEY, ..] => {
                 let key = KeyDigest::new(row, value)?;
                 match key.generation() {
                     Some(generation) => return Some(Added::NeedsElements(generation)),
-                    None => self.add_key(key),
+                    None => self.add_key(key)?,
                 }
             }
+            [rows::DEAD, ..] => {}
             [rows::SLOT, db @ ..] => {
                 self.databases.insert(parse_u32(value)?, parse_u32(db)?);
             }
@@ -81,11 +82,18 @@ impl RowDigest {
     }
 
     /// Adds a key's digest to the total. All of the key's element rows must have been added to
-    /// `key`.
-    pub fn add_key(&mut self, key: KeyDigest<'_>) {
+    /// `key`. Returns `None` if the summary in the key's row has another digest.
+    #[must_use]
+    pub fn add_key(&mut self, key: KeyDigest<'_>) -> Option<()> {
         let sum = self.sums.entry(key.slot).or_default();
-        *sum = sum.wrapping_add(key.finish());
+        let recorded = key.recorded;
+        let digest = key.finish();
+
+        *sum = sum.wrapping_add(digest);
         self.keys += 1;
+        recorded
+            .is_none_or(|recorded| recorded == digest)
+            .then_some(())
     }
 
     /// Returns the digest of the data set and its number of keys.
@@ -110,6 +118,8 @@ pub struct KeyDigest<'a> {
     name: &'a [u8],
     expire_at: u64,
     kind: Kind<'a>,
+    /// The digest in the summary, if the key's row has one.
+    recorded: Option<u128>,
     /// The type's number in the key's row, which is also its number in the digest.
     type_number: u8,
     /// The sum of the elements' digests.
@@ -137,6 +147,7 @@ impl<'a> KeyDigest<'a> {
             name,
             expire_at,
             kind,
+            recorded: rows::read_summary(value).map(|(_, summary)| summary.digest),
             type_number: value[0],
             sum: 0,
             len: 0,

@@ -14,6 +14,13 @@
 //! `strings` defines the rows of a long string, and `deltas` the `D` rows that override parts of a
 //! key's row.
 //!
+//! Once a service has been tiered, it writes key rows from which a key can be loaded without its
+//! value. Such a row ends with a summary (see `tiering`). Older rows stay as they are. It also
+//! writes these rows:
+//!
+//! - `V`, slot, key name → a string of 256 to `STR_ROW_MAX` bytes, which its key's row then omits
+//! - `G`, generation → nothing; the element rows of this generation wait to be deleted
+//!
 //! The store records the version of these encodings in its format row. That version is not raised
 //! when a cluster version adds a kind of row. Instead, a node checks that it supports the cluster
 //! version before it loads the rows.
@@ -25,8 +32,9 @@ use smallvec::SmallVec;
 
 use pontoon_common::write_batch::WriteBatch;
 
+use super::tiering::{Summary, ValueKind, has_value_row};
 use super::value::{ElementRows, EntryRef, STR_ROW_MAX, ValueRef};
-use super::{lists, streams};
+use super::{KeyRef, digest, lists, streams};
 use crate::mutation::codec::{get_u64, put_u64};
 use crate::types::list::Label;
 
@@ -34,6 +42,34 @@ pub const KEY: u8 = b'K';
 pub const ELEMENT: u8 = b'E';
 pub const SLOT: u8 = b'S';
 pub const SYSTEM: u8 = b'X';
+pub const VALUE: u8 = b'V';
+pub const DEAD: u8 = b'G';
+
+/// A database's number in the store (`Db::slot`), and the layout in which its rows are written.
+#[derive(Debug, Clone, Copy)]
+pub struct Slot {
+    pub number: u32,
+    pub is_tiered: bool,
+}
+
+impl Slot {
+    /// The slot of a service that has never been tiered.
+    pub fn plain(number: u32) -> Slot {
+        Slot {
+            number,
+            is_tiered: false,
+        }
+    }
+}
+
+/// Returns the part of a row's key that is shared by all rows which are read together: those of one
+/// value's elements. Any other row is read by itself.
+pub fn lookup_prefix(row: &[u8]) -> &[u8] {
+    match row {
+        [ELEMENT, ..] => &row[..row.len().min(9)],
+        _ => row,
+    }
+}
 
 /// Minimum number of adjacent rows that are deleted as a range. Fewer are deleted one by one,
 /// because every reader of the store holds all range deletions in memory.
@@ -47,6 +83,20 @@ pub fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
     row.extend_from_slice(&slot.to_be_bytes());
     row.extend_from_slice(key);
     row.into()
+}
+
+/// The row key of a short string that the tiered layout stores apart from its key's row.
+pub(crate) fn value_row(slot: u32, key: &[u8]) -> Box<[u8]> {
+    let mut row = key_row(slot, key);
+    row[0] = VALUE;
+    row
+}
+
+/// The row key that marks a generation as dead.
+pub(crate) fn dead_row(generation: u64) -> [u8; 9] {
+    let mut row = [DEAD; 9];
+    row[1..].copy_from_slice(&generation.to_be_bytes());
+    row
 }
 
 /// The row key of a system table entry.
@@ -153,6 +203,10 @@ pub fn delete_slot(slot: u32, rows: &mut WriteBatch) {
     rows.delete_range(&key_row(slot, &[]), &key_row(slot + 1, &[]));
 }
 
+pub(crate) fn delete_value_rows(slot: u32, rows: &mut WriteBatch) {
+    rows.delete_range(&value_row(slot, &[]), &value_row(slot + 1, &[]));
+}
+
 /// Records the slot under which a database's rows are stored.
 pub fn put_slot(db: u32, slot: u32, rows: &mut WriteBatch) {
     rows.put_with(&[&[SLOT], &db.to_be_bytes()], |value| {
@@ -160,16 +214,20 @@ pub fn put_slot(db: u32, slot: u32, rows: &mut WriteBatch) {
     });
 }
 
-const TYPE_STR: u8 = 0;
+pub(crate) const TYPE_STR: u8 = 0;
 const TYPE_LONG: u8 = 1;
-const TYPE_LIST: u8 = 2;
-const TYPE_SET: u8 = 3;
-const TYPE_HASH: u8 = 4;
-const TYPE_ZSET: u8 = 5;
+pub(crate) const TYPE_LIST: u8 = 2;
+pub(crate) const TYPE_SET: u8 = 3;
+pub(crate) const TYPE_HASH: u8 = 4;
+pub(crate) const TYPE_ZSET: u8 = 5;
 const TYPE_STREAM: u8 = 6;
 /// A module's value, in the rows of a short or a long string. These exist from cluster version 3.
-const TYPE_MODULE: u8 = 7;
+pub(crate) const TYPE_MODULE: u8 = 7;
 const TYPE_LONG_MODULE: u8 = 8;
+/// A short string or module's value whose bytes are in a value row. This exists from cluster
+/// version
+/// 4. The digest uses the type in the summary.
+const TYPE_SEPARATE: u8 = 9;
 
 /// Returns the first byte of a key's row, which also identifies the type in the digest. These
 /// numbers are stored, and never reused.
@@ -204,8 +262,27 @@ pub enum Kind<'a> {
     Stream(u64),
 }
 
-/// Writes the row of a key.
-pub fn put_key(slot: u32, entry: EntryRef<'_>, rows: &mut WriteBatch) {
+/// Writes the row of a key, and its value row if it has one.
+pub fn put_key(slot: Slot, entry: EntryRef<'_>, rows: &mut WriteBatch) {
+    if slot.is_tiered
+        && let Some(bytes) = entry.value().byte_string()
+        && has_value_row(entry.key(), bytes.len())
+    {
+        let summary = Summary::of(KeyRef::Entry(entry));
+        let key = (slot.number, &entry.key()[..]);
+        return put_separate(key, &bytes, entry.expire_at(), &summary, rows);
+    }
+    put_key_with(slot.number, entry, None, rows);
+}
+
+/// Writes the row of a key that has no value row. Only a value with element rows can have a
+/// summary.
+pub(crate) fn put_key_with(
+    slot: u32,
+    entry: EntryRef<'_>,
+    summary: Option<&Summary>,
+    rows: &mut WriteBatch,
+) {
     rows.put_with(&[&[KEY], &slot.to_be_bytes(), entry.key()], |row| {
         row.push(type_number(entry));
         put_u64(row, entry.expire_at());
@@ -218,22 +295,77 @@ pub fn put_key(slot: u32, entry: EntryRef<'_>, rows: &mut WriteBatch) {
         if let Some(bytes) = bytes {
             put_u64(row, bytes.len() as u64);
         }
+        if let Some(summary) = summary {
+            summary.write(row);
+        }
     });
 }
 
-/// Writes the same row as [`put_key`] for a short string, without needing an [`Entry`].
+/// Writes the same rows as [`put_key`] for a short string, without needing an [`Entry`].
+#[inline]
 pub(crate) fn put_string(
-    slot: u32,
+    slot: Slot,
     key: &[u8],
     string: &[u8],
     expire_at: u64,
     rows: &mut WriteBatch,
 ) {
-    rows.put_with(&[&[KEY], &slot.to_be_bytes(), key], |value| {
+    if slot.is_tiered && has_value_row(key, string.len()) {
+        let summary = Summary::of_string(key, string, expire_at);
+        return put_separate((slot.number, key), string, expire_at, &summary, rows);
+    }
+
+    rows.put_with(&[&[KEY], &slot.number.to_be_bytes(), key], |value| {
         value.push(TYPE_STR);
         put_u64(value, expire_at);
         value.extend_from_slice(string);
     });
+}
+
+fn put_separate(
+    (slot, key): (u32, &[u8]),
+    bytes: &[u8],
+    expire_at: u64,
+    summary: &Summary,
+    rows: &mut WriteBatch,
+) {
+    let slot = slot.to_be_bytes();
+    rows.put_with(&[&[KEY], &slot, key], |row| {
+        row.push(TYPE_SEPARATE);
+        put_u64(row, expire_at);
+        summary.write(row);
+    });
+    rows.put_with(&[&[VALUE], &slot, key], |row| row.extend_from_slice(bytes));
+}
+
+/// Whether a row is that of a key which also has a value row.
+pub(crate) fn has_separate_value(row: &[u8], value: &[u8]) -> bool {
+    matches!((row, value), ([KEY, ..], [TYPE_SEPARATE, ..]))
+}
+
+/// Combines a key's row and its value row into the value that the key's row would have by itself.
+/// Returns `None` if the two do not belong together.
+pub(crate) fn join(key_row: (&[u8], &[u8]), value_row: (&[u8], &[u8])) -> Option<Vec<u8>> {
+    let (expire_at, summary) = read_summary(key_row.1)?;
+    let slot_and_name = value_row.0.strip_prefix(&[VALUE])?;
+    let name = slot_and_name.get(4..)?;
+    let bytes = value_row.1;
+    let type_number = match summary.kind {
+        ValueKind::Module(_) => TYPE_MODULE,
+        _ => TYPE_STR,
+    };
+    if *slot_and_name != key_row.0[1..]
+        || summary.byte_len() != Some(bytes.len())
+        || summary.digest != digest::byte_string(name, type_number, bytes, expire_at)
+    {
+        return None;
+    }
+
+    let mut joined = Vec::with_capacity(11 + bytes.len());
+    joined.push(type_number);
+    put_u64(&mut joined, expire_at);
+    joined.extend_from_slice(bytes);
+    Some(joined)
 }
 
 /// Sets the row of an element.
@@ -252,14 +384,30 @@ pub(crate) fn delete_element(generation: u64, element: &[u8], rows: &mut WriteBa
 }
 
 /// Decodes the value of a key's row into the expiry time and kind. Returns `None` if it is
-/// malformed.
-pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
+/// malformed, or has not been combined with its value row.
+pub fn read_key(value: &[u8]) -> Option<(u64, Kind<'_>)> {
+    split_key(value).map(|(expire_at, kind, _)| (expire_at, kind))
+}
+
+/// Returns the expiry time and the summary in the value of a key's row, if it has a summary.
+#[inline]
+pub(crate) fn read_summary(value: &[u8]) -> Option<(u64, Summary)> {
+    let (expire_at, summary) = match value.strip_prefix(&[TYPE_SEPARATE]) {
+        Some(mut rest) => (get_u64(&mut rest).ok()?, rest),
+        None => split_key(value).map(|(expire_at, _, rest)| (expire_at, rest))?,
+    };
+    Some((expire_at, Summary::read(summary)?.0))
+}
+
+/// Like [`read_key`], but also returns the bytes that follow the kind.
+#[inline]
+fn split_key(mut value: &[u8]) -> Option<(u64, Kind<'_>, &[u8])> {
     let (&kind, tail) = value.split_first()?;
     value = tail;
     let expire_at = get_u64(&mut value).ok()?;
     match kind {
-        TYPE_STR => return Some((expire_at, Kind::Str(value))),
-        TYPE_MODULE => return Some((expire_at, Kind::Module(value))),
+        TYPE_STR => return Some((expire_at, Kind::Str(value), &[])),
+        TYPE_MODULE => return Some((expire_at, Kind::Module(value), &[])),
         _ => {}
     }
 
@@ -280,7 +428,7 @@ pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
         TYPE_STREAM => Kind::Stream(generation),
         _ => return None,
     };
-    Some((expire_at, kind))
+    Some((expire_at, kind, value))
 }
 
 /// Writes the rows of a long string's chunks that overlap the byte range `from..to`. Each chunk's
@@ -312,7 +460,7 @@ pub(crate) fn trimmed_len(mut chunk: &[u8]) -> usize {
 }
 
 /// Writes the rows of a key and of all its elements.
-pub fn put_all(slot: u32, entry: EntryRef<'_>, rows: &mut WriteBatch) {
+pub fn put_all(slot: Slot, entry: EntryRef<'_>, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
     let Some(ElementRows { generation, .. }) = entry.element_rows() else {
         return;

@@ -133,7 +133,7 @@ impl Keyspace {
     ) -> Option<()> {
         let end = offset.checked_add(bytes.len())?;
         let partial_writes = self.has_partial_writes();
-        let slot = self.dbs[db as usize].slot;
+        let slot = self.row_slot(db);
 
         let old_len = self.key(db, key)?.byte_len()?;
         if old_len <= REPLACED_LEN_MAX || (old_len <= STR_ROW_MAX && end > STR_ROW_MAX) {
@@ -146,7 +146,7 @@ impl Keyspace {
             let old = effects.undo.as_ref().map(|_| string[overwritten].into());
 
             let is_short = old_len <= STR_ROW_MAX;
-            let pieces = (is_short && partial_writes)
+            let pieces = (is_short && partial_writes && !slot.is_tiered)
                 .then(|| deltas::changed_pieces(&string, offset, bytes));
 
             write(&mut entry.value, offset, bytes);
@@ -165,7 +165,7 @@ impl Keyspace {
                     return Some((old, None));
                 }
             } else if let Some(pieces) = pieces
-                && deltas::put_pieces(slot, key, &string, pieces, rows)
+                && deltas::put_pieces(slot.number, key, &string, pieces, rows)
             {
                 return Some((old, Some(pieces)));
             }

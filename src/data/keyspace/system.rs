@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clock_offset::ClockOffset;
 use crate::mutation::version;
+use crate::tiering::LAYOUT_ENTRY;
 
 use super::rows;
 use super::undo::Undo;
@@ -42,6 +43,8 @@ pub enum Table {
     Indexes = 7,
     /// The offset of cluster time, in decimal milliseconds; see [`crate::clock_offset`].
     ClockOffset = 8,
+    /// How the store lays out its rows; see [`crate::tiering::LAYOUT_ENTRY`].
+    Storage = 9,
 }
 
 /// The name of the entry in [`Table::Source`] that exists while the primary may acknowledge writes
@@ -61,6 +64,8 @@ pub struct System {
     cluster_version: Option<u32>,
     /// The clock offset, cached from its table entry.
     pub(crate) clock_offset: Option<ClockOffset>,
+    /// Whether [`LAYOUT_ENTRY`] exists, cached from its table.
+    pub(crate) has_tiered_rows: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -150,13 +155,13 @@ impl System {
         self.digest
     }
 
-    /// Returns the digest without the cluster version and the marker of asynchronous writes, which
-    /// nodes write without a client's request.
+    /// Returns the digest without the entries that nodes write without a client's request.
     pub(super) fn digest_for_clients(&self) -> u128 {
         let mut digest = self.digest;
         for (table, name) in [
             (Table::ClusterVersion, version::NAME),
             (Table::Source, ASYNC_MARKER),
+            (Table::Storage, LAYOUT_ENTRY),
         ] {
             if let Some(value) = self.table(table).get(name) {
                 digest = digest.wrapping_sub(digest_of(table as u8, name, value));
@@ -182,6 +187,8 @@ impl System {
             self.cluster_version = value.as_deref().map(version::of_entry);
         } else if table == Table::ClockOffset as u8 {
             self.clock_offset = value.as_deref().map(ClockOffset::parse);
+        } else if table == Table::Storage as u8 && name == LAYOUT_ENTRY {
+            self.has_tiered_rows = value.is_some();
         }
 
         let summary = self.tables.entry(table).or_default();
@@ -230,6 +237,10 @@ impl Keyspace {
         effects: &mut Effects,
     ) -> Option<()> {
         self.change_log.record_system_change(table);
+        if table == Table::Storage as u8 {
+            self.tiering.dirty.insert_all();
+        }
+
         let removes = value.is_none();
         let old = self
             .system

@@ -1,17 +1,21 @@
 //! Test fixtures: empty keyspaces, and an in-memory store from which they can be reloaded.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use pontoon_common::write_batch::{RowOp, WriteBatch};
 
 use crate::load::streaming::{Load, OnRow, RowSource};
 use crate::load::{Part, Recorded, build};
 use crate::row_digest::{Added, KeyDigest, RowDigest};
+use crate::tiering::{self, ReadError, Resolver, ValueStore};
 use crate::types::{Limits, Seed};
 use crate::{KeyRef, Keys, Keyspace, Layout, deltas, rows};
 
 /// A store that keeps the rows in a map.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(crate) struct Rows(pub(crate) BTreeMap<Box<[u8]>, Box<[u8]>>);
 
 impl RowSource for Rows {
@@ -24,7 +28,41 @@ impl RowSource for Rows {
     }
 }
 
-impl deltas::RowCursor for std::collections::btree_map::Iter<'_, Box<[u8]>, Box<[u8]>> {
+/// The durable rows of a store, and the index of the last log entry that they include.
+#[derive(Default)]
+pub(crate) struct DurableRows(pub(crate) Mutex<(Rows, u64)>);
+
+impl ValueStore for DurableRows {
+    fn get(&self, row: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        Ok(self.0.lock().0.0.get(row).map(|value| value.to_vec()))
+    }
+
+    fn scan(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        on_row: &mut tiering::OnRow<'_>,
+    ) -> Result<(), ReadError> {
+        for (row, value) in self.0.lock().0.0.range(Box::<[u8]>::from(first)..) {
+            if row[..row.len().min(last.len())] > *last || !on_row(row, value) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn durable_index(&self) -> u64 {
+        self.0.lock().1
+    }
+
+    fn request_flush(&self) {}
+
+    fn fail(&self, error: &ReadError) -> ! {
+        panic!("{error}")
+    }
+}
+
+impl deltas::RowCursor for std::collections::btree_map::Range<'_, Box<[u8]>, Box<[u8]>> {
     fn row(&self) -> Option<(&[u8], &[u8])> {
         self.clone().next().map(|(key, value)| (&**key, &**value))
     }
@@ -90,6 +128,7 @@ impl Rows {
         let cuts: Vec<_> = self.0.keys().step_by(3).map(|key| key.to_vec()).collect();
         let load = Load {
             source: self,
+            values: Arc::new(DurableRows(Mutex::new((self.clone(), 0)))),
             cuts: &cuts,
             threads: 2,
             recorded,
@@ -99,19 +138,19 @@ impl Rows {
         load.run()
     }
 
-    /// Whether every key, element and delta row belongs to a key of `keyspace`. Loading cannot
-    /// check this, because it ignores orphaned element rows.
+    /// Whether every key, value, element and delta row belongs to a key of `keyspace`. Loading
+    /// cannot check this, because it ignores orphaned element rows.
     pub(crate) fn hold_only(&self, keyspace: &Keyspace) -> bool {
         let mut batch = WriteBatch::default();
         let mut expected = Rows::default();
-        for (number, db) in (0..).zip(&keyspace.dbs) {
-            for key in keyspace.keys(number) {
-                key.with_entry(|entry| rows::put_all(db.slot, entry, &mut batch));
+        for db in 0..keyspace.databases() {
+            for key in keyspace.keys(db) {
+                key.with_entry(|entry| rows::put_all(keyspace.row_slot(db), entry, &mut batch));
             }
         }
         expected.write(batch);
 
-        let of_data = |row: &&[u8]| [rows::KEY, rows::ELEMENT].contains(&row[0]);
+        let of_data = |row: &&[u8]| [rows::KEY, rows::VALUE, rows::ELEMENT].contains(&row[0]);
         let mut found = self.0.keys().map(|row| &**row).filter(of_data);
         // Also accept the piece rows of a long string, whose row key is a chunk's plus one byte.
         let is_piece = |row: &[u8]| {
@@ -160,9 +199,10 @@ pub(crate) fn digest_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128,
     };
 
     let mut digest = RowDigest::default();
-    let mut overlay = deltas::Overlay::new(all.iter()).ok()?;
-    for (row, value) in all.iter().filter(|(row, _)| row[0] > rows::ELEMENT) {
-        let value = &overlay.resolve(row, value).ok()?;
+    let from = |first: u8| all.range(Box::<[u8]>::from([first])..);
+    let mut resolver = Resolver::new(from(deltas::DELTA), from(rows::VALUE)).ok()?;
+    for (row, value) in from(rows::KEY).filter(|(row, _)| row[0] != rows::VALUE) {
+        let value = &resolver.resolve(row, value).ok()?;
         if let Added::NeedsElements(generation) = digest.add_row(row, value)? {
             let mut key = KeyDigest::new(row, value)?;
             for (name, value) in elements(generation) {
@@ -171,10 +211,10 @@ pub(crate) fn digest_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128,
             for (field, value) in elements(rows::expiry_generation(generation)) {
                 key.add_field_expiry(field, value)?;
             }
-            digest.add_key(key);
+            digest.add_key(key)?;
         }
     }
 
-    overlay.finish().ok()?;
+    resolver.finish().ok()?;
     digest.finish()
 }

@@ -11,7 +11,7 @@ use crate::mutation::codec::{Reader, Writer};
 use crate::testing::{Rows, digest_rows, empty, empty_in, lists_expiring_hashes};
 
 /// Returns a random mutation. Some are invalid for the data, and must fail without changing it.
-fn random_mutation<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
+pub(crate) fn random_mutation<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     let names: [&[u8]; 4] = [
         b"a",
         b"b",
@@ -189,7 +189,7 @@ fn random_mutation<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
 }
 
 /// Whether each database's `generations` counter equals its number of collections and long strings.
-fn counts_generations(keyspace: &Keyspace) -> bool {
+pub(crate) fn counts_generations(keyspace: &Keyspace) -> bool {
     (0..).zip(&keyspace.dbs).all(|(number, db)| {
         let stored = keyspace
             .keys(number)

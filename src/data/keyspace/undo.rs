@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::types::{INLINE_MAX, Small, Str};
 
-use super::compact::record::Record;
+use super::compact::record::{Kind, Record};
 use super::edits::{ElementLog, KeyEdit};
 use super::entries::Contents;
 use super::value::{Entry, Value};
@@ -43,8 +43,8 @@ pub(crate) enum Undo {
         db: u32,
         len: usize,
     },
-    /// A packed record was replaced or deleted. The old record is the last `len` bytes of
-    /// `Undos::images`.
+    /// A packed record or a cold key was replaced or deleted. The old record is the last `len`
+    /// bytes of `Undos::images`.
     Record {
         db: u32,
         expire_at: u64,
@@ -280,7 +280,7 @@ impl Undos {
 
     /// Saves a record that is about to be replaced or deleted.
     pub(super) fn push_record(&mut self, db: u32, record: &Record<'_>) {
-        if self.images.len() >= IMAGES_LEN_MAX {
+        if self.images.len() >= IMAGES_LEN_MAX && record.kind != Kind::Cold {
             return self.push(Undo::Entry {
                 db,
                 key: Small::new(record.key),
@@ -352,7 +352,10 @@ impl Keyspace {
                 let start = images.len() - len;
                 let record = Record::read(&images[start..], expire_at);
                 self.take_entry(db, record.key);
-                self.put_entry(db, Box::new(record.unpack()));
+                match record.kind {
+                    Kind::Cold => self.restore_cold(db, &record),
+                    _ => self.put_entry(db, Box::new(record.unpack())),
+                }
                 images.truncate(start);
             }
             Undo::Flushed { db, was } => drop(self.replace_database(db, *was)),

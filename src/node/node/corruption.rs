@@ -5,7 +5,6 @@
 //! disk, even if a later check would pass. Only an administrator removes the marker. The log may
 //! have lost a vote or an acknowledged write, so the node must not vote again.
 
-use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,8 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 
 use pontoon_common::background;
-use pontoon_common::data_dir::CORRUPT_MARKER;
-use pontoon_common::fs::sync_dir;
+use pontoon_common::data_dir::{CORRUPT_MARKER, mark_corrupt};
 use pontoon_config as config;
 use pontoon_raft::group::Group;
 use pontoon_store::{self as store, Store};
@@ -40,19 +38,8 @@ pub fn damage_in(error: &anyhow::Error) -> Option<String> {
 
 /// Marks a data directory as corrupt, if `error` reports corruption. An existing marker is kept.
 pub fn note(data_dir: &Path, error: &anyhow::Error) {
-    let path = data_dir.join(CORRUPT_MARKER);
-    let write = |what: String| -> std::io::Result<()> {
-        std::fs::write(&path, what + "\n")?;
-        // Sync the marker, because the node is about to exit and the machine may fail too.
-        File::open(&path)?.sync_all()?;
-        sync_dir(data_dir)
-    };
-
-    if let Some(what) = damage_in(error)
-        && !path.exists()
-        && let Err(e) = write(what)
-    {
-        tracing::error!(path = %path.display(), error = %e, "cannot write the corruption marker");
+    if let Some(what) = damage_in(error) {
+        mark_corrupt(data_dir, &what);
     }
 }
 

@@ -71,11 +71,15 @@ pub(crate) fn log_cap(config: &config::Node) -> u64 {
         return config.log_disk_cap_bytes;
     }
 
-    let disk_bytes = match config.disk_mib {
-        0 => disk::capacity(&config.data_dir).unwrap_or(0),
-        mib => mib << 20,
-    };
-    LOG_CAP.max(disk_bytes / 4)
+    LOG_CAP.max(capacity(config).unwrap_or(0) / 4)
+}
+
+/// The node's disk quota in bytes, or else the size of its file system if that is known.
+pub(crate) fn capacity(config: &config::Node) -> Option<u64> {
+    match config.disk_mib {
+        0 => disk::capacity(&config.data_dir).ok(),
+        mib => Some(mib << 20),
+    }
 }
 
 #[cfg(test)]

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use pontoon_config as config;
-use pontoon_engine::Engine;
 use pontoon_engine::command::Settings;
 use pontoon_engine::durability::{self, Durability};
+use pontoon_engine::{Engine, tiering};
 use pontoon_keyspace::evict;
 use pontoon_keyspace::types::Seed;
 
-use crate::clock_anchor;
 use crate::env::Env;
+use crate::{clock_anchor, disk_limits};
 
 /// Returns an engine that has no data yet.
 pub(crate) fn start(
@@ -21,6 +21,15 @@ pub(crate) fn start(
     let keyspace = pontoon_keyspace::new_keyspace(config.databases as u32, Seed::default());
     let engine = Engine::with_clock(keyspace, settings(config), env.clock());
     apply_extras(&engine, extras);
+    *tiering::options_mut(&mut engine.lock()) = tiering::Options {
+        is_enabled: extras.tiered,
+        maxdata: config::maxdata(
+            config.memory_mib,
+            disk_limits::capacity(config).unwrap_or(u64::MAX),
+        ),
+        plan_bytes: config.memory_mib << 20,
+        ..tiering::Options::default()
+    };
     pontoon_engine::indexes::start(&engine)?;
 
     // The simulation has no memory budget, and must have no thread that depends on real time.

@@ -4,7 +4,7 @@
 //! other failure.
 //!
 //! Invariant: neither clients nor replication wait for hints. A standby requests hints only if
-//! `maxmemory` is set and the eviction policy ranks keys by recency or frequency of use.
+//! `maxmemory` is set, and the service is tiered or its eviction policy ranks keys by their use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use openraft::rt::WatchReceiver as _;
 use tonic::{Request, Response, Status};
 
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{Engine, EngineState, Role, evictor};
+use pontoon_engine::{Engine, EngineState, Role, evictor, tiering};
 use pontoon_keyspace::evict::hints::{self, Batch, Cursor, Hint, Tuning};
 use pontoon_proto::access_hints_client::AccessHintsClient;
 use pontoon_proto::access_hints_server::AccessHints;
@@ -34,7 +34,8 @@ const APPLIED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 fn uses_hints(state: &EngineState) -> bool {
     state.settings.maxmemory != 0
-        && pontoon_keyspace::evict::ranks_by_use(state.settings.eviction.policy)
+        && (pontoon_keyspace::evict::ranks_by_use(state.settings.eviction.policy)
+            || tiering::is_active(state))
 }
 
 /// The gRPC service through which the primary sends hints.

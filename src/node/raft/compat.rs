@@ -81,6 +81,7 @@ pub async fn serve<P: Peer, A: Admin>(
 pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
     let options = pontoon_store::Options::new(dir.join("store"));
     let (store, _) = Store::open(options, Box::new(|_| ()))?;
+    let store = std::sync::Arc::new(store);
     let position = store.install_blocking(checkpoint)?;
     anyhow::ensure!(
         !position.extra.is_empty(),
@@ -101,6 +102,13 @@ pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
         load_options,
         evict::Settings::default(),
     )?;
+
+    // Loading has not read the values of a tiered service.
+    let values = crate::cold_values::of(&store);
+    let keys = (0..ks.databases()).flat_map(|db| pontoon_keyspace::Keys::keys(&ks, db));
+    for key in keys.filter_map(|key| key.cold_key()) {
+        key.read(&*values)?;
+    }
     store.close()?;
     Ok((ks.digest(), ks.len() as u64))
 }

@@ -6,6 +6,7 @@ mod proposer;
 mod purge;
 pub(crate) mod roles;
 mod sweep;
+mod tiering;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -266,6 +267,7 @@ impl Group {
         tokio::spawn(group.clone().tick());
         tokio::spawn(group.clone().sweep_keys());
         tokio::spawn(group.clone().expire_fields());
+        tokio::spawn(group.clone().maintain_tiering());
         tokio::spawn(group.clone().purge_periodically());
         tokio::spawn(group.clone().admit_new_learners());
         tokio::spawn(group.clone().maintain_cluster_version());

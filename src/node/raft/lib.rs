@@ -20,6 +20,7 @@ mod catch_up_deadline;
 mod clock_sync;
 mod cluster_version;
 mod codec;
+mod cold_values;
 #[doc(hidden)]
 pub mod compat;
 mod early_election;

@@ -17,7 +17,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{ApplyError, Engine, EngineState, Role};
+use pontoon_engine::tiering::{self, EntryWait};
+use pontoon_engine::{ApplyError, Engine, EngineState, Guard, Role};
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
 use pontoon_keyspace::load::{self, Part, Recorded};
@@ -29,10 +30,10 @@ use pontoon_store::ext::StoreExt;
 use pontoon_store::{Position, Store};
 use pontoon_wal::Log;
 
-use super::codec;
 use super::snapshot_stream::SnapshotDir;
 use super::snapshots::{Builder, Snapshot, Snapshots};
 use super::types::{Applied, Config, Entry, LogId, Payload, SnapshotMeta, StoredMembership};
+use super::{codec, cold_values};
 use crate::limits;
 
 /// Replicated state that is stored as JSON in the store's metadata (`Position::extra`) instead of
@@ -150,7 +151,8 @@ impl StateMachine {
         let Some(position) = position else {
             let mut core = self.engine.lock();
             let seed = core.ks.seed;
-            let empty = core.ks.layout().keyspace(self.databases, seed);
+            let mut empty = core.ks.layout().keyspace(self.databases, seed);
+            pontoon_keyspace::tiering::attach(&mut empty, cold_values::of(&self.store));
             core.reset(empty, Sequence::default(), (0, 0));
             return Ok(());
         };
@@ -176,6 +178,10 @@ impl StateMachine {
         };
         let load_options = (self.databases, threads, limits, layout);
         let ks = load_data(&self.store, &position, &extra, load_options, eviction)?;
+        if pontoon_keyspace::tiering::has_tiered_rows(&ks) {
+            let plan_bytes = tiering::options(&self.engine.lock()).plan_bytes;
+            cold_values::tune(&self.store, plan_bytes)?;
+        }
 
         self.membership = if position.membership.is_empty() {
             Default::default()
@@ -315,13 +321,13 @@ impl StateMachine {
         let index = entry.log_id.index;
         let term = entry.log_id.leader_id.term;
         let engine = self.engine.clone();
-        let mut core = engine.locked().await;
+        let mut core = self.lock_when_ready(&engine, entry).await?;
         let was_serving = core.is_serving();
         debug_assert!(
             core.role != Role::Loading,
             "the data is loaded before an entry is applied"
         );
-        let applied = match &entry.payload {
+        let mut applied = match &entry.payload {
             EntryPayload::Normal(Payload(payload)) => {
                 apply_payload(&mut core, index, term, payload).map_err(io::Error::other)?
             }
@@ -332,6 +338,7 @@ impl StateMachine {
             || applied.rows.weight() > LARGE_ENTRY_LEN
             || lazyfree::bytes(&applied.garbage) > LARGE_ENTRY_LEN;
         if applied.complete {
+            tiering::append_swept(&mut core, &mut applied.rows);
             let position = self.position(&core, index, term, applied.digest);
             self.store.submit(applied.rows, position);
         }
@@ -339,11 +346,37 @@ impl StateMachine {
             // Raise the cluster version before releasing the lock, so that the change precedes
             // every client's command.
             super::cluster_version::raise(&mut core);
+            tiering::adopt(&mut core);
         }
         drop(core);
 
         self.free_garbage(applied.garbage, free_now);
         Ok(())
+    }
+
+    /// Locks the engine once the values that `entry` changes are in memory, and there is room.
+    async fn lock_when_ready<'a>(
+        &self,
+        engine: &'a Engine,
+        entry: &Entry,
+    ) -> io::Result<Guard<'a>> {
+        let EntryPayload::Normal(Payload(payload)) = &entry.payload else {
+            return Ok(engine.locked().await);
+        };
+
+        loop {
+            let wait = {
+                let mut core = engine.locked().await;
+                match tiering::prepare_entry(&mut core, payload) {
+                    Some(wait) => wait,
+                    None => return Ok(core),
+                }
+            };
+            match wait {
+                EntryWait::Read(fetch) => fetch.finished().await,
+                EntryWait::Flush => drop(self.store.flush().await.map_err(io::Error::other)?),
+            }
+        }
     }
 
     /// Passes replaced and deleted values to the thread that frees them. Unless they are large or
@@ -524,7 +557,7 @@ impl RowSource for StoredRows<'_> {
 /// Loads all rows of a store, and checks them against the digest in its position. `eviction`
 /// applies unless the rows contain a `maxmemory-policy` setting.
 pub(crate) fn load_data(
-    store: &Store,
+    store: &Arc<Store>,
     position: &Position,
     extra: &Extra,
     (databases, threads, data_limits, layout): (
@@ -568,6 +601,7 @@ pub(crate) fn load_data(
     if layout == Layout::Compact {
         let load = Load {
             source: &StoredRows(store),
+            values: cold_values::of(store),
             cuts: &cuts,
             threads,
             recorded,

@@ -275,6 +275,18 @@ impl Client {
         }
     }
 
+    /// Returns a waker that calls [`Self::wake`].
+    pub(crate) fn waker(self: &Arc<Self>) -> Waker {
+        struct WakeClient(Arc<Client>);
+
+        impl std::task::Wake for WakeClient {
+            fn wake(self: Arc<Self>) {
+                self.0.wake();
+            }
+        }
+        Waker::from(Arc::new(WakeClient(self.clone())))
+    }
+
     /// Returns the number and total bytes of the messages in the inbox.
     pub fn unread(&self) -> (usize, usize) {
         let inbox = self.inbox.lock();

@@ -8,6 +8,7 @@ mod repeat;
 pub(crate) mod search;
 mod standby;
 mod tally;
+pub(crate) mod tiering;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -54,8 +55,9 @@ pub enum DispatchResult {
     WantsPrimary,
     /// The command has blocked. Its reply will arrive in the reply slot.
     Blocked(Blocked),
-    /// Not executed, because of CLIENT PAUSE, DEBUG SLEEP, a search that must wait, or a temporary
-    /// lack of memory. The connection retries the command at `until`, or earlier if it is woken.
+    /// Not executed, because of CLIENT PAUSE, DEBUG SLEEP, a search that must wait, values that are
+    /// on disk, or a temporary lack of memory. The connection retries the command at `until`, or
+    /// earlier if it is woken.
     Held { until: Instant },
     /// Not executed: this standby first needs a read index from the primary.
     NeedsReadIndex,
@@ -580,13 +582,15 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Postpones DEBUG SLEEP until its time has passed, and a request that waits for an index.
+    /// Postpones DEBUG SLEEP until its time has passed, and a request that waits for an index or
+    /// for values from disk.
     #[inline]
     fn check_ready(&mut self, flags: Flags) -> Result<(), Stop> {
         let Request { spec, args, .. } = *self;
         let sleep_end = commands::debug::falls_asleep(self.server, self.session, spec, args);
         postpone_until(sleep_end)?;
-        postpone_until(search::retry_at(self.core, self.session, flags, args)?)
+        postpone_until(search::retry_at(self.core, self.session, flags, args)?)?;
+        self.check_values(flags)
     }
 }
 

@@ -29,7 +29,7 @@ use pontoon_engine::command::table;
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::ext::EngineExt;
 use pontoon_engine::lock_times::{self, Holds};
-use pontoon_engine::{EngineState, Guard, Role, indexes};
+use pontoon_engine::{EngineState, Guard, Role, indexes, tiering};
 use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_net::{http, tls};
 
@@ -204,6 +204,7 @@ struct DataSet {
     commits: Buckets,
     durability: durability::Status,
     indexes: indexes::Status,
+    tiering: tiering::Status,
     lock_holds: Vec<(&'static str, Holds)>,
 }
 
@@ -224,6 +225,7 @@ impl DataSet {
             commits: Buckets::of(core.commits(), 1),
             durability: durability::status(core),
             indexes,
+            tiering: tiering::status(core),
             lock_holds: lock_times::by_cause(core),
         }
     }
@@ -283,6 +285,7 @@ impl Collector for DataSet {
         hit_estimate(&mut out, &self.estimate)?;
         async_writes(&mut out, &self.durability)?;
         search_indexes(&mut out, &self.indexes)?;
+        data_tiering(&mut out, &self.tiering)?;
         lock_holds(&mut out, &self.lock_holds)?;
         out.histogram(
             "pontoon_commit_seconds",
@@ -290,6 +293,64 @@ impl Collector for DataSet {
             Some(&self.commits),
         )
     }
+}
+
+fn data_tiering(out: &mut Families<'_>, status: &tiering::Status) -> fmt::Result {
+    for (name, help, value) in [
+        (
+            "pontoon_tiered",
+            "1 if the service keeps rarely used values only on disk.",
+            status.is_active.into(),
+        ),
+        (
+            "pontoon_data_used_bytes",
+            "Size of the data set, including the values that are only on disk.",
+            status.data_bytes,
+        ),
+        (
+            "pontoon_data_max_bytes",
+            "Limit of the data set if the service is tiered (maxdata); 0 = unlimited.",
+            status.maxdata,
+        ),
+        (
+            "pontoon_memory_charged_bytes",
+            "The service is full when this reaches pontoon_memory_max_bytes, tiered or not.",
+            status.charged_bytes,
+        ),
+        (
+            "pontoon_keys_on_disk",
+            "Keys whose value is only on disk.",
+            status.sizes.cold_keys,
+        ),
+    ] {
+        out.gauge(name, help, value)?;
+    }
+
+    let counters = &status.counters;
+    for (name, help, value) in [
+        (
+            "pontoon_value_lookups_total",
+            "Values that the requests of a tiered service have needed.",
+            counters.lookups,
+        ),
+        (
+            "pontoon_disk_reads_total",
+            "Values that were read from disk for a request.",
+            counters.disk_reads,
+        ),
+        (
+            "pontoon_disk_reads_blocking_total",
+            "Reads from disk for which all other commands had to wait.",
+            counters.blocking_reads,
+        ),
+    ] {
+        out.counter(name, help, value)?;
+    }
+    out.histogram(
+        "pontoon_disk_read_seconds",
+        "Time to read a value from disk for a request.",
+        Some(&Buckets::of(&counters.read_times, 1)),
+    )
 }
 
 fn lock_holds(out: &mut Families<'_>, by_cause: &[(&'static str, Holds)]) -> fmt::Result {

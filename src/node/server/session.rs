@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::tracking::Options;
+use pontoon_engine::tiering::Readiness;
 
 use super::authorize::Identity;
 use super::clients::Client;
@@ -82,6 +83,8 @@ pub struct Progress {
     /// The number of commands that ran before the restart.
     done_before: u64,
     pub(crate) search: SearchProgress,
+    /// On a tiered service, whether the request's values were in memory when it was last tried.
+    pub(crate) values: Option<Readiness>,
 }
 
 impl Progress {

@@ -9,6 +9,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::point_reads::{Tuning, end_of_prefix};
 use super::write_buffer::WriteBuffer;
 use super::{Error, Position};
 
@@ -19,6 +20,15 @@ pub trait Backend: Send + Sync + 'static {
     /// Opens `dir` for writing. Also returns the log position that its data has reached, which is
     /// `None` if nothing was ever written.
     fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error>;
+    /// Like [`Backend::open`], for a directory from which single rows are read.
+    #[doc(hidden)]
+    fn open_for_point_reads(
+        &self,
+        dir: &Path,
+        _tuning: Tuning,
+    ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
+        self.open(dir)
+    }
     /// Reads only the log position stored in `dir`, without verifying or changing its data.
     fn position(&self, dir: &Path) -> Result<Position, Error>;
     /// Reads and verifies all of `dir` without changing it, and returns its position.
@@ -39,6 +49,31 @@ pub trait Directory: Send + Sync {
     fn checkpoint(&self, to: &Path) -> Result<(), Error>;
     /// Visits the rows from `from` up to but excluding `to`, in ascending order.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error>;
+    /// Returns the value of one row.
+    #[doc(hidden)]
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let mut found = None;
+        self.scan(key, Some(&[key, &[0]].concat()), &mut |_, value| {
+            found = Some(value.to_vec());
+            Ok(true)
+        })?;
+        Ok(found)
+    }
+    /// See [`crate::point_reads::scan`].
+    #[doc(hidden)]
+    fn scan_prefixes(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        on_row: &mut OnRow<'_>,
+    ) -> Result<(), Error> {
+        self.scan(first, end_of_prefix(last).as_deref(), on_row)
+    }
+    /// Whether [`Backend::open_for_point_reads`] would make no difference.
+    #[doc(hidden)]
+    fn is_tuned_for_point_reads(&self) -> bool {
+        true
+    }
     /// Returns keys that divide the rows into parts of about the same size.
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error>;
     /// The number of sorted runs that await compaction.

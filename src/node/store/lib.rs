@@ -21,6 +21,7 @@ mod large_rows;
 pub mod limits;
 mod load;
 mod partition;
+pub mod point_reads;
 mod position;
 mod reader;
 mod reserve;
@@ -304,13 +305,7 @@ impl Store {
     /// # Errors
     /// Fails if the store has stopped, or if its files are corrupt or unreadable.
     pub fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let mut found = None;
-        let next = [key, &[0]].concat();
-        self.shared.db()?.scan(key, Some(&next), &mut |_, value| {
-            found = Some(value.to_vec());
-            Ok(true)
-        })?;
-        Ok(found)
+        point_reads::get(self, key)
     }
 
     /// The rows on disk whose keys start with `prefix`, with the prefix removed.

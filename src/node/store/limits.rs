@@ -12,3 +12,6 @@ pub const STORE_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// The maximum number of files that a checkpoint reader keeps open, not counting the files that its
 /// cursors are currently reading.
 pub const READER_OPEN_FILES_MAX: i32 = 32;
+/// The maximum number of files that RocksDB keeps open on a tiered service, which reads from all of
+/// them. They count toward `FILES_RESERVED`. Any further file is opened when it is needed.
+pub(crate) const TIERED_OPEN_FILES_MAX: i32 = 384;

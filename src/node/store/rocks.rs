@@ -7,7 +7,8 @@
 //!
 //! The store uses RocksDB's universal compaction style, which lets sorted runs accumulate and
 //! rarely rewrites a row. That suits rows that are overwritten at random and are read by a full
-//! scan at startup instead of by point lookups.
+//! scan at startup instead of by point lookups. A tiered service does look rows up, and gets
+//! smaller blocks, Bloom filters and a larger cache for that (`tune_for_point_reads`).
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -21,7 +22,8 @@ use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, Cache, ChecksumType, CompactionDecision, DB, DBCompactionStyle,
     DBCompressionType, InfoLogger, IngestExternalFileOptions, LogLevel, LruCacheOptions,
-    ReadOptions, SstFileWriter, UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
+    ReadOptions, SliceTransform, SstFileWriter, UniversalCompactOptions, WriteOptions,
+    checkpoint::Checkpoint,
 };
 
 // A prebuilt RocksDB (cluster/build-env) refers to Zstandard, which this crate supplies.
@@ -31,6 +33,7 @@ use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
 
 use super::backend::{Backend, Directory, OnRow};
+use super::point_reads::{Tuning, end_of_prefix};
 use super::reserve::{CompactionGuard, Reserve};
 use super::write_buffer::WriteBuffer;
 use super::{Error, Position, RowOp, current, error, partition};
@@ -74,6 +77,17 @@ pub(crate) const LOAD_READAHEAD: usize = 512 * 1024;
 /// bytes.
 const INDEX_SIZE_DIVISOR: u64 = 256;
 
+/// With point reads: the size of a data block, which is read for each value, and the bits for each
+/// entry of a Bloom filter. One in 300 filters then causes a needless read.
+const POINT_BLOCK_BYTES: usize = 4096;
+const FILTER_BITS: f64 = 12.0;
+/// With point reads, the cache and a file take the node's memory divided by these. All files of a
+/// full service can then stay open.
+const POINT_CACHE_SHARE: u64 = 10;
+const POINT_FILE_SHARE: u64 = 32;
+/// Replaces `AMPLIFICATION_PERCENT` with point reads, because the data is then large for its disk.
+const POINT_AMPLIFICATION_PERCENT: i32 = 50;
+
 /// The state that a database shares with its options and callbacks.
 struct Context {
     /// The number of compactions that failed for lack of disk space.
@@ -82,22 +96,28 @@ struct Context {
     corruption: OnceLock<String>,
     guard: CompactionGuard,
     cache: Cache,
+    cache_bytes: usize,
+    point_reads: Option<Tuning>,
 }
 
-impl Default for Context {
-    fn default() -> Context {
+impl Context {
+    fn new(point_reads: Option<Tuning>) -> Arc<Context> {
+        let wanted = point_reads.map_or(0, |tuning| tuning.memory_bytes / POINT_CACHE_SHARE);
+        let cache_bytes = (wanted as usize).max(limits::STORE_CACHE_BYTES);
         let mut cache = LruCacheOptions::default();
-        cache.set_capacity(limits::STORE_CACHE_BYTES);
-        // Use a single cache shard. An SST index that is larger than its shard would be read from
-        // disk again at every use.
-        cache.set_num_shard_bits(0);
+        cache.set_capacity(cache_bytes);
+        // Use few cache shards. An SST index that is larger than its shard would be read from disk
+        // again at every use.
+        cache.set_num_shard_bits(if point_reads.is_some() { 2 } else { 0 });
 
-        Context {
+        Arc::new(Context {
             out_of_space_errors: AtomicU64::new(0),
             corruption: OnceLock::new(),
             guard: CompactionGuard::default(),
             cache: Cache::new_lru_cache_opts(&cache),
-        }
+            cache_bytes,
+            point_reads,
+        })
     }
 }
 
@@ -118,7 +138,7 @@ pub(crate) struct Db {
 impl Db {
     /// See [`Backend::create`].
     pub(crate) fn create(dir: &Path) -> Result<(), Error> {
-        let mut options = options(Arc::default());
+        let mut options = options(Context::new(None));
         options.create_if_missing(true);
         options.set_error_if_exists(true);
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
@@ -131,7 +151,11 @@ impl Db {
 
     /// See [`Backend::open`].
     pub(crate) fn open(dir: &Path) -> Result<(Self, Option<Position>), Error> {
-        let context: Arc<Context> = Arc::default();
+        Db::open_tuned(dir, None)
+    }
+
+    fn open_tuned(dir: &Path, tuning: Option<Tuning>) -> Result<(Self, Option<Position>), Error> {
+        let context = Context::new(tuning);
         let options = options(Arc::clone(&context));
         check_present(dir)?;
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
@@ -140,8 +164,12 @@ impl Db {
 
     /// Like [`Self::open`], but automatic compactions stay paused until `hold_merges(false)` is
     /// called, and all compactions leave `reserve` free on the disk.
-    fn open_with_reserve(dir: &Path, reserve: Reserve) -> Result<(Self, Option<Position>), Error> {
-        let context: Arc<Context> = Arc::default();
+    fn open_with_reserve(
+        dir: &Path,
+        reserve: Reserve,
+        tuning: Option<Tuning>,
+    ) -> Result<(Self, Option<Position>), Error> {
+        let context = Context::new(tuning);
         let mut options = options(Arc::clone(&context));
         options.set_disable_auto_compactions(true);
         check_present(dir)?;
@@ -171,7 +199,7 @@ impl Db {
                 }
             }
         }
-        Self::from_opened(db, dir, rocksdb::Options::default(), Arc::default())
+        Self::from_opened(db, dir, rocksdb::Options::default(), Context::new(None))
     }
 
     /// Checks the format of a newly opened database, and reads its position.
@@ -319,7 +347,33 @@ impl Db {
         read_options.set_verify_checksums(true);
         read_options.fill_cache(false);
         read_options.set_readahead_size(LOAD_READAHEAD);
+        read_options.set_total_order_seek(true);
         read_options
+    }
+
+    /// Visits the rows from `from` up to but excluding `to`. Calls `step` after each.
+    fn scan_with(
+        &self,
+        mut read_options: ReadOptions,
+        (from, to): (&[u8], Option<&[u8]>),
+        on_row: &mut OnRow<'_>,
+        step: fn(),
+    ) -> Result<(), Error> {
+        read_options.set_iterate_lower_bound(from);
+        if let Some(to) = to {
+            read_options.set_iterate_upper_bound(to);
+        }
+
+        let mut rows = self.db.raw_iterator_opt(read_options);
+        rows.seek(from);
+        while let Some((key, value)) = rows.item() {
+            if !on_row(key, value).map_err(Error::Row)? {
+                return Ok(());
+            }
+            step();
+            rows.next();
+        }
+        rows.status().map_err(|e| Error::rocks(&self.dir, &e))
     }
 
     fn int_property(&self, property: &str) -> u64 {
@@ -352,6 +406,15 @@ impl Backend for Rocks {
         Ok((Arc::new(db), position))
     }
 
+    fn open_for_point_reads(
+        &self,
+        dir: &Path,
+        tuning: Tuning,
+    ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
+        let (db, position) = Db::open_tuned(dir, Some(tuning))?;
+        Ok((Arc::new(db), position))
+    }
+
     fn position(&self, dir: &Path) -> Result<Position, Error> {
         Ok(Db::open_complete(dir)?.1)
     }
@@ -370,7 +433,16 @@ impl Backend for RocksWithReserve {
     }
 
     fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
-        let (db, position) = Db::open_with_reserve(dir, self.0.clone())?;
+        let (db, position) = Db::open_with_reserve(dir, self.0.clone(), None)?;
+        Ok((Arc::new(db), position))
+    }
+
+    fn open_for_point_reads(
+        &self,
+        dir: &Path,
+        tuning: Tuning,
+    ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
+        let (db, position) = Db::open_with_reserve(dir, self.0.clone(), Some(tuning))?;
         Ok((Arc::new(db), position))
     }
 
@@ -402,22 +474,29 @@ impl Directory for Db {
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error> {
-        let mut read_options = self.scan_options();
-        read_options.set_iterate_lower_bound(from);
-        if let Some(to) = to {
-            read_options.set_iterate_upper_bound(to);
-        }
+        self.scan_with(self.scan_options(), (from, to), on_row, background::step)
+    }
 
-        let mut rows = self.db.raw_iterator_opt(read_options);
-        rows.seek(from);
-        while let Some((key, value)) = rows.item() {
-            if !on_row(key, value).map_err(Error::Row)? {
-                return Ok(());
-            }
-            background::step();
-            rows.next();
-        }
-        rows.status().map_err(|e| Error::rocks(&self.dir, &e))
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        self.db.get(key).map_err(|e| Error::rocks(&self.dir, &e))
+    }
+
+    fn scan_prefixes(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        on_row: &mut OnRow<'_>,
+    ) -> Result<(), Error> {
+        let mut read_options = ReadOptions::default();
+        // The filters can exclude a sorted run only if one prefix is wanted.
+        read_options.set_total_order_seek(first != last);
+        let to = end_of_prefix(last);
+        // A client may be waiting, so this does not yield the CPU.
+        self.scan_with(read_options, (first, to.as_deref()), on_row, || {})
+    }
+
+    fn is_tuned_for_point_reads(&self) -> bool {
+        self.context.point_reads.is_some()
     }
 
     /// Creates a RocksDB checkpoint, with hard links if `to` is on the same file system.
@@ -435,14 +514,14 @@ impl Directory for Db {
         // indexes. There is enough memory, because no data is loaded yet.
         let mut cache = self.context.cache.clone();
         let indexes = (self.disk_bytes() / INDEX_SIZE_DIVISOR) as usize;
-        cache.set_capacity(indexes.max(limits::STORE_CACHE_BYTES));
+        cache.set_capacity(indexes.max(self.context.cache_bytes));
 
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let mut cuts = partition::cuts(self.disk_bytes(), threads, |key| {
             let before = rocksdb::Range::new(&[0], key);
             self.db.get_approximate_sizes(&[before]).iter().sum()
         });
-        cache.set_capacity(limits::STORE_CACHE_BYTES);
+        cache.set_capacity(self.context.cache_bytes);
 
         cuts.retain(|key| key.as_slice() > FIRST_ROW.as_slice());
         Ok(cuts)
@@ -532,7 +611,7 @@ impl Directory for Db {
 
 /// Opens a checkpoint for reading, with a block cache of its own and few open files.
 pub(super) fn open_checkpoint(dir: &Path) -> Result<DB, Error> {
-    let mut options = options(Arc::default());
+    let mut options = options(Context::new(None));
     options.set_max_open_files(limits::READER_OPEN_FILES_MAX);
     options.set_max_file_opening_threads(1);
     check_present(dir)?;
@@ -557,6 +636,7 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     options.set_paranoid_checks(true);
 
     let cache = context.cache.clone();
+    let point_reads = context.point_reads;
     let filter_context = Arc::clone(&context);
     options.set_info_logger(InfoLogger::new_callback_logger(
         LogLevel::Warn,
@@ -607,7 +687,6 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     table.set_checksum_type(ChecksumType::XXH3);
     table.set_block_cache(&cache);
     table.set_cache_index_and_filter_blocks(true);
-    options.set_block_based_table_factory(&table);
 
     // Keep the memtable small: only the format row passes through it, when the store is created.
     options.set_write_buffer_size(256 * 1024);
@@ -625,7 +704,31 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     options.set_stats_persist_period_sec(0);
     // Never skip overwritten versions by seeking, because `verify` must read them.
     options.set_max_sequential_skip_in_iterations(u64::MAX);
+
+    if let Some(tuning) = point_reads {
+        tune_for_point_reads(&mut options, &mut table, tuning);
+    }
+    options.set_block_based_table_factory(&table);
     options
+}
+
+fn tune_for_point_reads(
+    options: &mut rocksdb::Options,
+    table: &mut BlockBasedOptions,
+    tuning: Tuning,
+) {
+    table.set_block_size(POINT_BLOCK_BYTES);
+    // Filter by prefix only. An entry for each small element would not fit in the cache.
+    table.set_bloom_filter(FILTER_BITS, false);
+    table.set_whole_key_filtering(false);
+    let prefix = SliceTransform::create("pontoon.LookupPrefix", tuning.prefix, None);
+    options.set_prefix_extractor(prefix);
+
+    let mut universal = UniversalCompactOptions::default();
+    universal.set_max_size_amplification_percent(POINT_AMPLIFICATION_PERCENT);
+    options.set_universal_compaction_options(&universal);
+    options.set_target_file_size_base((tuning.memory_bytes / POINT_FILE_SHARE).max(FILE_BYTES));
+    options.set_max_open_files(limits::TIERED_OPEN_FILES_MAX);
 }
 
 /// Whether this RocksDB log line reports a compaction that ran out of disk space or was too large
@@ -670,7 +773,7 @@ mod tests {
         Db::create(temp.path()).unwrap();
         let gate = Arc::new(Mutex::new(()));
         let (report, compacted) = mpsc::channel();
-        let mut options = options(Arc::default());
+        let mut options = options(Context::new(None));
         let filter_gate = gate.clone();
         options.set_compaction_filter("gate", move |_: u32, key: &[u8], _: &[u8]| {
             if key == b"old" || key == b"new" {
@@ -683,7 +786,7 @@ mod tests {
         });
 
         let db = DB::open(&options, temp.path()).unwrap();
-        let (db, _) = Db::from_opened(db, temp.path(), options, Arc::default()).unwrap();
+        let (db, _) = Db::from_opened(db, temp.path(), options, Context::new(None)).unwrap();
         // This guard must be dropped before the database, whose drop waits for the blocked
         // compaction.
         let _closed = gate.lock();

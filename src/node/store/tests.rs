@@ -2,6 +2,7 @@
 
 mod exact;
 mod full;
+mod tuned;
 
 use std::collections::BTreeMap;
 use std::fs;

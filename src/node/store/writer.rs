@@ -10,18 +10,19 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use pontoon_common::background;
+use pontoon_common::background::{self, SimulatedLatency};
 use pontoon_common::memory::{self, pressure};
 
 use super::backend::{Backend, Directory};
 use super::large_rows::LargeRows;
+use super::point_reads::Tuning;
 use super::write_buffer::WriteBuffer;
 use super::{Error, FatalHook, Position, WriteBatch, current, heap};
 use crate::limits;
@@ -113,6 +114,9 @@ pub(crate) struct Shared {
     disk_room: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Set at shutdown, so that a write to a full disk fails instead of waiting for space.
     pub closing: AtomicBool,
+    /// Set once the directory is to be opened for point reads.
+    pub point_reads: OnceLock<Tuning>,
+    pub latency: Option<SimulatedLatency>,
     fatal: FatalHook,
     large_rows: Mutex<LargeRows>,
     reopened_at: Mutex<Option<Instant>>,
@@ -137,6 +141,8 @@ impl Shared {
             db: RwLock::new(None),
             disk_room: options.disk_room.clone(),
             closing: AtomicBool::new(false),
+            point_reads: OnceLock::new(),
+            latency: options.pace.clone(),
             fatal,
             large_rows: Mutex::default(),
             reopened_at: Mutex::default(),
@@ -285,9 +291,16 @@ impl Shared {
             Some(dir) => dir,
             None => current::create(&self.root, |dir| self.backend.create(dir))?,
         };
-        let (db, position) = self.backend.open(&dir)?;
+        let (db, position) = self.open_directory(&dir)?;
         *self.db.write() = Some(db);
         Ok(position)
+    }
+
+    fn open_directory(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
+        match self.point_reads.get() {
+            Some(tuning) => self.backend.open_for_point_reads(dir, *tuning),
+            None => self.backend.open(dir),
+        }
     }
 
     /// Processes the queue until the store is closed or fails.
@@ -533,13 +546,20 @@ impl Shared {
         Ok(())
     }
 
-    fn reopen(&self) -> Result<(), Error> {
+    /// Closes the directory and opens it again, unless it is in use.
+    pub(crate) fn reopen(&self) -> Result<(), Error> {
         // The write lock blocks new readers until the directory is open again.
         let mut slot = self.db.write();
-        if let Some(old) = slot.take_if(|db| Arc::strong_count(db) == 1) {
+        let is_in_use = |db: &Arc<dyn Directory>| Arc::strong_count(db) > 1;
+        // Point reads are short, but one may be running at any moment.
+        if self.point_reads.get().is_some() && slot.as_ref().is_some_and(is_in_use) {
+            std::thread::sleep(STALL_POLL_INTERVAL);
+        }
+
+        if let Some(old) = slot.take_if(|db| !is_in_use(db)) {
             let dir = old.dir().to_path_buf();
             drop(old);
-            *slot = Some(self.backend.open(&dir)?.0);
+            *slot = Some(self.open_directory(&dir)?.0);
             *self.reopened_at.lock() = Some(Instant::now());
         }
         Ok(())
@@ -558,7 +578,7 @@ impl Shared {
     fn install(&self, from: &Path) -> Result<Position, Error> {
         let old = self.db()?;
         let dir = current::adopt(&self.root, from, old.dir())?;
-        let (db, position) = self.backend.open(&dir)?;
+        let (db, position) = self.open_directory(&dir)?;
         let position =
             position.ok_or_else(|| Error::damage(&dir, "the position record is missing"))?;
 

@@ -22,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
-use pontoon_keyspace::{Keys, Keyspace, ValueRef};
+use pontoon_keyspace::{KeyRef, Keys, Keyspace, ValueRef};
 use pontoon_resp::number::{self, LongDouble};
 use pontoon_resp::{Proto, ReplyBuffer, put_request};
 
@@ -381,13 +381,13 @@ impl Blocking {
     /// `now`.
     pub fn touch_claimable(&mut self, ks: &Keyspace, now: u64) {
         let due = self.claims.keys().filter(|claim| {
-            let entry = ks.entry_ref(claim.db, &claim.key);
-            entry
-                .and_then(|e| e.value().as_stream())
-                .is_some_and(|stream| {
-                    let mut claimable = stream.claimable(&claim.group, now, claim.min_idle);
-                    claimable.next().is_some()
-                })
+            let Some(KeyRef::Entry(entry)) = ks.key(claim.db, &claim.key) else {
+                return false;
+            };
+            entry.value().as_stream().is_some_and(|stream| {
+                let mut claimable = stream.claimable(&claim.group, now, claim.min_idle);
+                claimable.next().is_some()
+            })
         });
         let due: Vec<_> = due.map(|claim| (claim.db, claim.key.clone())).collect();
         for (db, key) in due {

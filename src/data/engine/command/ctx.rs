@@ -399,8 +399,9 @@ impl Ctx<'_> {
     /// Returns a key without recording an access, or `None` if it is missing or expired. Call
     /// [`Ctx::prepare`] or a lookup on the key first.
     pub(crate) fn peek_entry(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
-        let entry = self.ks.entry_ref(db, key);
-        entry.filter(|e| !self.has_expired(KeyRef::Entry(*e)))
+        let position = self.ks.position(db, self.ks.hash_of(db, key), key)?;
+        let is_live = !self.has_expired(self.ks.key_at(db, position));
+        is_live.then(|| self.ks.unpack(db, position))
     }
 
     /// Looks up a key for reading. Counts a hit or miss and records the access.

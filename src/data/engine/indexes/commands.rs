@@ -22,10 +22,10 @@ use super::query::{Query, Start};
 use super::queue::Need;
 use super::request::Request;
 use super::timer::TimeLimits;
-use crate::EngineState;
 use crate::command::modules::{to_command_error, to_module_error};
 use crate::command::table::{Flags, Runner, Spec};
 use crate::command::{Args, CommandError, Ctx, blocking};
+use crate::{EngineState, tiering};
 
 /// Whether [`execute`] runs this command.
 #[inline]
@@ -292,7 +292,11 @@ impl Call<'_> {
         time_limit: Duration,
         work: impl FnOnce(&mut Catalog, &mut Request<'_>) -> Result<T, Error>,
     ) -> (u64, Result<T, Error>) {
-        let used_bytes = state.memory();
+        let used_bytes = if tiering::is_active(state) {
+            tiering::memory_needed(state, state.settings.maxmemory)
+        } else {
+            state.memory()
+        };
         let committed = state.committed;
         let cursors = state.indexes.cursors.clone();
 

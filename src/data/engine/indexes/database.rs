@@ -19,21 +19,29 @@ impl<'a> Database<'a> {
 
 /// Calls `visit` if the key is a hash or a JSON document.
 pub(super) fn visit_document(stored: KeyRef<'_>, visit: &mut dyn FnMut(Document<'_>)) {
-    if let Some((ValueType::Json, value)) = stored.module_value() {
-        visit(Document {
-            content: Content::Json(value),
-            expire_at: stored.expire_at(),
-        });
-    } else if stored.string().is_none() {
-        stored.with_entry(|entry| {
-            if let Some(hash) = entry.value().as_hash() {
-                visit(Document {
-                    content: Content::Hash(&Fields(hash)),
-                    expire_at: indexing::hash_expiry(hash, entry.expire_at()),
-                });
-            }
-        });
+    if !is_document(stored) {
+        return;
     }
+
+    stored.with_entry(|entry| {
+        let expire_at = entry.expire_at();
+        match (entry.value().as_hash(), entry.value().module_value()) {
+            (Some(hash), _) => visit(Document {
+                content: Content::Hash(&Fields(hash)),
+                expire_at: indexing::hash_expiry(hash, expire_at),
+            }),
+            (_, Some((_, value))) => visit(Document {
+                content: Content::Json(value),
+                expire_at,
+            }),
+            _ => {}
+        }
+    });
+}
+
+/// Whether the key is a hash or a JSON document. A cold value is not read for that.
+fn is_document(stored: KeyRef<'_>) -> bool {
+    ["hash", ValueType::Json.name()].contains(&stored.type_name())
 }
 
 /// A copy of one document, if it exists, which can be read without the engine's lock.
@@ -41,11 +49,7 @@ pub(super) struct Copied(Option<Entry>);
 
 impl Copied {
     pub(super) fn of(stored: Option<KeyRef<'_>>) -> Copied {
-        let mut is_document = false;
-        if let Some(stored) = stored {
-            visit_document(stored, &mut |_| is_document = true);
-        }
-        Copied(stored.filter(|_| is_document).map(KeyRef::to_entry))
+        Copied(stored.filter(|key| is_document(*key)).map(KeyRef::to_entry))
     }
 }
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 
 use pontoon_common::{fault_injection, memory};
 use pontoon_keyspace::indexing::{self, snapshots};
+use pontoon_keyspace::tiering::{self, ColdKey};
 use pontoon_keyspace::{Entry, KeyRef, Keys, evict};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -281,16 +282,31 @@ impl Source for Reader<'_> {
         self.position.set(0);
 
         let state = lock(self.engine);
+        let store = tiering::store(&state.ks).cloned();
         let mut room = FETCH_BYTES_MAX;
+        let mut copies = Vec::new();
         for stored in keys
             .iter()
             .filter_map(|key| snapshots::read(&state.ks, self.query.number, key))
         {
-            if let Some(remaining) = room.checked_sub(stored.bytes()) {
-                room = remaining;
-                fetched.push(stored.to_entry());
+            let cold = stored.cold_key();
+            match room.checked_sub(stored.bytes()) {
+                Some(remaining) => room = remaining,
+                // `read` would visit this document under the lock, which must not wait for the
+                // disk.
+                None if cold.is_some() && copies.is_empty() => room = 0,
+                None => continue,
             }
+            copies.push(match cold {
+                Some(key) => Err(key),
+                None => Ok(stored.to_entry()),
+            });
         }
+        drop(state);
+
+        // A read fails if the document has changed meanwhile. `read` then finds it in the snapshot.
+        let read = |key: ColdKey| key.read(store.as_deref()?).ok();
+        fetched.extend(copies.into_iter().filter_map(|c| c.map_or_else(read, Some)));
     }
 }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use pontoon_common::memory;
 use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece, Writer};
 use pontoon_keyspace::mutation::entry::{Header, encode_batch};
+use pontoon_keyspace::tiering;
 use pontoon_keyspace::undo::retained::retained_bytes;
 
 use super::{EngineState, InFlight, Proposal, Role};
@@ -147,6 +148,7 @@ impl EngineState {
         self.flush_invalidations(true);
         self.force_proposal = false;
 
+        let tick = tiering::seal(&mut self.ks, &mut self.pending.effects.rows);
         let batch = self.pending.batch;
         let size = self.pending_size();
         let next = self.pending.successor();
@@ -163,6 +165,7 @@ impl EngineState {
             events: pending.events,
             later_events: Vec::new(),
             next_gen_before,
+            tick,
             size,
             proposed_us,
             started_us: self.async_writes.proposed().unwrap_or(proposed_us),

@@ -200,16 +200,28 @@ fn eligible_keys(tables: &[CompactTable], policy: Policy) -> usize {
     }
 }
 
-/// Divides the slots that `policy` may evict from into `count` equal ranges, and visits a random
-/// slot of each. If there are at most `count` such slots, it visits them all.
+/// Calls [`sample_slots`] for the slots that `policy` may evict from.
 fn sample(
     tables: &[CompactTable],
     policy: Policy,
     count: usize,
     rng: &mut impl Rng,
-    mut visit: impl FnMut(u32, Handle),
+    visit: impl FnMut(u32, Handle),
 ) {
     let keys = eligible_keys(tables, policy);
+    let is_included = |slab: &Slab| is_eligible(slab, policy);
+    sample_slots(tables, (keys, is_included), count, rng, visit);
+}
+
+/// Divides the `keys` slots of the included slabs into `count` equal ranges, and visits a random
+/// slot of each. If there are at most `count` such slots, it visits them all.
+pub(super) fn sample_slots(
+    tables: &[CompactTable],
+    (keys, is_included): (usize, impl Fn(&Slab) -> bool),
+    count: usize,
+    rng: &mut impl Rng,
+    mut visit: impl FnMut(u32, Handle),
+) {
     let count = count.min(keys);
     let positions = (0..count).map(|range| (range * keys + below(rng, keys)) / count);
     let mut positions = positions.peekable();
@@ -217,7 +229,7 @@ fn sample(
     let mut passed = 0;
     for (db, table) in tables.iter().enumerate() {
         let slabs = table.slabs.iter().enumerate();
-        for (number, slab) in slabs.filter(|(_, slab)| is_eligible(slab, policy)) {
+        for (number, slab) in slabs.filter(|(_, slab)| is_included(slab)) {
             while let Some(position) = positions.next_if(|at| *at < passed + slab.len()) {
                 visit(db as u32, Handle::new(number, position - passed));
             }

@@ -1,17 +1,20 @@
 //! A record: a small key and its value, packed into one byte string.
 //!
 //! A record consists of the eviction policy's access word (4 bytes), the value's [`Kind`] (1 byte,
-//! with 250 values unused), the lengths of the key and the payload (LEB128), the key and the
+//! with 249 values unused), the lengths of the key and the payload (LEB128), the key and the
 //! payload. The expiry time is stored separately, by the slab that holds the record.
 //!
 //! A string's payload is its bytes. A collection's payload is its generation (its ID in the store),
 //! the sum of its elements' digests (omitted if it is quick to recompute), and its *image*: the
-//! elements as serialized by the type's `write_record`.
+//! elements as serialized by the type's `write_record`. A cold key's payload describes a value that
+//! is only in the store; see `tiering`.
 //!
 //! Invariants: unpacking returns an entry with the same content, encoding and digest. Records
 //! exist only in memory, so the format has no version and reads do not validate it.
 
 use crate::compact::slab;
+use crate::compact::times::Times;
+use crate::tiering::Summary;
 use crate::types::{Hash, INLINE_MAX, List, Set, Small, Str, ZSet, alloc_size, packed};
 use crate::value::{Coll, Entry, TABLE_SLOT_BYTES, Value};
 
@@ -37,15 +40,18 @@ pub enum Kind {
     Set,
     Hash,
     ZSet,
+    /// A cold key. Code outside `compact` sees it as [`crate::KeyRef::Cold`], not as a record.
+    Cold,
 }
 
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind::String,
     Kind::EditedString,
     Kind::List,
     Kind::Set,
     Kind::Hash,
     Kind::ZSet,
+    Kind::Cold,
 ];
 
 /// The parts of a record, borrowed from a slab or from the caller that is about to store it.
@@ -76,6 +82,23 @@ impl<'a> Record<'a> {
             expire_at,
         };
         record.saves_memory().then_some(record)
+    }
+
+    /// Returns the bytes that a short string written by SET takes, as a record or as an [`Entry`].
+    pub(crate) fn string_bytes(key: &[u8], value: &[u8], expire_at: u64) -> u64 {
+        let record = Record {
+            kind: Kind::String,
+            key,
+            payload: value,
+            access: 0,
+            expire_at,
+        };
+        let stored = if record.saves_memory() {
+            slab::slot_len(record.encoded_len())
+        } else {
+            record.classic_bytes() - TABLE_SLOT_BYTES
+        };
+        (stored + usize::from(expire_at != 0) * Times::BYTES_PER_KEY) as u64
     }
 
     /// Packs an entry into a record whose payload is written to `buffer`. Returns `None` if the
@@ -111,6 +134,7 @@ impl<'a> Record<'a> {
             Kind::Set => Value::Set(unpack(payload, Set::from_record)),
             Kind::Hash => Value::Hash(unpack(payload, Hash::from_record)),
             Kind::ZSet => Value::ZSet(unpack(payload, ZSet::from_record)),
+            Kind::Cold => unreachable!("a cold key is read from the store"),
         };
         if value.view().elements() <= RESUMMED_ELEMENTS_MAX {
             value.recompute_sum();
@@ -174,9 +198,11 @@ impl<'a> Record<'a> {
 
     /// Returns a collection's [`Coll::generation`], or `None` for a string.
     pub fn generation(&self) -> Option<u64> {
-        self.string()
-            .is_none()
-            .then(|| split_collection(self.payload).0)
+        match self.kind {
+            Kind::String | Kind::EditedString => None,
+            Kind::Cold => Summary::of_record(self).generation,
+            _ => Some(split_collection(self.payload).0),
+        }
     }
 
     pub fn type_name(&self) -> &'static str {
@@ -186,6 +212,7 @@ impl<'a> Record<'a> {
             Kind::Set => "set",
             Kind::Hash => "hash",
             Kind::ZSet => "zset",
+            Kind::Cold => Summary::of_record(self).type_name(),
         }
     }
 
@@ -206,7 +233,7 @@ impl<'a> Record<'a> {
         };
 
         let value = match self.kind {
-            Kind::String | Kind::EditedString => spilled(self.payload),
+            Kind::String | Kind::EditedString | Kind::Cold => spilled(self.payload),
             Kind::Set | Kind::Hash | Kind::ZSet => 48 + elements(),
             Kind::List => 144 + elements(),
         };

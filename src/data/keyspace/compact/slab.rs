@@ -1,5 +1,5 @@
 //! A slab: a dense array of keys in equally sized slots. Either all of its keys have an expiry
-//! time, or none has.
+//! time, or none has. They also share their [`Tier`], unless defragmentation has resized a value.
 //!
 //! Invariant: the slots `0..len` are in use. A removal moves the last key into the gap, so a slab
 //! never fragments, and only its last page has unused space.
@@ -9,6 +9,7 @@ use pontoon_common::prefetch::prefetch;
 use super::record::{self, Record};
 use super::times::Times;
 use crate::keys::KeyRef;
+use crate::tiering::Tier;
 use crate::types::alloc_size;
 use crate::types::chunked::Chunked;
 use crate::types::size::{reserve_class, shrink_class};
@@ -53,6 +54,7 @@ pub(crate) struct Class {
     /// The slot size in bytes for a slab of packed records, or 0 for a slab of [`Entry`] values.
     slot_len: u16,
     pub expires: bool,
+    pub tier: Tier,
 }
 
 impl Class {
@@ -61,9 +63,10 @@ impl Class {
         Class {
             slot_len: match key {
                 KeyRef::Record(record) => slot_len(record.encoded_len()) as u16,
-                KeyRef::Entry(_) => 0,
+                _ => 0,
             },
             expires: key.expire_at() != 0,
+            tier: Tier::of(key),
         }
     }
 }

@@ -19,6 +19,7 @@ impl Keyspace {
         expire_at: u64,
         effects: &mut Effects,
     ) -> Option<()> {
+        let slot = self.row_slot(db);
         let table = self.compact.tables_mut().get_mut(db as usize)?;
         let totals = &mut self.dbs[db as usize];
         let mut record = Record::from_string(key, value, expire_at, effects.access)?;
@@ -47,7 +48,7 @@ impl Keyspace {
         }
 
         totals.digest = totals.digest.wrapping_add(digest_of(&record));
-        rows::put_string(totals.slot, key, value, expire_at, &mut effects.rows);
+        rows::put_string(slot, key, value, expire_at, &mut effects.rows);
         Some(())
     }
 

@@ -12,6 +12,7 @@ use rand::RngCore;
 use super::record::Record;
 use super::slab::{Class, Item, Slab};
 use crate::keys::KeyRef;
+use crate::tiering::{Sizes, Summary, Tier};
 use crate::types::Seed;
 use crate::types::hash_table::RawTable;
 use crate::value::Entry;
@@ -51,28 +52,45 @@ pub(crate) struct Usage {
     pub bytes: u64,
     pub classic_bytes: u64,
     pub expiring: usize,
+    pub tiers: Sizes,
 }
 
 impl Usage {
     #[inline]
     pub(crate) fn add(&mut self, key: KeyRef<'_>) {
-        self.bytes += key.compact_bytes();
-        self.classic_bytes += key.classic_bytes();
+        self.update(key, |total, part| *total += part);
         self.expiring += usize::from(key.expire_at() != 0);
     }
 
     #[inline]
     fn subtract(&mut self, key: KeyRef<'_>) {
-        self.bytes -= key.compact_bytes();
-        self.classic_bytes -= key.classic_bytes();
+        self.update(key, |total, part| *total -= part);
         self.expiring -= usize::from(key.expire_at() != 0);
+    }
+
+    #[inline(always)]
+    fn update(&mut self, key: KeyRef<'_>, apply: impl Fn(&mut u64, u64)) {
+        let bytes = key.compact_bytes();
+        apply(&mut self.bytes, bytes);
+        apply(&mut self.classic_bytes, key.classic_bytes());
+
+        let tiers = &mut self.tiers;
+        match (Tier::of(key), key) {
+            (Tier::Coolable, _) => apply(&mut tiers.coolable_bytes, bytes),
+            (Tier::Cold, KeyRef::Record(record)) => {
+                apply(&mut tiers.cold_keys, 1);
+                apply(&mut tiers.cold_bytes, Summary::of_record(&record).bytes);
+                apply(&mut tiers.cold_record_bytes, bytes);
+            }
+            _ => {}
+        }
     }
 }
 
 #[derive(Default)]
 pub(crate) struct CompactTable {
     pub(super) index: RawTable<Handle>,
-    /// One slab per [`Class`], in the order of their creation. There are fewer than 300 classes.
+    /// One slab per [`Class`], in the order of their creation. There are fewer than 900 classes.
     pub(super) slabs: Vec<Slab>,
     /// Maps each class to the index of its slab in `slabs`. Sorted by class.
     classes: Vec<(Class, u16)>,
@@ -138,6 +156,7 @@ impl CompactTable {
         self.recent = Some((hash, handle));
     }
 
+    /// Returns the key at `handle`. A cold key is returned as its record.
     #[inline(always)]
     pub(crate) fn at(&self, handle: Handle) -> KeyRef<'_> {
         self.slabs[handle.slab()].at(handle.index())
@@ -174,22 +193,29 @@ impl CompactTable {
     }
 
     /// Replaces the key at `handle` with `item`, which must have the same key name. The key moves
-    /// to another slab if its [`Class`] changes.
+    /// to another slab if its [`Class`] changes. In that case a replaced [`Entry`] is returned.
     #[inline]
-    pub(crate) fn replace(&mut self, hash: u64, handle: Handle, item: Item<'_>, seed: &Seed) {
+    pub(crate) fn replace(
+        &mut self,
+        hash: u64,
+        handle: Handle,
+        item: Item<'_>,
+        seed: &Seed,
+    ) -> Option<Entry> {
         debug_assert_eq!(self.at(handle).name(), item.view().name());
         let slab = &mut self.slabs[handle.slab()];
         if slab.class == Class::of(item.view()) {
             self.usage.subtract(slab.at(handle.index()));
             self.usage.add(item.view());
             slab.overwrite(handle.index(), item);
-            return;
+            return None;
         }
 
         let moved_to = self.store(item);
         self.redirect(hash, handle, moved_to);
-        self.release(handle, seed);
+        let old = self.release(handle, seed);
         self.remember(hash, moved_to);
+        old
     }
 
     /// Overwrites a packed string in place. The new record must use exactly as much memory as the
@@ -213,7 +239,7 @@ impl CompactTable {
     }
 
     /// Runs `edit` on the [`Entry`] at `handle`. Returns `None` if the slot is unused or holds a
-    /// packed record. If `edit` adds or removes the expiry time, the caller must remove the key and
+    /// packed record. If `edit` changes the key's [`Class`], the caller must remove the key and
     /// insert it again.
     pub(crate) fn edit<R>(
         &mut self,
@@ -255,9 +281,9 @@ impl CompactTable {
         debug_assert_eq!(self.len(), self.slabs.iter().map(Slab::len).sum::<usize>());
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = KeyRef<'_>> {
-        let slabs = self.slabs.iter();
-        slabs.flat_map(|slab| (0..slab.len()).map(|index| slab.at(index)))
+    pub(crate) fn handles(&self) -> impl Iterator<Item = Handle> {
+        let slabs = self.slabs.iter().enumerate();
+        slabs.flat_map(|(number, slab)| (0..slab.len()).map(move |at| Handle::new(number, at)))
     }
 
     /// See [`crate::types::Table::scan`].
@@ -266,15 +292,15 @@ impl CompactTable {
         seed: &Seed,
         cursor: u64,
         count: usize,
-        mut visit: impl FnMut(KeyRef<'_>),
+        mut visit: impl FnMut(Handle),
     ) -> u64 {
         let rehash = |handle: &Handle| seed.hash(name(&self.slabs, *handle));
         self.index
-            .scan(cursor, count, rehash, |handle| visit(self.at(*handle)))
+            .scan(cursor, count, rehash, |handle| visit(*handle))
     }
 
-    pub(crate) fn random(&self, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
-        self.index.random(rng).map(|handle| self.at(*handle))
+    pub(crate) fn random(&self, rng: &mut impl RngCore) -> Option<Handle> {
+        self.index.random(rng).copied()
     }
 
     pub(crate) fn earliest_expiry(&self) -> Option<u64> {

@@ -3,7 +3,7 @@
 use pontoon_common::write_batch::WriteBatch;
 
 use super::value::Entry;
-use crate::rows::{self as current, element_row, put_element};
+use crate::rows::{self as current, Slot, element_row, put_element};
 
 /// The type of a value, as decoded from its key's row. A module's value counts as a string.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,12 +38,12 @@ pub fn read_key(value: &[u8]) -> Option<(u64, Kind<'_>)> {
 
 /// Writes the row of a key.
 pub fn put_key(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
-    current::put_key(slot, entry.view(), rows);
+    current::put_key(Slot::plain(slot), entry.view(), rows);
 }
 
 /// Writes the rows of a key and of all its elements.
 pub fn put_all(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
-    current::put_all(slot, entry.view(), rows);
+    current::put_all(Slot::plain(slot), entry.view(), rows);
 }
 
 /// The row key of a list element. Flipping the sign bit makes positions sort correctly as bytes.

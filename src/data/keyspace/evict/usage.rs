@@ -12,7 +12,7 @@ use super::hints::Journal;
 use super::s3fifo::{self, S3Fifo};
 use super::{Policy, Ranking, Settings};
 use crate::mutation::Mutation;
-use crate::{Diverged, Effects, Keys, Keyspace};
+use crate::{Diverged, Effects, Keys, Keyspace, tiering};
 
 /// Maps each S3-FIFO policy name to the LFU [`Policy`] that evicts from the same keys. `Policy` is
 /// part of the stable public API, so it cannot gain variants for S3-FIFO.
@@ -109,10 +109,12 @@ pub fn maintain(keyspace: &mut Keyspace, settings: &Settings, maxmemory: u64, pr
     keyspace.usage.standby = !primary;
 
     if keyspace.usage.s3fifo.is_some() {
-        let has_room = maxmemory == 0 || keyspace.bytes() < Model::capacity(maxmemory) / 4;
+        let has_room =
+            maxmemory == 0 || tiering::data_bytes(keyspace) < Model::capacity(maxmemory) / 4;
         keyspace.rescale_s3fifo(primary && has_room);
     }
-    if !evicts || !crate::evict::ranks_by_use(settings.policy) {
+    let ranks_evictions = evicts && crate::evict::ranks_by_use(settings.policy);
+    if !(ranks_evictions || primary && tiering::has_tiered_rows(keyspace)) {
         keyspace.usage.journal.stop();
     }
 

@@ -48,6 +48,10 @@ impl Snapshots {
         self.0.is_empty()
     }
 
+    pub(super) fn any_lacks(&self, slot: u32, key: &[u8]) -> bool {
+        self.0.iter().any(|snapshot| snapshot.lacks(slot, key))
+    }
+
     /// Called before a document changes, or with `existed` unset before it is created.
     #[cold]
     pub(super) fn preserve(&mut self, slot: u32, entry: &Entry, existed: bool) {

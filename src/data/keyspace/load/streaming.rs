@@ -5,10 +5,14 @@
 //! reads the element rows of a few bins at a time, and stores the finished collections. Both passes
 //! use several threads. The hash indexes are built last.
 //!
+//! If the rows are in the tiered layout, every value that can be cooled starts cold. One whose key
+//! row has a summary is not read at all.
+//!
 //! Invariants: element rows are added to their collections as they are read, without buffering.
 //! Each thread holds a bounded number of keys that are not yet in their compact form.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -24,9 +28,10 @@ use crate::deltas::DELTA;
 use crate::keys::Layout;
 use crate::owners::generation_of;
 use crate::rows::{self, Kind};
+use crate::tiering::{self, Tier, ValueStore};
 use crate::types::{Limits, Small, Table, hash_table, packed};
-use crate::value::{Entry, Value};
-use crate::{Keyspace, digest, field_expiry};
+use crate::value::Entry;
+use crate::{KeyRef, Keyspace, digest, field_expiry};
 
 /// Number of consecutive generations (collection IDs) whose key rows are grouped in one [`Bin`].
 const BIN_GENERATIONS: u64 = if cfg!(test) { 4 } else { 8192 };
@@ -39,6 +44,9 @@ const BATCH_KEYS_MIN: usize = 128;
 /// Maximum number of keys that a thread buffers. At this size, it waits for the lock on the shared
 /// result.
 const BATCH_KEYS_MAX: usize = 512;
+/// After this many bytes of other values' rows, a scan of a tiered store seeks to the next value
+/// that it needs. A seek reads about as much.
+const SKIPPED_BYTES_MAX: usize = if cfg!(test) { 64 } else { 64 * 1024 };
 
 /// Receives a row's key and value.
 pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + 'a;
@@ -52,6 +60,8 @@ pub trait RowSource: Sync {
 /// The source and the options of a load.
 pub struct Load<'a> {
     pub source: &'a dyn RowSource,
+    /// The same rows, for short reads. The loaded keyspace reads its cold values from there.
+    pub values: Arc<dyn ValueStore>,
     /// Ascending row keys that divide the rows into parts of similar size.
     pub cuts: &'a [Vec<u8>],
     pub threads: usize,
@@ -64,6 +74,7 @@ pub struct Load<'a> {
 /// The data loaded so far, which all loading threads share.
 #[derive(Default)]
 struct Loaded {
+    is_tiered: bool,
     by_slot: BTreeMap<u32, Database>,
     bins: BTreeMap<u64, Bin>,
 }
@@ -102,7 +113,11 @@ impl Load<'_> {
     /// does not match.
     pub fn run(&self) -> anyhow::Result<Keyspace> {
         let mut keyspace = self.read_metadata()?;
-        let loaded = Mutex::new(Loaded::default());
+        tiering::attach(&mut keyspace, self.values.clone());
+        let loaded = Mutex::new(Loaded {
+            is_tiered: tiering::has_tiered_rows(&keyspace),
+            ..Loaded::default()
+        });
 
         let ranges = Mutex::new(self.key_ranges());
         self.in_parallel(
@@ -127,10 +142,12 @@ impl Load<'_> {
 
     /// Reads the database slots and the system tables into a new keyspace, which has no keys yet.
     fn read_metadata(&self) -> anyhow::Result<Keyspace> {
-        let ranges: [(u8, Option<&[u8]>); 3] = [
+        let ranges: [(u8, Option<&[u8]>); 5] = [
             (RESERVED + 1, Some(&[DELTA])),
-            (rows::ELEMENT + 1, Some(&[rows::KEY])),
-            (rows::KEY + 1, None),
+            (rows::ELEMENT + 1, Some(&[rows::DEAD])),
+            (rows::DEAD + 1, Some(&[rows::KEY])),
+            (rows::KEY + 1, Some(&[rows::VALUE])),
+            (rows::VALUE + 1, None),
         ];
         let mut part = Part::new(self.recorded.seed);
         for (from, to) in ranges {
@@ -173,6 +190,13 @@ impl Load<'_> {
         let mut batch = Batch::new(self, loaded);
         self.source.scan(from, Some(to), &mut |key, value| {
             let (slot, name) = split_key_row(key)?;
+            if batch.is_tiered
+                && let Some((expire_at, summary)) = rows::read_summary(value)
+            {
+                batch.add_cold(slot, name, expire_at, &summary);
+                return Ok(());
+            }
+
             let (expire_at, kind) = rows::read_key(value).ok_or_else(|| malformed(key))?;
             if let Some(generation) = generation_of(&kind) {
                 batch.set_aside(generation, key, value);
@@ -197,35 +221,26 @@ impl Load<'_> {
         loaded: &Mutex<Loaded>,
     ) -> anyhow::Result<()> {
         let mut collections = self.empty_collections(bins)?;
-        let first = collections.first().map_or(0, |c| c.generation);
-        let last = collections.last().map_or(0, |c| c.generation);
+        let mut batch = Batch::new(self, loaded);
 
         // Scan twice: first the elements, then the expiry times of hash fields, whose rows have
         // `EXPIRY_BIT` set in their generation.
         for bit in [0, rows::EXPIRY_BIT] {
-            let from = rows::element_row(first | bit, &[]);
-            let to = rows::element_row((last | bit).saturating_add(1), &[]);
-            let mut rest = collections.iter_mut().peekable();
-            self.source.scan(&from, Some(&to), &mut |key, value| {
-                let (stored, name) = super::split_element_row(key).ok_or_else(|| malformed(key))?;
-                let generation = stored & !bit;
-                while rest.next_if(|c| c.generation < generation).is_some() {}
-
-                // Ignore element rows that match no key: they belong to a deleted collection.
-                let Some(owner) = rest.peek_mut().filter(|c| c.generation == generation) else {
-                    return Ok(());
-                };
-                super::add_element_row(&mut owner.entry.value, stored, name, value, limits)
-                    .ok_or_else(|| malformed(&owner.entry.key))
-            })?;
+            let mut reader = ElementReader {
+                rest: &mut collections[..],
+                bit,
+                limits,
+                skipped_bytes: 0,
+            };
+            if batch.is_tiered {
+                reader.read_sparse(&*self.values)?;
+            } else {
+                reader.read_dense(self.source)?;
+            }
         }
 
-        let mut batch = Batch::new(self, loaded);
         for mut collection in collections {
-            if let Value::ZSet(zset) = &mut collection.entry.value {
-                zset.data.fill_nodes();
-            }
-            collection.entry.value.recompute_sum();
+            super::finish_value(&mut collection.entry.value);
             batch.add_entry(collection.slot, collection.entry);
         }
         batch.flush();
@@ -281,6 +296,70 @@ impl Load<'_> {
     }
 }
 
+/// Adds element rows to the collections that they belong to.
+struct ElementReader<'a> {
+    /// The collections that may get more rows, sorted by generation.
+    rest: &'a mut [Collection],
+    /// The bit that is set in the generations of the rows.
+    bit: u64,
+    limits: &'a Limits,
+    /// The bytes of the rows that belonged to no collection, since the last one that did.
+    skipped_bytes: usize,
+}
+
+impl ElementReader<'_> {
+    /// The generations of the first and the last row that are still needed.
+    fn bounds(&self) -> Option<[u64; 2]> {
+        let ends = [self.rest.first()?, self.rest.last()?];
+        Some(ends.map(|collection| collection.generation | self.bit))
+    }
+
+    fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        let (stored, name) = super::split_element_row(key).ok_or_else(|| malformed(key))?;
+        let generation = stored & !self.bit;
+        while self.rest.first().is_some_and(|c| c.generation < generation) {
+            self.rest.split_off_first_mut();
+        }
+
+        // The other rows belong to a value that is deleted or stays cold.
+        let Some(owner) = self.rest.first_mut().filter(|c| c.generation == generation) else {
+            self.skipped_bytes += key.len() + value.len();
+            return Ok(());
+        };
+        self.skipped_bytes = 0;
+        super::add_element_row(&mut owner.entry.value, stored, name, value, self.limits)
+            .ok_or_else(|| malformed(&owner.entry.key))
+    }
+
+    fn read_dense(&mut self, source: &dyn RowSource) -> anyhow::Result<()> {
+        let Some([first, last]) = self.bounds() else {
+            return Ok(());
+        };
+        let from = rows::element_row(first, &[]);
+        let to = rows::element_row(last.saturating_add(1), &[]);
+        source.scan(&from, Some(&to), &mut |key, value| self.add(key, value))
+    }
+
+    /// Like [`Self::read_dense`], but seeks past the rows of cold values.
+    fn read_sparse(&mut self, store: &dyn ValueStore) -> anyhow::Result<()> {
+        while let Some(bounds) = self.bounds() {
+            let [first, last] = bounds.map(|generation| rows::element_row(generation, &[]));
+            let mut added = Ok(());
+            self.skipped_bytes = 0;
+            store.scan(&first, &last, &mut |key, value| {
+                added = self.add(key, value);
+                added.is_ok() && self.skipped_bytes <= SKIPPED_BYTES_MAX
+            })?;
+
+            added?;
+            if self.skipped_bytes <= SKIPPED_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Loaded {
     fn next_bins(&mut self) -> Option<Vec<Bin>> {
         let mut bins = Vec::new();
@@ -294,10 +373,10 @@ impl Loaded {
         (keys > 0).then_some(bins)
     }
 
-    fn store(&mut self, summary: &Summary, item: Item<'_>) {
-        let database = self.by_slot.entry(summary.slot).or_default();
-        database.digest = database.digest.wrapping_add(summary.digest);
-        database.generations += usize::from(summary.has_generation);
+    fn store(&mut self, key: &KeyFacts, item: Item<'_>) {
+        let database = self.by_slot.entry(key.slot).or_default();
+        database.digest = database.digest.wrapping_add(key.digest);
+        database.generations += usize::from(key.has_generation);
         if let Some(at) = item.view().earliest_field_expiry() {
             let name = Small::new(item.view().name());
             database.expiring_hashes.insert((at, name));
@@ -305,7 +384,7 @@ impl Loaded {
 
         let handle = database.table.store(item);
         database.parts.resize_with(hash_table::PARTS, Vec::new);
-        database.parts[Table::<Small>::part(summary.hash)].push((summary.hash, handle));
+        database.parts[Table::<Small>::part(key.hash)].push((key.hash, handle));
     }
 }
 
@@ -324,7 +403,7 @@ impl Database {
 }
 
 /// The properties of a key that a thread computes before it locks the shared result.
-struct Summary {
+struct KeyFacts {
     slot: u32,
     hash: u64,
     digest: u128,
@@ -334,8 +413,8 @@ struct Summary {
 /// A key that is buffered in a [`Batch`]. The contents of the `Record` and `KeyRow` variants are
 /// concatenated in `Batch::bytes`.
 enum Pending {
-    Record { summary: Summary, expire_at: u64 },
-    Entry { summary: Summary, entry: Entry },
+    Record { facts: KeyFacts, expire_at: u64 },
+    Entry { facts: KeyFacts, entry: Entry },
     KeyRow { bin: u64, len: usize },
 }
 
@@ -343,6 +422,7 @@ enum Pending {
 struct Batch<'a> {
     load: &'a Load<'a>,
     loaded: &'a Mutex<Loaded>,
+    is_tiered: bool,
     keys: Vec<Pending>,
     bytes: Vec<u8>,
     payload: Vec<u8>,
@@ -353,15 +433,49 @@ impl<'a> Batch<'a> {
         Batch {
             load,
             loaded,
+            is_tiered: loaded.lock().is_tiered,
             keys: Vec::new(),
             bytes: Vec::new(),
             payload: Vec::new(),
         }
     }
 
+    fn add_cold(&mut self, slot: u32, name: &[u8], expire_at: u64, summary: &tiering::Summary) {
+        let facts = KeyFacts {
+            slot,
+            hash: self.load.recorded.seed.hash(name),
+            digest: summary.digest,
+            has_generation: summary.generation.is_some(),
+        };
+
+        self.payload.clear();
+        summary.write(&mut self.payload);
+        let record = tiering::cold_record(name, &self.payload, expire_at, self.load.access);
+        record.append_to(&mut self.bytes);
+        self.push(Pending::Record { facts, expire_at });
+    }
+
+    /// Adds a key without its value, if that can be cooled. Returns whether it did.
+    fn try_add_cold(&mut self, slot: u32, key: KeyRef<'_>) -> bool {
+        let is_cold = self.is_tiered && Tier::of(key) == Tier::Coolable;
+        if is_cold {
+            self.add_cold(
+                slot,
+                key.name(),
+                key.expire_at(),
+                &tiering::Summary::of(key),
+            );
+        }
+        is_cold
+    }
+
     fn add_string(&mut self, slot: u32, record: Record<'_>) {
+        if self.try_add_cold(slot, KeyRef::Record(record)) {
+            return;
+        }
+
         let expire_at = record.expire_at;
-        let summary = Summary {
+        let facts = KeyFacts {
             slot,
             hash: self.load.recorded.seed.hash(record.key),
             digest: digest::string(record.key, record.payload, expire_at),
@@ -369,12 +483,21 @@ impl<'a> Batch<'a> {
         };
 
         record.append_to(&mut self.bytes);
-        self.push(Pending::Record { summary, expire_at });
+        self.push(Pending::Record { facts, expire_at });
     }
 
     fn add_entry(&mut self, slot: u32, entry: Entry) {
+        // A small collection is judged by its packed size, as it is once it is stored.
+        let mut buffer = Vec::new();
+        if self.is_tiered {
+            let record = Record::pack(&entry, &mut buffer).map(KeyRef::Record);
+            if self.try_add_cold(slot, record.unwrap_or(KeyRef::Entry(entry.view()))) {
+                return;
+            }
+        }
+
         let expire_at = entry.expire_at;
-        let summary = Summary {
+        let facts = KeyFacts {
             slot,
             hash: self.load.recorded.seed.hash(&entry.key),
             digest: digest::key(entry.view()),
@@ -382,10 +505,10 @@ impl<'a> Batch<'a> {
         };
 
         let pending = with_item(entry, &mut self.payload, |item| match item {
-            Item::Entry(entry) => Pending::Entry { summary, entry },
+            Item::Entry(entry) => Pending::Entry { facts, entry },
             Item::Record(record) => {
                 record.append_to(&mut self.bytes);
-                Pending::Record { summary, expire_at }
+                Pending::Record { facts, expire_at }
             }
         });
         self.push(pending);
@@ -415,10 +538,10 @@ impl<'a> Batch<'a> {
         let mut bytes = &self.bytes[..];
         for key in self.keys.drain(..) {
             match key {
-                Pending::Entry { summary, entry } => loaded.store(&summary, Item::Entry(entry)),
-                Pending::Record { summary, expire_at } => {
+                Pending::Entry { facts, entry } => loaded.store(&facts, Item::Entry(entry)),
+                Pending::Record { facts, expire_at } => {
                     let record = Record::read(bytes, expire_at);
-                    loaded.store(&summary, Item::Record(record));
+                    loaded.store(&facts, Item::Record(record));
                     bytes = &bytes[record.encoded_len()..];
                 }
                 Pending::KeyRow { bin, len } => {

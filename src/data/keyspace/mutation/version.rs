@@ -38,6 +38,8 @@ pub const MODULES: u32 = 3;
 pub const CLOCK_OFFSET: u32 = 4;
 /// From this version, an index can be TEMPORARY, or have other options that an older node refuses.
 pub const INDEX_OPTIONS: u32 = 4;
+/// From this version, a service can be tiered. An older node could not load its rows.
+pub const TIERING: u32 = 4;
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
 /// The failpoint with which tests simulate a future cluster version. While it is enabled, the

@@ -268,6 +268,11 @@ impl Hash {
         }
     }
 
+    /// Whether the fields are in one vector, in the order in which they were added.
+    pub(crate) fn is_packed(&self) -> bool {
+        matches!(self.0, Repr::Pack(_))
+    }
+
     /// The bytes allocated on the heap.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {

@@ -347,6 +347,11 @@ impl List {
         }
     }
 
+    /// Sets the encoding to report, which depends on how the list reached its length.
+    pub(crate) fn set_quicklist(&mut self, is_quicklist: bool) {
+        self.is_quicklist = is_quicklist;
+    }
+
     /// The bytes allocated on the heap.
     pub fn heap_bytes(&self) -> usize {
         let labels = self.labels.as_deref().map_or(0, Labels::heap_bytes);

@@ -11,7 +11,7 @@ use anyhow::bail;
 
 use pontoon_backup::rules::Installed;
 use pontoon_config as config;
-use pontoon_engine::{EngineState, indexes};
+use pontoon_engine::{EngineState, indexes, tiering};
 use pontoon_keyspace::Keys;
 
 const MIB: u64 = 1 << 20;
@@ -34,6 +34,11 @@ pub struct Capacity {
     pub source_memory_mib: Option<u64>,
 }
 
+fn number_setting(installed: &Installed, name: &str) -> Option<u64> {
+    let value = installed.rules.settings.get(name.as_bytes())?;
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
 impl Capacity {
     /// Returns the memory size of a node with this configuration.
     pub fn of(node: &config::Node) -> Capacity {
@@ -48,18 +53,22 @@ impl Capacity {
     /// plausibly could. A smaller excess is reported in `installed.notes`.
     pub(super) fn check(self, data: &EngineState, installed: &mut Installed) -> anyhow::Result<()> {
         let keyspace = &data.ks;
-        let setting = installed.rules.settings.get(&b"maxmemory"[..]);
-        let setting = setting.and_then(|value| str::from_utf8(value).ok()?.parse().ok());
+        let setting = number_setting(installed, "maxmemory");
         let limit = self.limit(setting);
+        let tiered = installed.rules.settings.get(tiering::SETTING.as_bytes());
+        let is_tiered = tiered.is_some_and(|value| **value == *b"yes");
+        let data_bytes = if is_tiered {
+            self.check_maxdata(data, number_setting(installed, "maxdata"))?;
+            tiering::memory_needed(data, limit)
+        } else {
+            tiering::data_bytes(data)
+        };
 
         // Indexes that need more than this cannot be accepted, so their exact size does not matter.
         let index_bytes_max = limit.max(self.memory_mib * MIB);
-        let index_bytes = indexes::measure(
-            keyspace,
-            limit.saturating_sub(data.memory()),
-            index_bytes_max,
-        );
-        let used = data.memory() + index_bytes;
+        let index_bytes =
+            indexes::measure(keyspace, limit.saturating_sub(data_bytes), index_bytes_max);
+        let used = data_bytes + index_bytes;
         if used <= limit {
             return Ok(());
         }
@@ -80,6 +89,7 @@ impl Capacity {
         let used_mib = used.div_ceil(MIB);
         let limit_mib = limit / MIB;
         let contents = match index_bytes {
+            0 if is_tiered => "data that must stay in memory".into(),
             0 => "data".into(),
             bytes => format!(
                 "data, including {} MiB of search indexes",
@@ -100,6 +110,31 @@ impl Capacity {
         )
     }
 
+    /// Fails if the data of a tiered service exceeds `maxdata` by more than a full cache could.
+    fn check_maxdata(self, data: &EngineState, setting: Option<u64>) -> anyhow::Result<()> {
+        let default = config::maxdata(self.memory_mib, u64::MAX);
+        let limit = self.within_plan(setting, default);
+        let used = tiering::data_bytes(data);
+        if used <= limit.saturating_add(limit / 100 * OVERSHOOT_PERCENT) {
+            return Ok(());
+        }
+
+        let used_mib = used.div_ceil(MIB);
+        let limit_mib = limit / MIB;
+        if setting == Some(limit) {
+            bail!(
+                "the backup holds {used_mib} MiB of data, but the maxdata setting allows only \
+                 {limit_mib} MiB; raise that setting first"
+            );
+        }
+        bail!(
+            "the backup holds {used_mib} MiB of data, but a tiered node with {} MiB of memory allows \
+             only {limit_mib} MiB; choose a plan or size with at least {} MiB of memory",
+            self.memory_mib,
+            used_mib.div_ceil(config::TIERED_DATA_FACTOR)
+        )
+    }
+
     fn is_smaller_than_source(self) -> Option<bool> {
         self.source_memory_mib
             .map(|source| self.memory_mib < source)
@@ -108,6 +143,11 @@ impl Capacity {
     /// The bytes that the data may use. `setting` is from `CONFIG SET maxmemory`; 0 is unlimited.
     fn limit(self, setting: Option<u64>) -> u64 {
         let default = config::maxmemory(self.memory_mib, self.maxmemory_percent);
+        self.within_plan(setting, default)
+    }
+
+    /// Returns the limit that applies to this node, given the setting that overrides its `default`.
+    fn within_plan(self, setting: Option<u64>, default: u64) -> u64 {
         let configured = match setting {
             None => default,
             Some(0) => u64::MAX,
@@ -115,8 +155,7 @@ impl Capacity {
         };
 
         match self.is_smaller_than_source() {
-            // The `maxmemory` setting was chosen for a larger node, so cap it at this node's
-            // default.
+            // The setting was chosen for a larger node, so cap it at this node's default.
             Some(true) => configured.min(default),
             _ => configured,
         }

@@ -12,12 +12,13 @@ use std::io;
 use anyhow::ensure;
 
 use pontoon_backup::spool::Spool;
-use pontoon_keyspace::deltas::{DELTA, Overlay, RowCursor};
+use pontoon_keyspace::deltas::{DELTA, RowCursor};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::owners::{Owner, Owners};
 use pontoon_keyspace::row_digest::{Added, KeyDigest, RowDigest};
 use pontoon_keyspace::rows;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::tiering::Resolver;
 use pontoon_store::sst::{Checkpoint, Rows};
 
 /// The maximum bytes of keys that are sorted in memory. With more keys, sorted runs are written to
@@ -57,9 +58,9 @@ pub(super) fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Re
     Ok((found, keys))
 }
 
-struct DeltaRows<'a>(Rows<'a>);
+struct Cursor<'a>(Rows<'a>);
 
-impl RowCursor for DeltaRows<'_> {
+impl RowCursor for Cursor<'_> {
     fn row(&self) -> Option<(&[u8], &[u8])> {
         self.0.row()
     }
@@ -80,23 +81,25 @@ fn add_keys(
         return Err(malformed());
     }
 
-    let deltas = checkpoint.rows(&[DELTA], Some(&[rows::ELEMENT]))?;
-    let mut overlay = Overlay::new(DeltaRows(deltas))?;
-    let mut cursor = checkpoint.rows(AFTER_ELEMENTS, None)?;
-    while let Some((row, value)) = cursor.row() {
-        let value = &overlay.resolve(row, value)?;
-        let added = digest.add_row(row, value).ok_or_else(malformed)?;
-        if let Added::NeedsElements(generation) = added {
-            owners.push(Owner {
-                generation,
-                row_key: row.to_vec(),
-                row_value: value.to_vec(),
-            })?;
+    let rows_of = |kind: u8| checkpoint.rows(&[kind], Some(&[kind + 1])).map(Cursor);
+    let mut resolver = Resolver::new(rows_of(DELTA)?, rows_of(rows::VALUE)?)?;
+    let before_values = checkpoint.rows(AFTER_ELEMENTS, Some(&[rows::VALUE]))?;
+    for mut cursor in [before_values, checkpoint.rows(&[rows::VALUE + 1], None)?] {
+        while let Some((row, value)) = cursor.row() {
+            let value = &resolver.resolve(row, value)?;
+            let added = digest.add_row(row, value).ok_or_else(malformed)?;
+            if let Added::NeedsElements(generation) = added {
+                owners.push(Owner {
+                    generation,
+                    row_key: row.to_vec(),
+                    row_value: value.to_vec(),
+                })?;
+            }
+            cursor.advance()?;
         }
-        cursor.advance()?;
     }
 
-    overlay.finish()?;
+    resolver.finish()?;
     owners.finish();
     Ok(())
 }
@@ -119,8 +122,7 @@ fn add_elements(
         read_generation(&mut times, generation, |field, value| {
             key.add_field_expiry(field, value)
         })?;
-        digest.add_key(key);
-        Ok(())
+        digest.add_key(key).ok_or_else(malformed)
     })?;
 
     for mut cursor in [elements, times] {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use openraft::rt::WatchReceiver as _;
 
 use pontoon_common::disk_space::Space;
-use pontoon_engine::Role;
 use pontoon_engine::ext::EngineExt;
+use pontoon_engine::{EngineState, Role, indexes, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
@@ -18,6 +18,15 @@ use super::Service;
 use crate::group::EngineStatus;
 use crate::state_machine::role_name;
 use crate::types::NodeId;
+
+/// The memory of the data and its indexes. A tiered service always fills its memory, so it reports
+/// the figure that reaches maxmemory when it is full.
+fn used_bytes(core: &EngineState) -> u64 {
+    if tiering::may_have_cold_keys(core) {
+        return tiering::charged_bytes(core);
+    }
+    core.ks.bytes() + indexes::status(core).bytes
+}
 
 impl Service {
     pub(super) async fn current_status(&self) -> StatusReply {
@@ -30,7 +39,7 @@ impl Service {
                 role: core.role,
                 epoch: core.sequence.epoch,
                 keys: core.ks.len() as u64,
-                bytes: core.ks.bytes() + pontoon_engine::indexes::status(&core).bytes,
+                bytes: used_bytes(&core),
                 expired_before: core.expired_before,
                 refuses_at: match core.settings.eviction.policy {
                     Policy::NoEviction => core.settings.maxmemory,

@@ -2,8 +2,8 @@
 //! settings).
 //!
 //! The node then starts from the store without replaying the log, so outdated users and settings
-//! are never in effect, even briefly. The whole data set must be loaded into memory here, because
-//! the store's digest covers the keys as well as the users and settings.
+//! are never in effect, even briefly. All keys must be loaded into memory here, because the store's
+//! digest covers them as well as the users and settings.
 //!
 //! Invariant: entries go through the same state machine as in a running node.
 
@@ -17,7 +17,7 @@ use futures_util::stream;
 use openraft::storage::RaftStateMachine;
 
 use pontoon_engine::command::Settings;
-use pontoon_engine::{Engine, thread_waker};
+use pontoon_engine::{Engine, thread_waker, tiering};
 use pontoon_keyspace::Effects;
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_keyspace::types::Seed;
@@ -45,6 +45,7 @@ pub(super) fn replay(
     let store = Arc::new(store);
     let empty = pontoon_keyspace::new_keyspace(databases, Seed::default());
     let engine = Engine::new(empty, Settings::default());
+    tiering::options_mut(&mut engine.lock()).is_replaying = true;
     let snapshots = data_dir.join("snapshots");
     let mut machine = StateMachine::open(
         engine.clone(),
@@ -52,7 +53,7 @@ pub(super) fn replay(
         position,
         &snapshots,
         databases,
-        1,
+        std::thread::available_parallelism().map_or(1, usize::from),
         false,
     )?;
     machine.drop_snapshots_before(u64::MAX)?;
@@ -89,7 +90,7 @@ pub(super) fn replay(
     Ok((last, installed))
 }
 
-/// Runs a future without a runtime. Applying an entry waits only for room in the store's queue.
+/// Runs a future without a runtime. Applying an entry waits only for the store.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     let waker = thread_waker();

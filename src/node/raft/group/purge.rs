@@ -9,6 +9,7 @@ use openraft::rt::WatchReceiver as _;
 
 use pontoon_common::background;
 use pontoon_common::disk_space::Space;
+use pontoon_keyspace::tiering;
 use pontoon_store::Store;
 use pontoon_store::ext::StoreExt;
 use pontoon_wal::ext::LogExt;
@@ -43,7 +44,7 @@ impl Group {
                     Space::Ok => self.log.free_above_mark(),
                     _ => self.log.spare_bytes(),
                 };
-                let data_bytes = self.engine.locked().await.ks.bytes();
+                let data_bytes = tiering::data_bytes(&self.engine.locked().await.ks);
                 let reclaim = reclaim_store_space(self.store.clone(), data_bytes, free);
                 compaction = Some(tokio::spawn(reclaim));
             }

@@ -19,12 +19,12 @@ use pontoon_common::rlimit::open_files_limit;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{EngineState, evictor};
+use pontoon_engine::{EngineState, evictor, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::mutation::version::{ASYNC_WRITES, S3FIFO};
+use pontoon_keyspace::mutation::version::{ASYNC_WRITES, S3FIFO, TIERING};
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
@@ -230,8 +230,12 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         if parameter.name == "maxmemory-policy" && evict::is_s3fifo(&value) && exec.leading() {
             exec.core.ctx(0).require_cluster_version(S3FIFO)?;
         }
+        if parameter.name == tiering::SETTING && value == "yes" && exec.leading() {
+            exec.core.ctx(0).require_cluster_version(TIERING)?;
+        }
         parsed.push((parameter, value));
     }
+    check_data_fits(exec, &parsed).map_err(|reason| set_error(tiering::SETTING, &reason))?;
 
     // Only the primary can store settings. A standby forwards or redirects CONFIG SET, so a node
     // that is not the primary reaches this line only while it is loading its data.
@@ -247,6 +251,7 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     }
 
     exec.core.refresh_settings();
+    tiering::adopt(exec.core);
     evictor::maintain(exec.core);
     // Apply a lower maxmemory at once, except in a transaction, whose keys must not be evicted
     // midway.
@@ -274,6 +279,31 @@ fn check_databases_empty(exec: &Exec<'_>, count: &str) -> Result<(), String> {
         )),
         None => Ok(()),
     }
+}
+
+/// If the new values turn tiering off, checks that all data fits in memory.
+fn check_data_fits(exec: &Exec<'_>, values: &[(&Parameter, String)]) -> Result<(), String> {
+    let new_value = |name| {
+        values
+            .iter()
+            .find(|(p, _)| p.name == name)
+            .map(|(_, value)| value)
+    };
+    if !tiering::is_active(exec.core) || new_value(tiering::SETTING).is_none_or(|v| v == "yes") {
+        return Ok(());
+    }
+
+    let maxmemory = new_value("maxmemory").and_then(|value| value.parse().ok());
+    let maxmemory = maxmemory.unwrap_or(exec.core.settings.maxmemory);
+    let data_bytes = tiering::data_bytes(exec.core);
+    if maxmemory == 0 || data_bytes <= maxmemory {
+        return Ok(());
+    }
+    Err(format!(
+        "the data takes {} MiB, but only {} MiB fit in memory; delete keys or choose a larger size",
+        data_bytes.div_ceil(1 << 20),
+        maxmemory >> 20
+    ))
 }
 
 /// Whether `name` is one of Redis's persistence parameters that tools often set. CONFIG SET accepts

@@ -8,6 +8,7 @@ mod memory;
 mod modes;
 mod modules;
 mod sections;
+mod tiering;
 
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
@@ -52,6 +53,7 @@ const SECTIONS: &[(&str, &str, bool, Write)] = &[
     ("cluster", "Cluster", true, sections::cluster),
     ("keyspace", "Keyspace", true, sections::keyspace),
     ("search", "Search", false, modules::search),
+    ("tiering", "Tiering", false, tiering::section),
     ("pontoon", "Pontoon", true, sections::pontoon),
 ];
 
@@ -63,11 +65,13 @@ fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     let has = |name: &str| requested.iter().any(|a| a == name);
     let all = has("all") || has("everything");
     let default = requested.is_empty() || has("default");
+    let is_tiered = pontoon_engine::tiering::is_active(exec.core);
 
     let mut text = String::new();
     for (name, title, is_default, write) in SECTIONS {
         let named = has(name) || *name == "modules" && has("module_list");
-        if !(all || named || default && *is_default) {
+        let is_default = *is_default || *name == "tiering" && is_tiered;
+        if !(all || named || default && is_default) {
             continue;
         }
 

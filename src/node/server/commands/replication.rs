@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::tiering;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
@@ -81,7 +82,7 @@ fn copy_from_memory(
     out: &mut ReplyBuffer,
     is_psync: bool,
 ) -> Result<(), CommandError> {
-    if exec.session.only.is_none() && exec.core.memory() > REPLICA_DATA_MAX {
+    if exec.session.only.is_none() && tiering::data_bytes(exec.core) > REPLICA_DATA_MAX {
         return Err(CommandError::new(
             "ERR the data set is too large for a full sync, which blocks the service; use pontoon export",
         ));

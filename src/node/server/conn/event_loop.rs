@@ -15,6 +15,7 @@ use pontoon_engine::ext::EngineExt;
 use super::intake::{Admission, Backlog};
 use super::{Conn, Event, Need};
 use crate::Server;
+use crate::dispatch::tiering;
 use crate::limits::REPLY_BACKLOG_MAX;
 
 /// Maximum rounds of the event loop before a connection yields to the other connections of its
@@ -162,7 +163,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Closes the connection once a client that has quit or left has nothing more to receive.
     fn check_finished(&self) -> Step {
         let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
-        let has_left = self.eof && self.worker_job.is_none() && !has_backlog;
+        let is_running = self.worker_job.is_some() || tiering::is_waiting(&self.session);
+        let has_left = self.eof && !is_running && !has_backlog;
         // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
         let is_copying = self.session.copy_alone && self.blocked.is_some();
         let has_quit = self.session.closing && !is_copying;

@@ -258,7 +258,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             DispatchResult::NeedsPrimary => self.need = Some(Need::Primary),
             DispatchResult::WantsPrimary => self.need = Some(Need::PrimaryOrHere),
             DispatchResult::NeedsReadIndex => self.need = Some(Need::ReadIndex),
-            DispatchResult::Held { until } => self.paused_until = Some(until),
+            DispatchResult::Held { until } => {
+                self.paused_until = Some(until);
+                let later = requests.following(&self.input[turn.consumed..]);
+                dispatch::tiering::read_ahead(core, &mut self.session, later);
+            }
             DispatchResult::Long => {}
         }
         Break(())
@@ -357,7 +361,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         drop((turn.credit, turn.tally));
         pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
 
-        let is_paused = self.paused_until.is_some() && self.session.asleep.is_none();
+        let is_paused = self.paused_until.is_some()
+            && self.session.asleep.is_none()
+            && !dispatch::tiering::is_waiting(&self.session);
         self.count_blocked(is_paused || self.blocked.is_some());
         self.consume(turn.consumed);
         shrink_if_empty(&mut self.input);

@@ -158,6 +158,23 @@ impl Prefetcher {
         spans.iter().map(|span| &bytes[span.range()])
     }
 
+    /// Returns the arguments of each request that was parsed after the current one, with which
+    /// `buffer` starts.
+    pub(super) fn following<'b>(
+        &'b self,
+        buffer: &'b [u8],
+    ) -> impl Iterator<Item = SmallVec<[&'b [u8]; 4]>> {
+        let mut at = self.len();
+        self.requests[self.current + 1..]
+            .iter()
+            .map(move |request| {
+                let bytes = request.unquoted.as_deref().unwrap_or(&buffer[at..]);
+                at += request.len;
+                let spans = &self.spans[request.spans.clone()];
+                spans.iter().map(|span| &bytes[span.range()]).collect()
+            })
+    }
+
     /// Restarts the parser if it has parsed beyond the `done` bytes that were executed.
     pub(super) fn finish(&self, parser: &mut Parser, done: usize) {
         debug_assert!(done <= self.end, "only parsed requests run");

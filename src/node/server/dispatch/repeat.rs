@@ -49,6 +49,7 @@ impl Request<'_> {
         if !self.spec.has(Flags::READONLY) {
             self.check_memory(self.spec.flags, false)?;
         }
+        self.check_values(self.spec.flags)?;
         Ok(Action::Execute)
     }
 }

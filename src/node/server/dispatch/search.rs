@@ -6,7 +6,6 @@
 //! Invariant: a transaction or script that must wait is rolled back, and runs again as a whole.
 
 use std::sync::Arc;
-use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
 use pontoon_engine::EngineState;
@@ -19,7 +18,6 @@ use pontoon_resp::ReplyBuffer;
 
 use super::DispatchResult;
 use super::execute::identify;
-use crate::clients::Client;
 use crate::{Server, Session};
 
 /// How long a request waits for an index to be built, and how long for other queries.
@@ -57,14 +55,6 @@ impl SearchProgress {
 
     pub(crate) fn must_restart(self) -> bool {
         self.must_restart
-    }
-}
-
-struct WakeClient(Arc<Client>);
-
-impl Wake for WakeClient {
-    fn wake(self: Arc<Self>) {
-        self.0.wake();
     }
 }
 
@@ -140,7 +130,7 @@ pub(super) fn execute(
     let caller = Caller {
         client: session.client.id,
         identify: &|ctx| identify(ctx, session),
-        waker: &|| Waker::from(Arc::new(WakeClient(session.client.clone()))),
+        waker: &|| session.client.waker(),
         is_atomic: session.in_exec,
         is_slow: session.progress.search.is_slow,
         is_continued: session.progress.search.is_continued,

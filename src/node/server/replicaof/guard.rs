@@ -15,6 +15,7 @@ use pontoon_common::memory;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::tiering;
 use pontoon_engine::{self as engine, EngineState, Guard, Outcome};
 
 use super::{Link, Upstream};
@@ -112,10 +113,11 @@ impl EngineAccess {
     pub(super) fn check_capacity(&self, core: &EngineState) -> anyhow::Result<()> {
         let max = core.settings.maxmemory;
         let limit = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
+        let used = tiering::charged_bytes(core);
         ensure!(
-            max == 0 || core.memory() <= limit,
-            "the source's data uses {} bytes here, far more than maxmemory ({max}); raise maxmemory",
-            core.memory()
+            max == 0 || used <= limit,
+            "the source's data uses {used} bytes here, far more than maxmemory ({max}); raise \
+             maxmemory"
         );
         self.check_disk()
     }

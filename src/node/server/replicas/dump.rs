@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::deltas::{self, DELTA, Overlay};
+use pontoon_keyspace::deltas::{self, DELTA};
 use pontoon_keyspace::owners::{Owner, Owners, generation_of};
 use pontoon_keyspace::rdb::budget::Growth;
 use pontoon_keyspace::rdb::hash::ExpiringForm;
@@ -25,6 +25,7 @@ use pontoon_keyspace::rows::{self, Kind};
 use pontoon_keyspace::streams;
 use pontoon_keyspace::strings::{Chunk, ChunkReader};
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::tiering::Resolver;
 use pontoon_keyspace::types::stream::Id;
 use pontoon_keyspace::types::{Limits, Stream};
 
@@ -275,19 +276,20 @@ impl<'a> Dump<'a> {
     }
 }
 
-/// Calls `visit` for each key's row, after applying the partial updates (deltas) stored for it.
+/// Calls `visit` for each key's row, combined with its value row or its partial updates (deltas).
 /// `visit` receives the row's key without the prefix [`rows::KEY`], and its value.
 fn each_key(
     checkpoint: &dyn Checkpoint,
     mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut overlay = Overlay::new(Scan::of(checkpoint, &[DELTA])?.cursor)?;
-    let mut keys = Scan::of(checkpoint, &[rows::KEY])?.cursor;
+    let rows_of = |kind: u8| Scan::of(checkpoint, &[kind]).map(|scan| scan.cursor);
+    let mut resolver = Resolver::new(rows_of(DELTA)?, rows_of(rows::VALUE)?)?;
+    let mut keys = rows_of(rows::KEY)?;
     while let Some((row @ [rows::KEY, name @ ..], value)) = keys.row() {
-        visit(name, &overlay.resolve(row, value)?)?;
+        visit(name, &resolver.resolve(row, value)?)?;
         keys.advance()?;
     }
-    overlay.finish()
+    resolver.finish()
 }
 
 impl deltas::RowCursor for Box<dyn Cursor + '_> {

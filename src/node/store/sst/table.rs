@@ -154,7 +154,7 @@ impl<'a> Table<'a> {
                 b"rocksdb.range_del" => table.deleted_ranges = Some(handle),
                 // Read the other blocks only to verify their checksums: RocksDB cannot open a file
                 // whose properties block is corrupt.
-                _ => _ = table.read_block(handle)?,
+                _ => _ = table.read_stored(handle)?,
             }
         }
         Ok(table)
@@ -197,12 +197,18 @@ impl<'a> Table<'a> {
         Ok(compression)
     }
 
-    fn read_block(&mut self, handle: Handle) -> io::Result<Block> {
+    /// Reads and verifies a block of any kind. Returns its bytes and its compression type.
+    fn read_stored(&mut self, handle: Handle) -> io::Result<(Vec<u8>, u8)> {
         self.seek(handle)?;
         let mut stored = vec![0; handle.len as usize];
         self.reader.read_exact(&mut stored)?;
+        let compression = self.read_trailer(handle, xxh3_64(&stored))?;
+        Ok((stored, compression))
+    }
 
-        match self.read_trailer(handle, xxh3_64(&stored))? {
+    fn read_block(&mut self, handle: Handle) -> io::Result<Block> {
+        let (stored, compression) = self.read_stored(handle)?;
+        match compression {
             UNCOMPRESSED => Block::new(stored),
             LZ4 => {
                 let mut packed = &stored[..];

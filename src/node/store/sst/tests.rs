@@ -7,9 +7,10 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::backend::Directory;
+use crate::backend::{Backend, Directory};
+use crate::point_reads::Tuning;
 use crate::rocks::Db;
-use crate::{Reader, WriteBatch, WriteBuffer};
+use crate::{Reader, Rocks, WriteBatch, WriteBuffer};
 
 type Listing = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -58,7 +59,7 @@ fn create(dir: &Path) -> Db {
     Db::open(&dir).unwrap().0
 }
 
-fn write_run(db: &Db, rng: &mut SmallRng, changes: usize) {
+fn write_run(db: &dyn Directory, rng: &mut SmallRng, changes: usize) {
     let mut rows = WriteBatch::new();
     rows.delete_range(&key(10), &key(20));
     for _ in 0..changes {
@@ -114,6 +115,26 @@ fn rows_equal_those_of_rocksdb_through_compactions() {
             compare_with_rocksdb(&dir, &mut rng);
         }
     }
+}
+
+#[test]
+fn files_with_filters_are_read_too() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("store");
+    let tuning = Tuning {
+        memory_bytes: 64 << 20,
+        prefix: |key| &key[..key.len().min(8)],
+    };
+    Rocks.create(&dir).unwrap();
+    let (db, _) = Rocks.open_for_point_reads(&dir, tuning).unwrap();
+    assert!(db.is_tuned_for_point_reads());
+
+    let mut rng = SmallRng::seed_from_u64(3);
+    write_run(&*db, &mut rng, 10_000);
+    db.merge_all();
+    write_run(&*db, &mut rng, 1000);
+    db.checkpoint(&temp.path().join("copy")).unwrap();
+    compare_with_rocksdb(&temp.path().join("copy"), &mut rng);
 }
 
 #[test]

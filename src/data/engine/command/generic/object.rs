@@ -1,22 +1,22 @@
 //! OBJECT: a key's metadata.
 
-use pontoon_keyspace::{EntryRef, ValueRef, evict};
+use pontoon_keyspace::{EntryRef, KeyRef, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, help};
 
 /// Looks up a key. Counts a hit or miss, but records no access and raises no `keymiss` event.
-fn inspect<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<EntryRef<'a>> {
+fn inspect<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<KeyRef<'a>> {
     let db = ctx.db;
     ctx.prepare(db, key);
-    let found = ctx.peek_entry(db, key).is_some();
+    let found = ctx.peek_key(db, key).is_some();
     if found {
         ctx.stats.hits += 1;
     } else {
         ctx.stats.misses += 1;
     }
-    ctx.peek_entry(db, key)
+    ctx.peek_key(db, key)
 }
 
 pub(super) const OBJECT: Command = command! {
@@ -47,7 +47,7 @@ pub(super) fn encoding(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     match inspect(ctx, args[2]) {
-        Some(e) => out.bulk(e.value().encoding().as_bytes()),
+        Some(key) => out.bulk(key.with_entry(|e| e.value().encoding()).as_bytes()),
         None => out.null(),
     }
     Ok(())
@@ -150,7 +150,7 @@ pub(super) fn refcount(
 
     match inspect(ctx, args[2]) {
         None => out.null(),
-        Some(e) if shares && small(e) => out.int(i32::MAX.into()),
+        Some(key) if shares && key.with_entry(small) => out.int(i32::MAX.into()),
         Some(_) => out.int(1),
     }
     Ok(())

@@ -69,7 +69,7 @@ fn rename_key(
     }
 
     ctx.prepare(db, to);
-    if only_new && ctx.peek_entry(db, to).is_some() {
+    if only_new && ctx.peek_key(db, to).is_some() {
         return Ok(false);
     }
 
@@ -126,7 +126,7 @@ pub(super) fn copy(
         return Ok(());
     }
     ctx.prepare(to_db, to);
-    if ctx.peek_entry(to_db, to).is_some() && !replace {
+    if ctx.peek_key(to_db, to).is_some() && !replace {
         out.int(0);
         return Ok(());
     }
@@ -168,7 +168,7 @@ pub(super) fn move_key(
         return Ok(());
     }
     ctx.prepare(to_db, key);
-    if ctx.peek_entry(to_db, key).is_some() {
+    if ctx.peek_key(to_db, key).is_some() {
         out.int(0);
         return Ok(());
     }

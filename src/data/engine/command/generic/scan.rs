@@ -36,7 +36,7 @@ pub(super) fn keys(
     let header = out.deferred();
     let mut found = 0;
     if glob::is_literal(pattern) {
-        if ctx.peek_entry(db, pattern).is_some() {
+        if ctx.peek_key(db, pattern).is_some() {
             out.bulk(pattern);
             found = 1;
         }

@@ -450,22 +450,21 @@ fn expand_pattern<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Opt
 /// Returns the key's string value or, if `field` is given, that field of its hash. A field that
 /// expires at or before `until` counts as missing.
 fn read_value<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<Cow<'a, [u8]>> {
-    let Some(field) = field else {
-        return Some(match key.string()? {
+    match (key, field) {
+        (KeyRef::Entry(entry), Some(field)) => {
+            let hash = LiveHash::new(entry.value().as_hash()?, until);
+            hash.get(field).map(Cow::from)
+        }
+        // Copy the result, so that the values of many keys are not all unpacked at once.
+        (KeyRef::Cold(_), _) | (KeyRef::Record(_), Some(_)) => key.with_entry(|entry| {
+            let value = read_value(KeyRef::Entry(entry), field, until)?;
+            Some(value.into_owned().into())
+        }),
+        (_, None) => Some(match key.string()? {
             View::Bytes(bytes) => bytes.into(),
             number => number.to_vec().into(),
-        });
-    };
-
-    Some(match key {
-        KeyRef::Entry(entry) => LiveHash::new(entry.value().as_hash()?, until)
-            .get(field)?
-            .into(),
-        KeyRef::Record(record) => LiveHash::new(record.unpack().value.view().as_hash()?, until)
-            .get(field)?
-            .to_vec()
-            .into(),
-    })
+        }),
+    }
 }
 
 fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<(), CommandError> {

@@ -168,8 +168,8 @@ pub(super) fn strlen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let len = bytes_of(ctx.find(args[1]))?.map_or(0, |bytes| bytes.len());
-    out.len_int(len);
+    let len = ctx.find(args[1]).map_or(Some(0), |key| key.string_len());
+    out.len_int(len.ok_or(CommandError::WRONG_TYPE)?);
     Ok(())
 }
 

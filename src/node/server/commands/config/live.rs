@@ -9,6 +9,7 @@ use pontoon_common::limits::REQUEST_LEN_MAX;
 use pontoon_common::telemetry;
 use pontoon_engine::EngineState;
 use pontoon_engine::durability::{self, Durability};
+use pontoon_engine::tiering::{self, Forced};
 use pontoon_keyspace::evict;
 use pontoon_keyspace::types::Limits;
 use pontoon_net::allowlist::Allow;
@@ -393,6 +394,31 @@ pub(super) static ROWS: &[Row] = &[
         "async-lag-ms",
         |ctx| durability::status(ctx.core).lag_limit_ms.to_string(),
         |ctx, value| durability::set_lag_limit_ms(ctx.core, to_u64(value)),
+    ),
+    row(
+        tiering::SETTING,
+        |ctx| yes_no(tiering::options(ctx.core).is_enabled),
+        |ctx, value| tiering::options_mut(ctx.core).is_enabled = value == "yes",
+    ),
+    row(
+        "maxdata",
+        |ctx| tiering::options(ctx.core).maxdata.to_string(),
+        |ctx, value| tiering::options_mut(ctx.core).maxdata = to_u64(value),
+    ),
+    row(
+        "debug-cool-values",
+        |ctx| match tiering::options(ctx.core).forced {
+            Forced::No => "no".into(),
+            Forced::Idle => "idle".into(),
+            Forced::Always => "always".into(),
+        },
+        |ctx, value| {
+            tiering::options_mut(ctx.core).forced = match value {
+                "idle" => Forced::Idle,
+                "always" => Forced::Always,
+                _ => Forced::No,
+            };
+        },
     ),
     // Tools read `appendonly` and `appendfsync` to learn whether a write is on disk before it is
     // acknowledged, so both show the Redis mode that is closest to the service's durability.

@@ -1,0 +1,105 @@
+//! Makes a request of a tiered service wait until the values that it needs are in memory.
+//!
+//! Invariant: a request that waits has changed nothing, and passes all checks again before it runs.
+
+use std::time::{Duration, Instant};
+
+use smallvec::SmallVec;
+
+use pontoon_engine::EngineState;
+use pontoon_engine::command::Args;
+use pontoon_engine::command::table::{self, Flags};
+use pontoon_engine::tiering::{self, NamedKey, Readiness, named_keys};
+use pontoon_resp::number::parse_u64;
+
+use super::{Request, Stop, postpone_until};
+use crate::Session;
+use crate::session::Multi;
+
+/// How soon a request is tried again if nothing will wake it.
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// How soon a request whose values are being read is tried again without being woken.
+const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+type NamedKeys<'a> = SmallVec<[NamedKey<'a>; 4]>;
+
+impl Request<'_> {
+    /// Postpones a request whose values are on disk, and a write while memory is overfull.
+    #[inline]
+    pub(super) fn check_values(&mut self, flags: Flags) -> Result<(), Stop> {
+        // A slow script has had its values read once already, and would lose its thread by waiting.
+        if !tiering::may_have_cold_keys(self.core) || self.session.patient.is_some() {
+            return Ok(());
+        }
+
+        let session = &*self.session;
+        let keys = match &session.multi {
+            Some(multi) if self.spec.full_name == "exec" => queued_keys(multi, session.db),
+            _ => named_keys(session.db, self.spec, self.args).collect(),
+        };
+        let grows = flags.intersects(Flags::DENYOOM);
+        let waker = || session.client.waker();
+        let readiness = tiering::prepare_request(self.core, session.client.id, &keys, grows, waker);
+        drop(keys);
+
+        let readiness = readiness?;
+        self.session.progress.values = Some(readiness);
+        postpone_until(match readiness {
+            Readiness::Ready => None,
+            Readiness::Started | Readiness::Reading => Some(after(READ_RETRY_INTERVAL)),
+            Readiness::Busy => Some(after(BUSY_RETRY_INTERVAL)),
+        })
+    }
+}
+
+/// Uses the runtime's clock, which the simulation controls.
+fn after(delay: Duration) -> Instant {
+    tokio::time::Instant::now().into_std() + delay
+}
+
+/// Returns the keys of a transaction that starts in database `db`.
+fn queued_keys(multi: &Multi, mut db: u32) -> NamedKeys<'_> {
+    let mut keys = NamedKeys::new();
+    for command in &multi.queue {
+        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
+        match table::resolve(&args) {
+            Ok(spec) if spec.full_name == "select" => {
+                let selected = parse_u64(args[1]).and_then(|number| number.try_into().ok());
+                db = selected.unwrap_or(db);
+            }
+            Ok(spec) => keys.extend(named_keys(db, spec, &args)),
+            Err(_) => {}
+        }
+    }
+    keys
+}
+
+/// Whether the session's current request waits for values or for memory.
+pub(crate) fn is_waiting(session: &Session) -> bool {
+    session
+        .progress
+        .values
+        .is_some_and(|readiness| readiness != Readiness::Ready)
+}
+
+/// If the current request has just started to read values, also reads those of the `later` requests
+/// of its pipeline, so that they wait for the disk together.
+pub(crate) fn read_ahead<'a, A: AsRef<[&'a [u8]]>>(
+    core: &mut EngineState,
+    session: &mut Session,
+    later: impl Iterator<Item = A>,
+) {
+    if session.progress.values != Some(Readiness::Started) {
+        return;
+    }
+    session.progress.values = Some(Readiness::Reading);
+
+    let mut keys = Vec::new();
+    for request in later {
+        let args: Args<'_> = request.as_ref();
+        if let Some(Ok(spec)) = (!args.is_empty()).then(|| table::resolve(args)) {
+            keys.extend(named_keys(session.db, spec, request.as_ref()));
+        }
+    }
+    tiering::read_ahead(core, session.client.id, &keys);
+}

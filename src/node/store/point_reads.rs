@@ -1,0 +1,86 @@
+//! Reads of single rows and short ranges, with which a tiered service fetches its cold values.
+//!
+//! The store is otherwise tuned for scans. These are free functions so that they do not become part
+//! of the stable public API of [`Store`].
+//!
+//! Invariant: the tuning changes only how fast rows are found. Files that were written with or
+//! without it can be read in either mode.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::backend::OnRow;
+use crate::writer::Request;
+use crate::{Error, Store};
+
+/// How to tune a store for point reads.
+#[derive(Debug, Clone, Copy)]
+pub struct Tuning {
+    /// The node's memory in bytes, from which the sizes of the cache and of files follow.
+    pub memory_bytes: u64,
+    /// Returns the prefix by which a row is looked up. Its results are stored in the files'
+    /// filters, so they must never change.
+    pub prefix: fn(&[u8]) -> &[u8],
+}
+
+/// Tunes the store for point reads for as long as it is open, which reopens its directory. Blocks.
+/// Returns false if the directory is in use, in which case the call must be repeated.
+///
+/// # Errors
+/// Fails if the store has stopped, or cannot be opened again.
+pub fn tune(store: &Store, tuning: Tuning) -> Result<bool, Error> {
+    let shared = &store.shared;
+    let _ = shared.point_reads.set(tuning);
+    if !shared.db()?.is_tuned_for_point_reads() {
+        shared.reopen()?;
+    }
+    Ok(shared.db()?.is_tuned_for_point_reads())
+}
+
+/// Reads the value of a row from disk. Changes that are still queued are not visible.
+///
+/// # Errors
+/// Fails if the store has stopped, or if its files are corrupt or unreadable.
+pub fn get(store: &Store, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    store.shared.db()?.get(key)
+}
+
+/// Visits, in order, the rows on disk that start with a prefix from `first` to `last`. If the two
+/// are equal, they must be a [`Tuning::prefix`].
+///
+/// # Errors
+/// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row` fails.
+pub fn scan(store: &Store, first: &[u8], last: &[u8], on_row: &mut OnRow<'_>) -> Result<(), Error> {
+    store.shared.db()?.scan_prefixes(first, last, on_row)
+}
+
+/// The log index up to which changes are on disk.
+pub fn durable_index(store: &Store) -> u64 {
+    store
+        .shared
+        .durable
+        .borrow()
+        .as_ref()
+        .map_or(0, |at| at.index)
+}
+
+/// Starts [`Store::flush`] without waiting for it.
+pub fn request_flush(store: &Store) {
+    store.shared.request(Request::Flush(Box::new(drop)));
+}
+
+/// The duration of the next disk operation, if the store runs in the simulation.
+pub fn simulated_latency(store: &Store) -> Option<Duration> {
+    store.shared.latency.as_ref().map(|latency| latency())
+}
+
+/// The store's root directory.
+pub fn root(store: &Store) -> &Path {
+    &store.shared.root
+}
+
+/// Returns the lowest key above all that start with `prefix`, or `None` if there is none.
+pub(crate) fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
+}
