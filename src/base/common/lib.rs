@@ -5,6 +5,7 @@
 
 pub mod background;
 pub mod backoff;
+pub mod bulk_writer;
 pub mod clock;
 #[doc(hidden)]
 pub mod compat;
@@ -27,4 +28,5 @@ pub mod secret;
 pub mod suggest;
 pub mod telemetry;
 pub mod time;
+pub mod transfer;
 pub mod write_batch;

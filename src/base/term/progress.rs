@@ -9,6 +9,8 @@ use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressFinish, Pro
 
 /// Maximum number of times per second that the progress line is redrawn.
 const REDRAWS_PER_SECOND: u8 = 5;
+/// The time between two lines of progress in a pipe or a log file.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long an operation may run before a "waiting" notice is printed.
 pub const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
@@ -32,6 +34,35 @@ impl Progress {
         if !self.0.is_hidden() {
             self.0.set_message(detail());
             self.0.inc(count);
+        }
+    }
+}
+
+/// Runs `work`, and shows what `describe` returns, after `prefix`, unless that is empty.
+pub async fn reported<T>(
+    prefix: &str,
+    describe: impl Fn() -> String,
+    work: impl Future<Output = T>,
+) -> T {
+    let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
+    let line = ProgressBar::no_length()
+        .with_style(style)
+        .with_finish(ProgressFinish::AndClear);
+    let interval = if line.is_hidden() {
+        REPORT_INTERVAL
+    } else {
+        Duration::from_secs(1) / u32::from(REDRAWS_PER_SECOND)
+    };
+
+    tokio::pin!(work);
+    loop {
+        if let Ok(done) = tokio::time::timeout(interval, &mut work).await {
+            return done;
+        }
+        match describe() {
+            text if text.is_empty() => {}
+            text if line.is_hidden() => eprintln!("{prefix}: {text}"),
+            text => line.set_message(format!("{prefix}: {text}")),
         }
     }
 }

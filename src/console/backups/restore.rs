@@ -2,6 +2,7 @@
 //!
 //! Invariant: a restore that fails leaves the service with its data and its timeline.
 
+use pontoon_backup::data_size;
 use pontoon_backup::schedule::Base;
 use pontoon_common::time::stamp;
 use pontoon_console_base::provider::{RestoreRequest, RestoreTo};
@@ -12,7 +13,7 @@ use pontoon_control::model::{RecoveryOption, Service};
 
 use crate::backups::{Backups, GRACE_DAYS, ensure_on};
 use crate::choice::Resolved;
-use crate::timelines::RESTORED;
+use crate::timelines::{RESTORED, Source};
 
 impl Backups {
     /// Builds the request that restores `target` from one timeline of a service's archive.
@@ -55,7 +56,8 @@ impl Backups {
             remote.check_reach(&choice.target.moment).await?;
             remote.confirm_restore()?;
         } else {
-            if let Err(error) = self.back_up(id, Base::No).await {
+            let archived = self.back_up(id, Base::No).await;
+            if let Err(error) = &archived {
                 let text = format!(
                     "cannot archive the latest log before the restore, so the last writes remain \
                      only on the old nodes' disks for now: {error}"
@@ -63,12 +65,29 @@ impl Backups {
                 self.events.note(Some(id), "problem", &text);
                 warning = Some(pontoon_common::secret::redact(&text));
             }
-            self.timeline(id, choice).await?;
+            let source = self.timeline(id, choice).await?;
+            if archived.is_ok() {
+                self.check_fits(service, &source).await?;
+            }
         }
 
         self.store.set_restore(id, &choice.name())?;
         self.services.status_cache.wake(id);
         Ok(warning)
+    }
+
+    /// Refuses data that is known to be too large for the service, whose log was just archived.
+    async fn check_fits(&self, service: &Service, source: &Source) -> Result<(), Error> {
+        let id = service.id.as_str();
+        let deployment = self.started_deployment(id)?;
+        // The archive does not show the limit of a plan that is still being applied.
+        if deployment.memory_mib != u64::from(service.memory_mib) {
+            return Ok(());
+        }
+
+        let current = self.open_repository(id, &deployment.cluster, false).await?;
+        let archive = self.open_repository(id, &source.timeline.0, false).await?;
+        Ok(data_size::check(&current, &archive, (&source.target.moment).into()).await?)
     }
 
     /// Performs the requested restore of a stopped service, and returns a summary for the user.

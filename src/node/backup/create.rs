@@ -2,38 +2,33 @@
 //! archive.
 
 pub mod offline;
+mod part_writer;
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use prost::Message;
-use tokio::sync::oneshot;
 use tonic::Streaming;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use pontoon_common::background;
+use pontoon_common::transfer::BYTES_HEADER;
 use pontoon_proto::snapshot_chunk::Part as Chunk;
 use pontoon_proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk};
 use pontoon_wal::{Entry, Id};
 
-use super::manifest::{Hasher, Kind, LogPosition, Manifest, Part};
-use super::repository::PendingUpload;
-use super::{Error, Repository, format, object, time_of};
+use self::part_writer::PartWriter;
+use super::data_size::{DataSize, header};
+use super::manifest::{Kind, LogPosition, Manifest, Part};
+use super::{Error, Repository, format, meter, time_of};
 use crate::continuity;
 use crate::source::{Client, MESSAGE_LEN, receive};
 
-/// Maximum number of buffers queued for the encryption thread. Each holds one snapshot chunk or one
-/// message of log entries.
-const QUEUE_LEN: usize = 8;
-/// The nice value of the thread that compresses and encrypts.
-const NICENESS: i32 = 19;
 /// Maximum number of times that a node is polled while waiting for it to apply the committed log.
 const CATCH_UP_POLLS: u32 = 20;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An upper bound on the size of a compressed checkpoint, as a multiple of the data's size in
-/// memory. Between compactions, RocksDB may grow to 2.5 times the live data.
+/// memory, for a node that does not announce it. Between compactions, RocksDB may grow to 2.5 times
+/// the live data.
 const CHECKPOINT_GROWTH_MAX: u64 = 4;
 
 fn node_error(status: tonic::Status) -> Error {
@@ -56,155 +51,6 @@ fn entries_refused(status: tonic::Status) -> Error {
     }
 }
 
-/// Reads the buffers that arrive on a channel as one stream.
-struct ChannelReader {
-    buffers: Receiver<Vec<u8>>,
-    rest: io::Cursor<Vec<u8>>,
-}
-
-impl Read for ChannelReader {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        background::maybe_yield();
-        loop {
-            match self.rest.read(buf)? {
-                0 => match self.buffers.recv() {
-                    Ok(buffer) => self.rest = io::Cursor::new(buffer),
-                    Err(_) => return Ok(0),
-                },
-                n => return Ok(n),
-            }
-        }
-    }
-}
-
-/// Writes one backup file. A background thread compresses and encrypts its content.
-struct PartWriter {
-    out: SyncSender<Vec<u8>>,
-    done: oneshot::Receiver<io::Result<(u64, String)>>,
-    draft: PendingUpload,
-    name: String,
-}
-
-/// Counts and hashes the bytes that are written.
-struct HashingWriter<W> {
-    out: W,
-    len: u64,
-    hash: Hasher,
-}
-
-impl<W: Write> Write for HashingWriter<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        background::maybe_yield();
-        let n = self.out.write(bytes)?;
-        self.len += n as u64;
-        self.hash.update(&bytes[..n]);
-        Ok(n)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
-}
-
-impl PartWriter {
-    /// Starts a backup file that begins at the log index `index`.
-    fn start(
-        repository: &Repository,
-        index: u64,
-        kind: &str,
-        len_max: u64,
-    ) -> Result<PartWriter, Error> {
-        let name = repository.part_name(index, kind);
-        let failed = |e| Error::Io(name.clone(), e);
-        let draft = repository.draft(&name, len_max).map_err(failed)?;
-        let output = draft.writer().map_err(failed)?;
-
-        let (out, buffers) = sync_channel(QUEUE_LEN);
-        let key = repository.key.clone();
-        let object_name = name.clone();
-        let encrypt = move || {
-            let mut counted = HashingWriter {
-                out: output,
-                len: 0,
-                hash: Hasher::new(),
-            };
-            let pipe = ChannelReader {
-                buffers,
-                rest: io::Cursor::default(),
-            };
-            object::seal(&key, &object_name, pipe, &mut counted)?;
-            counted.flush()?;
-            Ok((counted.len, counted.hash.finish()))
-        };
-
-        let (result_sender, done) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("seal".into());
-        // Encryption needs a dedicated thread, because a thread cannot raise its priority again
-        // after lowering it.
-        let spawned = thread.spawn(move || {
-            background::lower_priority(NICENESS);
-            let _ = result_sender.send(encrypt());
-        });
-        spawned.map_err(failed)?;
-
-        Ok(PartWriter {
-            out,
-            done,
-            draft,
-            name,
-        })
-    }
-
-    async fn send(&mut self, buffer: Vec<u8>) -> Result<(), Error> {
-        let out = self.out.clone();
-        // Sending blocks while the store is slower than the node.
-        let sent = tokio::task::spawn_blocking(move || out.send(buffer)).await;
-        match sent {
-            Ok(Ok(())) => Ok(()),
-            // The thread has exited, so report its error.
-            Ok(Err(_)) => {
-                let done = (&mut self.done).await.map_err(io::Error::other);
-                let cause = done.and_then(|d| d).err();
-                let cause =
-                    cause.unwrap_or_else(|| io::Error::other("cannot write the backup file"));
-                Err(Error::Io(self.name.clone(), cause))
-            }
-            Err(error) => Err(Error::Content(error.to_string())),
-        }
-    }
-
-    /// Completes the file and adds it to the archive. `describe` gets its name, length and hash.
-    async fn finish(
-        self,
-        repository: &Repository,
-        describe: impl FnOnce(String, u64, String) -> Part,
-    ) -> Result<Manifest, Error> {
-        drop(self.out);
-        let done = self.done.await.map_err(io::Error::other);
-        match done.and_then(|d| d) {
-            Ok((len, hash)) => {
-                repository
-                    .add(self.draft, describe(self.name, len, hash))
-                    .await
-            }
-            Err(error) => {
-                self.draft.discard().await;
-                Err(Error::Io(self.name, error))
-            }
-        }
-    }
-
-    /// Deletes the unfinished file and waits for the deletion. Dropping the writer also deletes the
-    /// file, but the process may exit before that has completed.
-    async fn discard(mut self) {
-        drop(self.out);
-        if !self.done.is_terminated() {
-            let _ = (&mut self.done).await;
-        }
-        self.draft.discard().await;
-    }
-}
-
 /// Takes a full backup from a node: a checkpoint of its store.
 ///
 /// # Errors
@@ -214,9 +60,13 @@ pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifes
     continuity::check(repository, &chain, std::slice::from_ref(&client)).await?;
 
     let status = receive(client.status(Empty {})).await.map_err(node_error)?;
-    let len_max = status.get_ref().used_memory * CHECKPOINT_GROWTH_MAX;
-
     let response = receive(client.base(Empty {})).await.map_err(node_error)?;
+    let data = DataSize::from_headers(response.metadata());
+    let total = header(response.metadata(), BYTES_HEADER);
+    let estimate = status.get_ref().used_memory * CHECKPOINT_GROWTH_MAX;
+    let len_max = total.map_or(estimate, offline::sealed_len_max);
+    meter(repository).start(total.unwrap_or(0), "written");
+
     let mut chunks = response.into_inner();
     let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
         return Err(invalid_checkpoint("the header is missing"));
@@ -227,6 +77,7 @@ pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifes
     }
 
     let mut writer = PartWriter::start(repository, header.index, "base", len_max)?;
+    writer.data = data;
     if let Err(error) = copy_files(repository, &mut chunks, &mut writer).await {
         writer.discard().await;
         return Err(error);
@@ -288,7 +139,8 @@ async fn copy_files(
                 remaining -= data.len() as u64;
                 bytes += data.len() as u64;
                 hash.update(&data);
-                writer.send(data.to_vec()).await?;
+                meter(repository).advance(data.len() as u64);
+                writer.send(data).await?;
             }
             Some(Chunk::FileEnd(end)) if remaining == 0 => {
                 if end.xxh3 != hash.digest() {
@@ -461,7 +313,9 @@ async fn archive_from(
         from: last.index + 1,
     };
     let response = receive(client.entries(request)).await;
-    let mut batches = response.map_err(entries_refused)?.into_inner();
+    let response = response.map_err(entries_refused)?;
+    let data = DataSize::from_headers(response.metadata());
+    let mut batches = response.into_inner();
 
     let mut writer: Option<PartWriter> = None;
     let mut first = None;
@@ -508,7 +362,7 @@ async fn archive_from(
         writer.send(buffer).await?;
     }
 
-    let (Some(writer), Some(first)) = (writer, first) else {
+    let (Some(mut writer), Some(first)) = (writer, first) else {
         return Ok(None);
     };
     if end < newest {
@@ -526,6 +380,7 @@ async fn archive_from(
         len,
         sha256,
     };
+    writer.data = data;
     writer.finish(repository, describe).await.map(Some)
 }
 

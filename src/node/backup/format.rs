@@ -5,16 +5,15 @@
 //! length (u32) and body. Integers are big-endian, and there is no end marker.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
-use pontoon_common::incremental_sync::IncrementalSyncWriter;
+use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_common::limits;
 use pontoon_wal::{Entry, Id};
 
-/// A file that is being unpacked is synced after this many bytes, because dirty pages count toward
-/// a container's memory limit.
-const SYNC_LEN: u64 = 8 << 20;
+/// The size of the writes to a file that is being unpacked.
+const WRITE_LEN: usize = 256 << 10;
 
 /// Writes the header of one file in a full backup. The file's content must follow.
 pub fn file_head(name: &str, len: u64, out: &mut impl Write) -> io::Result<()> {
@@ -80,8 +79,8 @@ pub fn unpack(input: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
     each_file(input, |name, len, content| {
         super::scratch::check_room(dir, len)?;
         let file = File::create_new(dir.join(name))?;
-        let mut file = IncrementalSyncWriter::new(file, SYNC_LEN);
-        io::copy(content, &mut file)?;
+        let mut file = BulkWriter::new(file);
+        io::copy(&mut BufReader::with_capacity(WRITE_LEN, content), &mut file)?;
         file.sync_all()
     })?;
     File::open(dir)?.sync_all()

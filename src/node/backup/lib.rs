@@ -20,11 +20,13 @@
 //! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
 pub mod chain;
+mod cipher;
 #[doc(hidden)]
 pub mod compat;
 pub mod continuity;
 mod create;
 mod credentials;
+pub mod data_size;
 pub mod download;
 mod error;
 pub mod events;
@@ -36,6 +38,7 @@ pub mod job;
 pub mod key;
 pub mod manifest;
 pub mod object;
+mod pipe;
 mod repository;
 pub mod restore;
 pub mod retention;
@@ -61,7 +64,7 @@ use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
 pub use repository::conditional::probe_store;
-pub use repository::{ManifestCache, Repository};
+pub use repository::{ManifestCache, Repository, meter};
 pub use source::Client;
 
 /// The name of the archive for the console's own database. No cluster has this ID.

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use pontoon_common::time::stamp;
 
+use super::data_size::{self, DataSize};
 use super::key::DataKey;
 use super::{Error, object};
 
@@ -81,8 +82,21 @@ impl Manifest {
     /// Serializes and encrypts the manifest for storage. Its object name, which contains its
     /// number, is authenticated along with the content.
     pub fn seal(&self, key: &DataKey) -> Result<Vec<u8>, Error> {
+        self.seal_with(key, None)
+    }
+
+    /// Like [`Self::seal`], with a field that readers of [`Manifest`] ignore.
+    pub(crate) fn seal_with(
+        &self,
+        key: &DataKey,
+        data: Option<DataSize>,
+    ) -> Result<Vec<u8>, Error> {
         let name = Self::name_of(self.number);
-        let text = serde_json::to_vec(self).map_err(|e| Error::Io(name.clone(), e.into()))?;
+        let stored = data_size::Stored {
+            manifest: self,
+            data,
+        };
+        let text = serde_json::to_vec(&stored).map_err(|e| Error::Io(name.clone(), e.into()))?;
         let mut out = Vec::new();
         object::seal(key, &name, &text[..], &mut out).map_err(|e| Error::Io(name, e))?;
         Ok(out)
@@ -99,12 +113,17 @@ impl Manifest {
 
 /// Returns the SHA-256 of an object's stored (encrypted) bytes, in hexadecimal.
 pub fn hash(stored: &[u8]) -> String {
-    hex::encode(Sha256::digest(stored))
+    hex::encode(digest(&SHA256, stored))
 }
 
 /// Computes [`hash`] incrementally.
-#[derive(Default)]
-pub struct Hasher(Sha256);
+pub struct Hasher(Context);
+
+impl Default for Hasher {
+    fn default() -> Hasher {
+        Hasher(Context::new(&SHA256))
+    }
+}
 
 impl Hasher {
     pub fn new() -> Hasher {
@@ -117,7 +136,7 @@ impl Hasher {
 
     /// Returns the hash in hexadecimal.
     pub fn finish(self) -> String {
-        hex::encode(self.0.finalize())
+        hex::encode(self.0.finish())
     }
 }
 

@@ -3,38 +3,36 @@
 //! Each chunk is authenticated, together with its position and the object's name, before it is
 //! decompressed. Only one chunk is held in memory.
 
-use std::io::{self, Read, Write};
-
-use aead_stream::{NewStream, StreamBE32, StreamPrimitive};
-use aes_gcm::Aes256Gcm;
-use aes_gcm::aead::Payload;
+use std::io::{self, BufReader, Read, Write};
 
 use super::Error;
+use super::cipher::{Cipher, TAG_LEN};
 use super::key::DataKey;
 
 /// The first bytes of every object.
 const MAGIC: &[u8; 8] = b"PTPART1\n";
 /// The size of a chunk before encryption.
 const CHUNK_LEN: usize = 64 << 10;
-/// The size of a chunk's authentication tag.
-const TAG_LEN: usize = 16;
 /// The zstd compression level. At the default of 3, compressing an incompressible block took 2.5
 /// ms, during which clients' writes waited for the CPU.
 const LEVEL: i32 = 1;
 
-fn stream(key: &DataKey, salt: &[u8; 32]) -> StreamBE32<Aes256Gcm> {
-    // Each object has its own key, so the nonce can be just the chunk counter.
-    StreamBE32::new(&key.derive(salt).into(), &Default::default())
+/// Each object has its own key, so the nonce is just the chunk's number and whether it is the last.
+fn nonce(count: u32, is_last: bool) -> [u8; 12] {
+    let mut nonce = [0; 12];
+    nonce[7..11].copy_from_slice(&count.to_be_bytes());
+    nonce[11] = is_last.into();
+    nonce
 }
 
 /// Compresses and encrypts `plain` into `out`. The result decrypts only under the same `name`.
-pub fn seal(key: &DataKey, name: &str, mut plain: impl Read, out: impl Write) -> io::Result<()> {
+pub fn seal(key: &DataKey, name: &str, plain: impl Read, out: impl Write) -> io::Result<()> {
     let salt: [u8; 32] = rand::random();
     let mut sealer = Sealer {
-        stream: stream(key, &salt),
+        cipher: Cipher::new(&key.derive(&salt)),
         name,
         out,
-        chunk: Vec::with_capacity(CHUNK_LEN),
+        chunk: Vec::with_capacity(CHUNK_LEN + TAG_LEN),
         count: 0,
     };
 
@@ -42,14 +40,14 @@ pub fn seal(key: &DataKey, name: &str, mut plain: impl Read, out: impl Write) ->
     sealer.out.write_all(&salt)?;
 
     let mut zstd = zstd::Encoder::new(&mut sealer, LEVEL)?;
-    io::copy(&mut plain, &mut zstd)?;
+    io::copy(&mut BufReader::with_capacity(CHUNK_LEN, plain), &mut zstd)?;
     zstd.finish()?;
     sealer.emit(true)?;
     sealer.out.flush()
 }
 
 struct Sealer<'a, W> {
-    stream: StreamBE32<Aes256Gcm>,
+    cipher: Cipher,
     name: &'a str,
     out: W,
     chunk: Vec<u8>,
@@ -58,15 +56,10 @@ struct Sealer<'a, W> {
 
 impl<W: Write> Sealer<'_, W> {
     fn emit(&mut self, is_last: bool) -> io::Result<()> {
-        let payload = Payload {
-            msg: &self.chunk,
-            aad: self.name.as_bytes(),
-        };
-        let sealed = self
-            .stream
-            .encrypt(self.count, is_last, payload)
-            .map_err(|_| io::Error::other("the backup file is too large"))?;
-        self.out.write_all(&sealed)?;
+        let nonce = nonce(self.count, is_last);
+        self.cipher
+            .seal(nonce, self.name.as_bytes(), &mut self.chunk)?;
+        self.out.write_all(&self.chunk)?;
 
         self.chunk.clear();
         self.count = self
@@ -113,7 +106,7 @@ pub fn open(
         return Err(Error::Tampered(name.into()));
     }
 
-    let stream = stream(key, salt);
+    let cipher = Cipher::new(&key.derive(salt));
     let mut zstd = zstd::stream::write::Decoder::new(out).map_err(failed)?;
     let mut chunk = vec![0; CHUNK_LEN + TAG_LEN];
     let mut next = vec![0; CHUNK_LEN + TAG_LEN];
@@ -122,24 +115,25 @@ pub fn open(
     for count in 0.. {
         let next_len = read_full(&mut sealed, &mut next).map_err(failed)?;
         let is_last = next_len == 0;
-        let payload = |msg| Payload {
-            msg,
-            aad: name.as_bytes(),
+        let mut copy = if is_last {
+            chunk[..len].to_vec()
+        } else {
+            Vec::new()
         };
-        let plain = stream
-            .decrypt(count, is_last, payload(&chunk[..len]))
-            .map_err(|_| {
-                // If the chunk is valid but not marked as the last one, the object was truncated.
-                let is_truncated =
-                    is_last && stream.decrypt(count, false, payload(&chunk[..len])).is_ok();
-                if is_truncated || len < TAG_LEN {
-                    Error::Truncated(name.into())
-                } else {
-                    Error::Tampered(name.into())
-                }
-            })?;
+        let context = name.as_bytes();
+        let Some(plain) = cipher.open(nonce(count, is_last), context, &mut chunk[..len]) else {
+            // If the chunk is valid but not marked as the last one, the object was truncated.
+            let is_truncated = cipher
+                .open(nonce(count, false), context, &mut copy)
+                .is_some();
+            return Err(if is_truncated || len < TAG_LEN {
+                Error::Truncated(name.into())
+            } else {
+                Error::Tampered(name.into())
+            });
+        };
 
-        zstd.write_all(&plain).map_err(failed)?;
+        zstd.write_all(plain).map_err(failed)?;
         if is_last {
             return zstd.flush().map_err(failed);
         }

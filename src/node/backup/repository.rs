@@ -8,28 +8,30 @@ pub(crate) mod conditional;
 mod listing;
 
 use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_common::fs::sync_dir;
-use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::limits;
+use pontoon_common::transfer::Meter;
 
+use super::data_size::DataSize;
 use super::key::{DataKey, MasterKey};
 use super::manifest::{self, Manifest, Part};
 use super::stores::{Location, local_dir, store_of, store_with};
 use super::upload::Upload;
-use super::{Error, StoreCredentials, findings};
+use super::{Error, StoreCredentials, findings, pipe};
 
 use listing::Listing;
 pub use listing::ManifestCache;
@@ -38,8 +40,6 @@ pub(crate) use listing::READ_ATTEMPTS_MAX;
 /// Number of bytes of a backup file that one request downloads. The store's timeout applies to each
 /// request, not to the whole file.
 const FETCH_LEN: u64 = 8 << 20;
-/// A backup file that is being written to a local directory is synced after this many bytes.
-const SYNC_LEN: u64 = 512 * 1024;
 /// A marker in the names of the backup files that a console or operator writes. It is followed by a
 /// run ID, which changes each time that process restarts.
 const RUN_MARKER: &str = "-console-";
@@ -57,7 +57,7 @@ impl PendingUpload {
         Ok(match self {
             PendingUpload::Local(file) => {
                 let file = file.as_file().try_clone()?;
-                Box::new(BufWriter::new(IncrementalSyncWriter::new(file, SYNC_LEN)))
+                Box::new(BulkWriter::new(file))
             }
             PendingUpload::Remote(upload) => Box::new(upload.clone()),
         })
@@ -81,10 +81,8 @@ pub struct Repository {
     cache: Arc<ManifestCache>,
     /// The suffix for the names of new backup files.
     suffix: String,
-    /// Number of bytes of backup files downloaded so far, for progress reports.
-    read: AtomicU64,
-    /// Number of bytes that the current restore must download in total; 0 if unknown.
-    needed: AtomicU64,
+    /// The progress of the current backup, verification or restore.
+    meter: Arc<Meter>,
 }
 
 impl Repository {
@@ -152,8 +150,7 @@ impl Repository {
             key,
             cache: Arc::default(),
             suffix: String::new(),
-            read: AtomicU64::new(0),
-            needed: AtomicU64::new(0),
+            meter: Arc::default(),
         })
     }
 
@@ -287,20 +284,13 @@ impl Repository {
 
     /// Starts counting the progress of a restore that reads `needed` bytes.
     pub fn expect(&self, needed: u64) {
-        self.read.store(0, Relaxed);
-        self.needed.store(needed, Relaxed);
+        self.meter.start(needed, "read");
     }
 
-    /// Describes the progress of the current restore; empty if there is none.
+    /// Describes the progress of the current backup, verification or restore, with the time left.
+    /// Empty if there is none.
     pub fn progress(&self) -> String {
-        let read = self.read.load(Relaxed);
-        let needed = self.needed.load(Relaxed);
-        let read = read.min(needed) >> 20;
-        let all = needed >> 20;
-        match needed {
-            0 => String::new(),
-            _ => format!("{read} of {all} MiB read"),
-        }
+        self.meter.describe()
     }
 
     /// The ID of the cluster that the archive belongs to.
@@ -439,7 +429,12 @@ impl Repository {
     }
 
     /// Adds a completed [`Repository::draft`] to the archive: first the file, then its manifest.
-    pub(super) async fn add(&self, draft: PendingUpload, part: Part) -> Result<Manifest, Error> {
+    pub(super) async fn add(
+        &self,
+        draft: PendingUpload,
+        part: Part,
+        data: Option<DataSize>,
+    ) -> Result<Manifest, Error> {
         let location = self.path_of(&part.name);
         let local = match draft {
             PendingUpload::Local(file) => {
@@ -458,11 +453,16 @@ impl Repository {
             done.and_then(|d| d).map_err(|e| Error::Io(named, e))?;
         }
 
-        self.append(listing, part).await
+        self.append(listing, part, data).await
     }
 
     /// Stores the manifest of a stored file, after those in `listing`.
-    pub(crate) async fn append(&self, listing: Listing, part: Part) -> Result<Manifest, Error> {
+    pub(crate) async fn append(
+        &self,
+        listing: Listing,
+        part: Part,
+        data: Option<DataSize>,
+    ) -> Result<Manifest, Error> {
         let manifest = Manifest {
             number: listing.newest.saturating_add(1),
             cluster: self.service.clone(),
@@ -471,7 +471,7 @@ impl Repository {
             part,
         };
 
-        let sealed = PutPayload::from(manifest.seal(&self.key)?);
+        let sealed = PutPayload::from(manifest.seal_with(&self.key, data)?);
         let location = self.path_of(&Manifest::name_of(manifest.number));
         conditional::create(&*self.store, &location, sealed).await?;
         Ok(manifest)
@@ -588,28 +588,54 @@ impl Repository {
         chain: &[Manifest],
         mut out: impl AsyncWrite + Unpin,
     ) -> Result<(), Error> {
-        let location = self.path_of(&part.name);
-        let missing = || Error::Missing(part.name.clone());
-        let size = self.find(&location).await?.ok_or_else(missing)?.size;
         let failed = |e| Error::Io(part.name.clone(), e);
-
+        let size = self.stored_len(part).await?;
         let mut hash = manifest::Hasher::new();
         let mut len = 0;
         while len < size {
-            let end = size.min(len + FETCH_LEN);
-            let bytes = match self.store.get_range(&location, len..end).await {
-                Err(object_store::Error::NotFound { .. }) => return Err(missing()),
-                bytes => bytes.map_err(|error| findings::read_error(&part.name, error))?,
-            };
+            let bytes = self.fetch_from(part, len, size).await?;
             hash.update(&bytes);
             len += bytes.len() as u64;
-            self.read.fetch_add(bytes.len() as u64, Relaxed);
             out.write_all(&bytes).await.map_err(failed)?;
         }
 
         out.flush().await.map_err(failed)?;
         manifest::check_stored(part, &hash.finish(), len, chain.iter().map(|m| &m.part))
     }
+
+    /// Downloads a backup file to `out` without checking it.
+    pub(super) async fn stream(&self, part: &Part, out: pipe::Sender) -> Result<(), Error> {
+        let size = self.stored_len(part).await?;
+        let mut len = 0;
+        while len < size {
+            let bytes = self.fetch_from(part, len, size).await?;
+            len += bytes.len() as u64;
+            out.send(bytes)
+                .await
+                .map_err(|e| Error::Io(part.name.clone(), e))?;
+        }
+        Ok(())
+    }
+
+    async fn stored_len(&self, part: &Part) -> Result<u64, Error> {
+        let found = self.find(&self.path_of(&part.name)).await?;
+        Ok(found.ok_or_else(|| Error::Missing(part.name.clone()))?.size)
+    }
+
+    /// Downloads the next piece of a backup file that has `size` bytes.
+    async fn fetch_from(&self, part: &Part, start: u64, size: u64) -> Result<Bytes, Error> {
+        let range = start..size.min(start + FETCH_LEN);
+        let bytes = match self.store.get_range(&self.path_of(&part.name), range).await {
+            Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(part.name.clone())),
+            bytes => bytes.map_err(|error| findings::read_error(&part.name, error)),
+        };
+        bytes.inspect(|bytes| self.meter.advance(bytes.len() as u64))
+    }
+}
+
+/// Returns the meter whose state [`Repository::progress`] describes.
+pub fn meter(repository: &Repository) -> &Arc<Meter> {
+    &repository.meter
 }
 
 /// Syncs the temporary file `draft`, renames it to `to`, and syncs the directory.

@@ -1,7 +1,7 @@
 //! A temporary file for decrypted data, which can be read at any offset.
 //!
-//! Data is appended in pages. Each page is compressed, and then encrypted with a random key that
-//! exists only in the [`Spool`]'s memory.
+//! Data is appended in pages. Each page is compressed if that makes it smaller, and then encrypted
+//! with a random key that exists only in the [`Spool`]'s memory.
 //!
 //! Invariants: no plaintext reaches the file. The file is unlinked, so it disappears when the
 //! process exits. Memory use is 16 bytes of offsets per page, plus one decrypted page per reader.
@@ -13,19 +13,17 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use aes_gcm::aead::Aead;
-use aes_gcm::{Aes256Gcm, KeyInit};
 use zstd::bulk::{Compressor, Decompressor};
 
-use pontoon_common::incremental_sync::IncrementalSyncWriter;
+use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_keyspace::owners::Spill;
 
+use super::cipher::{Cipher, TAG_LEN};
 use super::scratch::{MEMORY, check_room};
 
 const PAGE_LEN: usize = 64 << 10;
-/// The file is synced after this many bytes, because dirty pages count toward a container's memory
-/// limit and delay the syncs of nodes on the same disk.
-const SYNC_LEN: u64 = 4 << 20;
+/// After a page that did not shrink, this many are stored without trying to compress them.
+const UNTRIED_PAGES: u32 = 15;
 
 /// The offsets at which a page starts: in the plain data, and in the encrypted file.
 #[derive(Clone, Copy, Default)]
@@ -37,9 +35,10 @@ struct Offsets {
 pub struct Spool {
     dir: PathBuf,
     file: File,
-    writer: IncrementalSyncWriter,
-    cipher: Aes256Gcm,
+    writer: BulkWriter,
+    cipher: Cipher,
     compressor: Compressor<'static>,
+    untried_pages: u32,
     decompressor: RefCell<Decompressor<'static>>,
     /// The start of each page, followed by the end of the last.
     pages: Vec<Offsets>,
@@ -70,10 +69,11 @@ impl Spool {
         let file = tempfile::tempfile_in(dir)?;
         Ok(Spool {
             dir: dir.to_path_buf(),
-            writer: IncrementalSyncWriter::new(file.try_clone()?, SYNC_LEN),
+            writer: BulkWriter::new(file.try_clone()?),
             file,
-            cipher: Aes256Gcm::new(&rand::random::<[u8; 32]>().into()),
+            cipher: Cipher::new(&rand::random()),
             compressor: Compressor::new(1)?,
+            untried_pages: 0,
             decompressor: RefCell::new(Decompressor::new()?),
             pages: vec![Offsets::default()],
         })
@@ -86,9 +86,9 @@ impl Spool {
     /// Appends all of `input`, and returns the range of offsets that it occupies.
     pub fn copy_from(&mut self, mut input: impl Read) -> io::Result<Range<u64>> {
         let start = self.end().plain;
-        let mut page = Vec::with_capacity(PAGE_LEN);
+        let mut page = Vec::with_capacity(PAGE_LEN + TAG_LEN);
         while (&mut input).take(PAGE_LEN as u64).read_to_end(&mut page)? > 0 {
-            self.write_page(&page).map_err(|error| {
+            self.write_page(&mut page).map_err(|error| {
                 let text = format!("cannot write to {}: {error}", self.dir.display());
                 io::Error::new(error.kind(), text)
             })?;
@@ -97,18 +97,34 @@ impl Spool {
         Ok(start..self.end().plain)
     }
 
-    fn write_page(&mut self, plain: &[u8]) -> io::Result<()> {
-        let packed = self.compressor.compress(plain)?;
-        let nonce = nonce(self.pages.len() - 1);
-        let sealed = self.cipher.encrypt(&nonce.into(), &packed[..]);
-        let sealed = sealed.map_err(|_| io::Error::other("encryption failed"))?;
+    /// Appends a page, and overwrites `page`.
+    fn write_page(&mut self, page: &mut Vec<u8>) -> io::Result<()> {
+        let plain_len = page.len() as u64;
+        self.compress(page)?;
+        self.cipher.seal(nonce(self.pages.len() - 1), &[], page)?;
 
         let start = self.end();
         self.pages.push(Offsets {
-            plain: start.plain + plain.len() as u64,
-            stored: start.stored + sealed.len() as u64,
+            plain: start.plain + plain_len,
+            stored: start.stored + page.len() as u64,
         });
-        self.writer.write_all(&sealed)
+        self.writer.write_all(page)
+    }
+
+    /// Compresses a page or leaves it as it is. A reader can tell which by its length.
+    fn compress(&mut self, page: &mut Vec<u8>) -> io::Result<()> {
+        if self.untried_pages > 0 {
+            self.untried_pages -= 1;
+            return Ok(());
+        }
+
+        let packed = self.compressor.compress(page)?;
+        if packed.len() < page.len() - page.len() / 8 {
+            page.clone_from(&packed);
+        } else {
+            self.untried_pages = UNTRIED_PAGES;
+        }
+        Ok(())
     }
 
     /// Reads and decrypts the page that contains `offset`, and returns a cursor at that offset.
@@ -120,14 +136,22 @@ impl Spool {
         let mut sealed = vec![0; (end.stored - start.stored) as usize];
         self.file.read_exact_at(&mut sealed, start.stored)?;
 
-        let Ok(packed) = self.cipher.decrypt(&nonce(number).into(), &sealed[..]) else {
+        let Some(packed) = self.cipher.open(nonce(number), &[], &mut sealed) else {
             return Err(io::Error::other(format!(
                 "a temporary file in {} is corrupt; check that disk",
                 self.dir.display()
             )));
         };
-        let mut decompressor = self.decompressor.borrow_mut();
-        let mut page = io::Cursor::new(decompressor.decompress(&packed, PAGE_LEN)?);
+        let plain = if packed.len() as u64 == end.plain - start.plain {
+            sealed.truncate(sealed.len() - TAG_LEN);
+            sealed
+        } else {
+            self.decompressor
+                .borrow_mut()
+                .decompress(packed, PAGE_LEN)?
+        };
+
+        let mut page = io::Cursor::new(plain);
         page.set_position(offset - start.plain);
         Ok(page)
     }
@@ -191,8 +215,9 @@ mod tests {
     #[test]
     fn any_range_is_read_back_and_the_file_is_encrypted() {
         let dir = tempfile::tempdir().unwrap();
-        // Compression alone would leave random bytes as they are.
-        let plain: Vec<u8> = (0..3 * PAGE_LEN).map(|_| rand::random()).collect();
+        // Compression alone would leave random bytes as they are. Only the first page shrinks.
+        let mut plain: Vec<u8> = (0..3 * PAGE_LEN).map(|_| rand::random()).collect();
+        plain[..100].fill(7);
         let mut spool = Spool::create(dir.path(), 0).unwrap();
         assert_eq!(spool.copy_from(&plain[..100]).unwrap(), 0..100);
         spool.copy_from(&plain[100..]).unwrap();

@@ -9,11 +9,13 @@ use std::collections::HashMap;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::spool::Spool;
-use pontoon_backup::{Error, Repository, download, findings, format};
+use pontoon_backup::{Error, Repository, download, findings, format, meter};
+use pontoon_common::transfer::Meter;
 use pontoon_store::sst::{Checkpoint, Files};
 
 /// The files of a full backup, buffered in an encrypted temporary file. They are downloaded one
@@ -21,10 +23,26 @@ use pontoon_store::sst::{Checkpoint, Files};
 struct SpooledFiles {
     spool: Spool,
     ranges: HashMap<String, Range<u64>>,
+    meter: Arc<Meter>,
+}
+
+/// Counts the bytes that are read as progress.
+struct Metered<'a, R>(R, &'a Meter);
+
+impl<R: Read> Read for Metered<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0
+            .read(buffer)
+            .inspect(|len| self.1.advance(*len as u64))
+    }
 }
 
 impl SpooledFiles {
-    fn unpack(backup: &mut dyn Read, mut spool: Spool) -> io::Result<SpooledFiles> {
+    fn unpack(
+        backup: &mut dyn Read,
+        mut spool: Spool,
+        meter: Arc<Meter>,
+    ) -> io::Result<SpooledFiles> {
         let mut ranges = HashMap::new();
         format::each_file(backup, |name, _, content| {
             match ranges.insert(name, spool.copy_from(content)?) {
@@ -32,7 +50,15 @@ impl SpooledFiles {
                 Some(_) => Err(io::Error::other("the full backup has a file twice")),
             }
         })?;
-        Ok(SpooledFiles { spool, ranges })
+        meter.start(
+            ranges.values().map(|range| range.end - range.start).sum(),
+            "checked",
+        );
+        Ok(SpooledFiles {
+            spool,
+            ranges,
+            meter,
+        })
     }
 }
 
@@ -43,7 +69,8 @@ impl Files for SpooledFiles {
 
     fn read(&self, name: &str, range: Range<u64>) -> Box<dyn Read + '_> {
         let start = self.ranges[name].start;
-        Box::new(self.spool.reader(start + range.start..start + range.end))
+        let reader = self.spool.reader(start + range.start..start + range.end);
+        Box::new(Metered(reader, &self.meter))
     }
 }
 
@@ -122,7 +149,9 @@ async fn try_verify(
     let unusable = |error| Error::Io(temp_dir.display().to_string(), error);
     let for_files = Spool::create(temp_dir, part.len).map_err(unusable)?;
     let for_keys = Spool::create(temp_dir, 0).map_err(unusable)?;
-    let unpack = |backup: &mut dyn Read| SpooledFiles::unpack(backup, for_files);
+    let meter = meter(repository).clone();
+    repository.expect(part.len);
+    let unpack = |backup: &mut dyn Read| SpooledFiles::unpack(backup, for_files, meter);
     let files = download::read_part(repository, part, &inventory.manifests, unpack).await?;
 
     let recompute = move || digest::recompute(&Checkpoint::open(&files)?, for_keys);

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use openraft::rt::WatchReceiver as _;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio_stream::Stream;
+use tonic::metadata::AsciiMetadataKey;
 use tonic::{Request, Response, Status};
 
+use pontoon_common::transfer::SNAPSHOT_HEADER_PREFIX;
 use pontoon_proto::admin_server::Admin;
 use pontoon_proto::{
     AddRequest, ArchivedTo, ChangeReply, DigestReply, DigestRequest, Empty, EntriesRequest,
@@ -244,7 +246,14 @@ impl Admin for Service {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<StatusReply, Status>> + Send>>;
 
     async fn status(&self, _: Request<Empty>) -> Result<Response<StatusReply>, Status> {
-        Ok(Response::new(self.current_status().await))
+        let mut response = Response::new(self.current_status().await);
+        for (node, progress) in self.0.factory.snapshots() {
+            let name = format!("{SNAPSHOT_HEADER_PREFIX}{node}").parse::<AsciiMetadataKey>();
+            if let (Ok(name), Ok(text)) = (name, progress.describe().parse()) {
+                response.metadata_mut().insert(name, text);
+            }
+        }
+        Ok(response)
     }
 
     async fn watch(&self, _: Request<Empty>) -> Result<Response<Self::WatchStream>, Status> {
@@ -615,9 +624,7 @@ impl Admin for Service {
     type BaseStream = backup_source::ResponseStream<SnapshotChunk>;
 
     async fn base(&self, _: Request<Empty>) -> Result<Response<Self::BaseStream>, Status> {
-        Ok(Response::new(
-            backup_source::stream_checkpoint(&self.0).await?,
-        ))
+        backup_source::stream_checkpoint(&self.0).await
     }
 
     type EntriesStream = backup_source::ResponseStream<LogEntries>;
@@ -627,9 +634,7 @@ impl Admin for Service {
         request: Request<EntriesRequest>,
     ) -> Result<Response<Self::EntriesStream>, Status> {
         let from = request.into_inner().from;
-        Ok(Response::new(
-            backup_source::stream_entries(&self.0, from).await?,
-        ))
+        backup_source::stream_entries(&self.0, from).await
     }
 
     async fn archived(&self, request: Request<ArchivedTo>) -> Result<Response<Noted>, Status> {

@@ -11,10 +11,12 @@ use openraft::rt::WatchReceiver as _;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use pontoon_common::background;
+use pontoon_common::transfer::{BYTES_HEADER, DATA_BYTES_HEADER, DATA_LIMIT_HEADER};
 use pontoon_engine::ext::EngineExt;
+use pontoon_engine::tiering;
 use pontoon_proto::{BaseHeader, LogEntries, LogEntry, SnapshotChunk};
 use pontoon_wal::Entry;
 
@@ -52,7 +54,7 @@ pub(crate) type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 /// Streams a checkpoint of the store that includes every entry applied before this call.
 pub(crate) async fn stream_checkpoint(
     group: &Arc<Group>,
-) -> Result<ResponseStream<SnapshotChunk>, Status> {
+) -> Result<Response<ResponseStream<SnapshotChunk>>, Status> {
     if group.is_witness() {
         return Err(Status::failed_precondition(
             "a witness has no data; back up from a data node",
@@ -76,6 +78,9 @@ pub(crate) async fn stream_checkpoint(
         .map_err(|e| Status::internal(e.to_string()))?
         .map_err(failed)?;
     group.archive.retain_after(position.index);
+    let files = background::in_place(|| snapshot_stream::list(dir.path()));
+    let files = files.map_err(|e| Status::internal(e.to_string()))?;
+    let bytes: u64 = files.iter().map(|(_, len)| len).sum();
 
     let header = BaseHeader {
         cluster_id: group.cluster_id.clone(),
@@ -105,14 +110,33 @@ pub(crate) async fn stream_checkpoint(
             let _ = sender.send(Err(Status::internal(error.to_string()))).await;
         }
     });
-    Ok(ReceiverStream::new(receiver))
+
+    let mut response = respond(group, receiver).await;
+    response.metadata_mut().insert(BYTES_HEADER, bytes.into());
+    Ok(response)
+}
+
+/// Returns a response whose headers give the size and the limit of the data, if this node has any.
+async fn respond<T>(
+    group: &Group,
+    receiver: mpsc::Receiver<Result<T, Status>>,
+) -> Response<ResponseStream<T>> {
+    let mut response = Response::new(ReceiverStream::new(receiver));
+    if !group.is_witness()
+        && let Some(core) = group.engine.lock_with_timeout().await
+    {
+        let headers = response.metadata_mut();
+        headers.insert(DATA_BYTES_HEADER, tiering::data_bytes(&core).into());
+        headers.insert(DATA_LIMIT_HEADER, tiering::data_limit_bytes(&core).into());
+    }
+    response
 }
 
 /// Streams the committed entries from index `from` on.
 pub(crate) async fn stream_entries(
     group: &Arc<Group>,
     from: u64,
-) -> Result<ResponseStream<LogEntries>, Status> {
+) -> Result<Response<ResponseStream<LogEntries>>, Status> {
     // Stop at the applied index, not the commit index. Beyond the applied index, this log may still
     // hold a deposed leader's entries.
     let applied = {
@@ -162,7 +186,7 @@ pub(crate) async fn stream_entries(
             }
         }
     });
-    Ok(ReceiverStream::new(receiver))
+    Ok(respond(group, receiver).await)
 }
 
 fn to_proto(entry: Entry) -> LogEntry {

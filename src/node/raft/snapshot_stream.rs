@@ -22,13 +22,17 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_common::fs::sync_dir;
-use pontoon_common::incremental_sync::IncrementalSyncWriter;
+use pontoon_common::transfer::Meter;
 use pontoon_common::{background, delete_scheduler};
 use pontoon_proto::{FileEnd, FileStart, SnapshotChunk, SnapshotEnd, snapshot_chunk::Part};
 
 use super::throttle::Throttle;
 use crate::limits;
+
+/// The time between two log messages about a transfer's progress.
+const LOG_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// An error in a snapshot or its stream.
 #[derive(Debug, thiserror::Error)]
@@ -189,6 +193,7 @@ pub struct Progress {
     bytes: AtomicU64,
     total: AtomicU64,
     taken: AtomicBool,
+    sent: Meter,
 }
 
 impl Progress {
@@ -201,6 +206,11 @@ impl Progress {
     /// each file.
     pub fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
+    }
+
+    /// Describes the sender's progress, with the time left. Empty until it has started.
+    pub(crate) fn describe(&self) -> String {
+        self.sent.describe()
     }
 
     /// Records that the receiver is connected and has started to read the snapshot.
@@ -275,6 +285,7 @@ impl Sender {
         let files = list(dir.path())?;
         let bytes: u64 = files.iter().map(|(_, length)| length).sum();
         progress.total.store(bytes, Ordering::Relaxed);
+        progress.sent.start(bytes, "sent");
         let end = SnapshotEnd {
             files: files.len() as u32,
             bytes,
@@ -348,6 +359,7 @@ impl OutgoingFile {
         self.hasher.update(&chunk);
         self.left -= got as u64;
         progress.bytes.fetch_add(got as u64, Ordering::Relaxed);
+        progress.sent.advance(got as u64);
         Ok(chunk.into())
     }
 }
@@ -365,8 +377,17 @@ pub async fn send(
         .await
         .map_err(cancelled)??;
     let mut throttle = make_throttle(sender.progress.total());
+    let mut logged = Instant::now();
 
     loop {
+        if logged.elapsed() >= LOG_INTERVAL {
+            logged = Instant::now();
+            tracing::info!(
+                "sending a copy of the store: {}",
+                sender.progress.describe()
+            );
+        }
+
         let read = background::blocking(move || sender.read().map(|part| (part, sender)));
         let (part, returned_sender) = read.await.map_err(cancelled)??;
         let Some(part) = part else {
@@ -392,7 +413,7 @@ pub async fn send(
 struct IncomingFile {
     name: String,
     path: PathBuf,
-    file: IncrementalSyncWriter,
+    file: BulkWriter,
     length: u64,
     written: u64,
     hasher: Xxh3Default,
@@ -465,7 +486,7 @@ impl Receiver {
             name: start.name,
             path,
             // One large sync at the end would delay the log's syncs on the same disk.
-            file: IncrementalSyncWriter::new(file, limits::SNAPSHOT_SYNC_LEN),
+            file: BulkWriter::new(file),
             length: start.length,
             written: 0,
             hasher: Xxh3Default::new(),

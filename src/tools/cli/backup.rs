@@ -312,7 +312,8 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             }
 
             eprintln!("backup: creating a full backup");
-            let created = backup::base(&repository, clients.swap_remove(0)).await?;
+            let create = backup::base(&repository, clients.swap_remove(0));
+            let created = with_progress(&repository, create).await?;
             cluster
                 .place
                 .print_manifests(&repository, std::slice::from_ref(&created));
@@ -360,8 +361,8 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             let repository = place.open_repository(of.service, false).await?;
             let scratch = scratch.unwrap_or_else(backup::spool::default_dir);
             eprintln!("backup: reading the full backup to verify it");
-            let (manifest, keys) =
-                pontoon_node::verify::verify(&repository, of.seen, number, &scratch).await?;
+            let verify = pontoon_node::verify::verify(&repository, of.seen, number, &scratch);
+            let (manifest, keys) = with_progress(&repository, verify).await?;
 
             let number = manifest.number;
             let index = manifest.part.last.index;
@@ -559,6 +560,11 @@ impl SourceArgs {
         }
         Ok(repository)
     }
+}
+
+/// Runs `work` on an archive, and shows its progress on standard error.
+async fn with_progress<T>(repository: &Repository, work: impl Future<Output = T>) -> T {
+    pontoon_term::progress::reported("backup", || repository.progress(), work).await
 }
 
 #[cfg(test)]

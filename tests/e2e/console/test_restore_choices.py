@@ -169,6 +169,7 @@ def test_a_plan_that_is_too_small_is_refused_on_every_path(new_console, tmp_path
     def assert_refused(verb, *args):
         done = shop.cli(verb, *args, "--wait", check=False)
         assert done.returncode == 1 and "allows only 44 MiB" in done.stderr, done
+        return done.stderr
 
     fork = ["fork", "--name", "copy", "--plan", "startup-small"]
     assert_refused(*fork)
@@ -178,7 +179,7 @@ def test_a_plan_that_is_too_small_is_refused_on_every_path(new_console, tmp_path
     shop.command("SET", "small", 1)
     wait_for("the downsize", lambda: [resize(console, shop.id, "startup-small")])
     assert_refused(*fork, *full)
-    assert_refused("restore", *full, "--yes")
+    assert "was not stopped" in assert_refused("restore", *full, "--yes")
     assert shop.command("KEYS", "*") == [b"small"]
 
     resize(console, shop.id, "startup-large")

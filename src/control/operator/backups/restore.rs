@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::schedule::Base;
-use pontoon_backup::{self as backup, chain, check_restore_time, now_ms};
+use pontoon_backup::{self as backup, chain, check_restore_time, data_size, now_ms};
 use pontoon_common::time::stamp;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Restore, Target};
@@ -83,6 +83,7 @@ pub(super) async fn in_place(
     point: &Point,
 ) -> Result<Restore, RestoreError> {
     let target = target_of(point)?;
+    let mut is_archived = false;
     if cluster.topology.primary.is_some() && task.cache.spec.backup.is_some() {
         let job = Job {
             task: task.clone(),
@@ -91,7 +92,9 @@ pub(super) async fn in_place(
             requests: Requests::default(),
         };
         let result = timeout(ARCHIVE_TIMEOUT, job.run()).await;
-        if let Err(error) = result.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
+        let result = result.unwrap_or_else(|_| Err(Error::Other("timed out".into())));
+        is_archived = result.is_ok();
+        if let Err(error) = result {
             let text = format!("cannot archive the latest log before the restore: {error}");
             task.warn(reason::BACKUP_FAILED, text).await;
         } else if target == Target::Newest
@@ -117,6 +120,10 @@ pub(super) async fn in_place(
     let stored = task.update(refresh).await?;
 
     let restore = from_record(&task.ctx, &task.cache, &stored, target, point).await?;
+    if is_archived {
+        check_fits(task, &stored, &restore).await?;
+    }
+
     let prepared = RestorePoint {
         cluster: restore.source.timeline.clone(),
         target: restore.target,
@@ -125,6 +132,26 @@ pub(super) async fn in_place(
     let prepare = |stored: &mut Stored| stored.record.prepared = Some(prepared.clone());
     task.update(prepare).await?;
     Ok(restore)
+}
+
+/// Refuses data that is known to be too large for the cache, whose log was just archived.
+async fn check_fits(task: &TaskContext, stored: &Stored, restore: &Restore) -> Result<(), Error> {
+    let Ok(newest) = choose(&stored.record, Target::Newest, false) else {
+        return Ok(());
+    };
+    let access = Access {
+        secrets: task.ctx.api(&task.cache),
+        own: Some(&stored.secret),
+        account: task.cache.spec.service_account_name.as_deref(),
+    };
+
+    let check = async {
+        let current = access.open(&newest.source).await?;
+        let source = access.open(&restore.source).await?;
+        Ok(data_size::check(&current, &source, restore.target).await?)
+    };
+    // The restore checks the size itself, so a store that does not answer need not fail it here.
+    timeout(READ_TIMEOUT, check).await.unwrap_or(Ok(()))
 }
 
 /// Finds the backup that `spec.restore` selects for a new cache. If the source is a running cache,

@@ -30,7 +30,7 @@ pub struct Checkpoint<'a> {
 }
 
 /// An upper limit for the encrypted size of `len` bytes.
-fn sealed_len_max(len: u64) -> u64 {
+pub(super) fn sealed_len_max(len: u64) -> u64 {
     len + len / 8
 }
 

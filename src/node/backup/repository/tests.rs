@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::inventory::Inventory;
 use crate::manifest::{Kind, LogPosition};
+use crate::target::Target;
 
 /// Adds an empty full backup, and returns its name.
 async fn add_base(repository: &Repository) -> String {
@@ -21,7 +22,7 @@ async fn add_base(repository: &Repository) -> String {
         sha256: String::new(),
     };
     let added = repository
-        .add(repository.draft(&base.name, 0).unwrap(), base)
+        .add(repository.draft(&base.name, 0).unwrap(), base, None)
         .await;
     added.unwrap().part.name
 }
@@ -257,4 +258,48 @@ async fn backups_continue_after_a_damaged_manifest_but_not_after_a_replaced_one(
     std::fs::write(path(1), authentic).unwrap();
     let replaced = Inventory::read(&open().await, 3).await;
     assert!(matches!(replaced, Err(Error::Broken { number: 2, .. })));
+}
+
+#[tokio::test]
+async fn a_point_is_too_large_only_if_the_files_around_it_are() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let repository = Repository::open(&url, &master, "c-1", true).await.unwrap();
+
+    // The last file is written after the limit was lowered.
+    let files = [(10, 50, 400), (20, 300, 400), (30, 200, 400), (40, 10, 100)];
+    for (last, mib, limit_mib) in files {
+        let position = |index| LogPosition { term: 1, index };
+        let (kind, first) = if last == 10 {
+            (Kind::Base, last)
+        } else {
+            (Kind::Log, last - 9)
+        };
+        let part = Part {
+            name: repository.part_name(first, kind.into()),
+            kind,
+            first: position(first),
+            last: position(last),
+            last_time_ms: last,
+            digest: None,
+            len: 0,
+            sha256: String::new(),
+        };
+        let data = DataSize {
+            bytes: mib << 20,
+            limit: limit_mib << 20,
+        };
+        let draft = repository.draft(&part.name, 0).unwrap();
+        repository.add(draft, part, Some(data)).await.unwrap();
+    }
+
+    let check = |index| crate::data_size::check(&repository, &repository, Target::Index(index));
+    for index in [10, 15, 35, 40] {
+        check(index).await.unwrap();
+    }
+    for (index, mib) in [(20, 300), (25, 200), (30, 200)] {
+        let error = check(index).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("holds {mib} MiB")), "{error}");
+    }
 }

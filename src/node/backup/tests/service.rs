@@ -93,7 +93,7 @@ impl Archive {
             .await?;
 
         let listing = self.repository.read_manifests(self.seen()).await?;
-        file.number = self.repository.append(listing, part).await?.number;
+        file.number = self.repository.append(listing, part, None).await?.number;
         self.truth.files.push(file);
         Ok(())
     }

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
 use pontoon_admin_client::grpc::LAG_MAX;
+use pontoon_common::transfer::SNAPSHOT_HEADER_PREFIX;
 use pontoon_config as config;
 use pontoon_proto::{AddRequest, ChangeReply, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
 use pontoon_term::{ExitStatus, Output, print};
@@ -291,9 +292,27 @@ pub(super) async fn replace(
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
 
-        let Ok(status) = cluster.call(status_client.status(Empty {})).await else {
+        let ask = async {
+            status_client
+                .status(Empty {})
+                .await
+                .map(tonic::Response::new)
+        };
+        let Ok(response) = cluster.call(ask).await else {
             continue;
         };
+        let snapshot = response
+            .metadata()
+            .get(format!("{SNAPSHOT_HEADER_PREFIX}{new}"));
+        if let Some(text) = snapshot
+            .and_then(|text| text.to_str().ok())
+            .filter(|t| !t.is_empty())
+        {
+            eprintln!("node {new} is receiving a snapshot: {text}");
+            continue;
+        }
+
+        let status = response.into_inner();
         let behind = status
             .members
             .iter()

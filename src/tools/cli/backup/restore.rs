@@ -246,7 +246,8 @@ impl Job {
 
     async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<NodeRestored> {
         eprintln!("backup: reading the archive");
-        Ok(restore_node(&self.repository, self.request, data, node).await?)
+        let restore = restore_node(&self.repository, self.request, data, node);
+        Ok(super::with_progress(&self.repository, restore).await?)
     }
 
     /// Restores a node of a cluster directory, and writes the progress there for the console.
