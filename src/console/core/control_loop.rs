@@ -62,6 +62,7 @@ impl LoopContext {
         self.services.status_cache.remove(id);
         self.monitoring.remove(id);
         self.services.durabilities.set(id, None);
+        self.services.tierings.set(id, None);
         self.services.changes.notify();
     }
 }

@@ -41,6 +41,7 @@ use pontoon_console_service_admin::browser::{Keys, Slow};
 use pontoon_console_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::{Create, DesiredState, Overview, Principal, Role, Service};
+use pontoon_control::tiering::{self, TieringStatus};
 use pontoon_control::workload::Workload;
 use pontoon_proto::transfer_request;
 
@@ -64,6 +65,9 @@ pub struct DetailedOverview {
     pub overview: Overview,
     /// The durability mode and the lag, sampled every 5 seconds; null without a primary.
     pub durability: Option<DurabilityStatus>,
+    /// Both limits and the reads from disk, sampled every 5 seconds; null unless the service is
+    /// tiered and has a primary.
+    pub tiering: Option<TieringStatus>,
     /// Why the last writes cannot be archived, if that blocks the service's deletion.
     pub deletion_blocked: Option<String>,
 }
@@ -135,11 +139,16 @@ impl Operations {
     /// # Errors
     /// Fails if the name, plan or region is invalid, or the service limit has been reached.
     pub fn create(&self, request: &Create) -> Result<Service, Error> {
-        self.create_for(request, Workload::default())
+        self.create_for(request, Workload::default(), false)
     }
 
-    /// Creates a service with the initial settings of a workload.
-    pub fn create_for(&self, request: &Create, workload: Workload) -> Result<Service, Error> {
+    /// Creates a service with the initial settings of a workload, and tiered if `is_tiered`.
+    pub fn create_for(
+        &self,
+        request: &Create,
+        workload: Workload,
+        is_tiered: bool,
+    ) -> Result<Service, Error> {
         self.may(Role::Operator)?;
 
         let console = &self.console;
@@ -155,7 +164,13 @@ impl Operations {
         };
 
         let runtime = console.services.runtime(&request.cloud, &request.region);
-        console.services.check_size(plan, runtime)?;
+        let mut settings = workload.settings();
+        if is_tiered {
+            console.services.check_tiered_size(plan, runtime)?;
+            settings.push((tiering::SETTING.into(), "yes".into()));
+        } else {
+            console.services.check_size(plan, runtime)?;
+        }
         console.services.check_service_limit()?;
 
         let port = |taken: &[u16]| console.launcher.free_port(taken, |_, _| {});
@@ -169,7 +184,10 @@ impl Operations {
         let release = release.map_or(catalog::OWN, |r| &r.id);
 
         let id = new_id();
-        let service = console.admin.workloads.create_with(&id, workload, || {
+        let service = console.admin.workloads.create_with(&id, settings, || {
+            if is_tiered {
+                console.services.tierings.mark_disk_applied(&id)?;
+            }
             if !in_kubernetes {
                 return store.create(&id, org, (&request, memory, release), now_ms(), port);
             }
@@ -178,9 +196,11 @@ impl Operations {
             Ok(service)
         })?;
 
-        let purpose = match workload {
-            Workload::Database => "",
-            Workload::Cache => " as a cache",
+        let purpose = match (workload, is_tiered) {
+            (Workload::Database, false) => "",
+            (Workload::Database, true) => " as a tiered database",
+            (Workload::Cache, false) => " as a cache",
+            (Workload::Cache, true) => " as a tiered cache",
         };
         let cloud = &service.cloud;
         let region = &service.region;
@@ -229,6 +249,7 @@ impl Operations {
     pub fn with_details(&self, overview: Overview) -> DetailedOverview {
         DetailedOverview {
             durability: self.console.services.durabilities.get(&overview.service.id),
+            tiering: self.console.services.tierings.get(&overview.service.id),
             deletion_blocked: self.console.deletions.blocker(&overview.service.id),
             overview,
         }

@@ -175,6 +175,7 @@ impl Reconciler {
         let view = view.unwrap_or_default();
         let program = self.program(deployment.as_ref());
         let mut observed = observe(&self.service, &program, deployment.as_ref(), &view);
+        observed.planned &= !self.is_disk_pending()?;
         observed.archived = !self.context.store.timelines(&id)?.is_empty();
 
         self.recovery_options = match &deployment {
@@ -359,18 +360,26 @@ impl Reconciler {
     }
 
     /// The parameters with which the service's nodes start.
-    fn node_template(&self, deployment: Option<&Deployment>) -> NodeTemplate {
-        let catalog = &self.context.services.catalog;
+    fn node_template(&self, deployment: Option<&Deployment>) -> anyhow::Result<NodeTemplate> {
+        let services = &self.context.services;
         let service = &self.service;
-        let plan = catalog.plan(&service.plan);
-        NodeTemplate {
+        let plan = services.catalog.plan(&service.plan);
+        let disk_mib = plan.map(|plan| services.tierings.disk_mib(&service.id, plan));
+        Ok(NodeTemplate {
             program: self.program(deployment),
             name: self.dns_name.clone().unwrap_or_default(),
-            engines: catalog.engines(service).map(Into::into),
+            engines: services.catalog.engines(service).map(Into::into),
             // If the plan was removed from the catalog, the current limits stay in force.
             cpu_percent: plan.map(|p| p.cpu_percent),
-            disk_mib: plan.map(|p| p.disk_mib),
-        }
+            disk_mib: disk_mib.transpose()?,
+        })
+    }
+
+    /// Whether the service has become tiered, and its nodes still lack the larger disk.
+    fn is_disk_pending(&self) -> anyhow::Result<bool> {
+        let services = &self.context.services;
+        let plan = services.catalog.plan(&self.service.plan);
+        services.tierings.is_disk_pending(&self.service.id, plan)
     }
 
     /// Watches the nodes' statuses while the service runs, with a new watcher for each cluster ID.

@@ -190,6 +190,19 @@ pub(crate) fn patch(
     is_needed.then(|| json!({ "metadata": { "annotations": annotations }, "spec": spec }))
 }
 
+/// Adds the disk of a tiered service to `patch`, if `cache` would otherwise have a smaller one.
+pub(crate) fn enlarge_disk(patch: &mut Option<Value>, cache: &Resource, disk_mib: u64) {
+    let patched = patch.as_ref().and_then(|patch| patch["spec"].get("disk"));
+    let disk = Quantity::deserialize(patched.unwrap_or(&cache.spec["disk"]));
+    if disk
+        .ok()
+        .and_then(|disk| disk.mib())
+        .is_some_and(|mib| mib < disk_mib)
+    {
+        patch.get_or_insert_default()["spec"]["disk"] = json!(Quantity::from_mib(disk_mib));
+    }
+}
+
 /// Builds the `Cache` manifest for a new service.
 pub(crate) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
     let mut cache = patch(catalog, config, service, 0, &Resource::default()).unwrap_or_default();

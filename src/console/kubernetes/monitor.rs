@@ -213,7 +213,8 @@ impl Monitor {
                     cluster.config(),
                     &self.service,
                 );
-                Arc::new(cluster.api.create_cache(&new).await?)
+                let new = self.with_tiered_disk(Some(new), &Resource::default())?;
+                Arc::new(cluster.api.create_cache(&new.unwrap_or_default()).await?)
             }
         };
 
@@ -221,6 +222,22 @@ impl Monitor {
             store.set_has_cache(id)?;
         }
         Ok(cache)
+    }
+
+    /// Extends a patch for `cache` by the larger disk, if the service has been tiered.
+    fn with_tiered_disk(
+        &self,
+        mut patch: Option<serde_json::Value>,
+        cache: &Resource,
+    ) -> anyhow::Result<Option<serde_json::Value>> {
+        let services = &self.context.services;
+        if let Some(plan) = services.catalog.plan(&self.service.plan) {
+            let disk_mib = services.tierings.disk_mib(&self.service.id, plan)?;
+            if disk_mib > plan.disk_mib {
+                manifest::enlarge_disk(&mut patch, cache, disk_mib);
+            }
+        }
+        Ok(patch)
     }
 
     async fn write(&mut self, cluster: &Cluster, mut cache: Arc<Resource>) -> anyhow::Result<()> {
@@ -234,7 +251,7 @@ impl Monitor {
             held_days,
             &cache,
         );
-        if let Some(patch) = patch {
+        if let Some(patch) = self.with_tiered_disk(patch, &cache)? {
             cache = Arc::new(cluster.api.patch_cache(&service.id, &patch).await?);
             self.cache = Some(cache.clone());
         }

@@ -19,6 +19,7 @@ use pontoon_console_base::now_ms;
 use pontoon_console_base::provider::{DeployedNode, Deployment};
 use pontoon_control::clock::ClockStatus;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::tiering::TieringStatus;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::Value;
 
@@ -87,7 +88,7 @@ impl Snapshot {
     fn parse(at: Instant, info: &str, executions: Histogram) -> Option<Snapshot> {
         let lines = || info.lines().filter_map(|line| line.split_once(':'));
         let number = |(name, value): (&str, &str)| {
-            let value = value.trim().parse::<f64>().ok();
+            let value = value.trim().trim_end_matches('%').parse::<f64>().ok();
             Some((name.to_string(), value.filter(|v| v.is_finite())?))
         };
         let commits = lines().find(|(name, _)| *name == "commit_histogram_usec");
@@ -153,6 +154,16 @@ impl Snapshot {
             Some((ratio.min(1.0) * 100.0, sampled))
         };
 
+        let if_tiered = |name: &str| {
+            self.field(name)
+                .filter(|_| self.field("tiered") == Some(1.0))
+        };
+        let ratio = |part: &str, whole: &str, scale: f64| {
+            if_tiered(part)?;
+            let whole = increase(&[whole])?;
+            Some((increase(&[part])? / whole * scale, whole))
+        };
+
         let reading = Reading::new(|metric| match metric {
             Metric::Operations => {
                 let of_clients = (commands - COMMANDS_PER_SAMPLE).max(0.0);
@@ -176,6 +187,11 @@ impl Snapshot {
             Metric::HitRateHalf => estimate("hit_estimate_hits_half"),
             Metric::HitRateDouble => estimate("hit_estimate_hits_double"),
             Metric::AsyncLag => self.field("async_lag_peak_ms").map(|ms| once(ms * 1000.0)),
+            Metric::UsedData => if_tiered("used_data").map(once),
+            Metric::Maxdata => if_tiered("maxdata").filter(|max| *max > 0.0).map(once),
+            Metric::UsedCapacity => if_tiered("used_capacity_perc").map(once),
+            Metric::DiskReads => ratio("disk_reads", "value_lookups", 100.0),
+            Metric::DiskReadLatency => ratio("disk_read_usec", "disk_reads", 1.0),
         });
         (sample, reading)
     }
@@ -193,6 +209,8 @@ pub struct Sampler {
     pub(crate) unapplied: UnappliedChanges,
     /// The durability status from the last INFO reply, until the caller takes it.
     pub(crate) durability: Option<DurabilityStatus>,
+    /// The tiering status from the last INFO reply.
+    pub(crate) tiering: Option<TieringStatus>,
     /// The state of cluster time in the last INFO reply.
     clock: Option<ClockStatus>,
 }
@@ -228,6 +246,7 @@ impl Sampler {
 
         self.unapplied.observe(&info);
         self.durability = DurabilityStatus::from_info(&info);
+        self.tiering = TieringStatus::from_info(&info);
         self.clock = ClockStatus::from_info(&info);
         let before = self.before.take();
         self.before = Snapshot::parse(Instant::now(), &info, histogram);
@@ -424,6 +443,35 @@ mod tests {
             assert_eq!(reading.value(metric), Some(value), "{metric:?}");
         }
         assert!(Snapshot::parse(Instant::now(), "nothing", Vec::new()).is_none());
+    }
+
+    #[test]
+    fn only_a_tiered_service_has_tiering_metrics() {
+        let tiering = |n: u64, tiered: u8| {
+            let [lookups, reads, usec] = [100 * n, 25 * n, 5000 * n];
+            format!(
+                "{}tiered:{tiered}\r\nused_data:8192\r\nused_capacity_perc:50.00%\r\n\
+                 value_lookups:{lookups}\r\ndisk_reads:{reads}\r\ndisk_read_usec:{usec}\r\n",
+                info(n)
+            )
+        };
+        let reading = |tiered| {
+            between(
+                (&tiering(1, tiered), Vec::new()),
+                (&tiering(2, tiered), Vec::new()),
+            )
+            .1
+        };
+
+        for (metric, value) in [
+            (Metric::UsedData, 8192.0),
+            (Metric::UsedCapacity, 50.0),
+            (Metric::DiskReads, 25.0),
+            (Metric::DiskReadLatency, 200.0),
+        ] {
+            assert_eq!(reading(1).value(metric), Some(value), "{metric:?}");
+            assert_eq!(reading(0).value(metric), None, "{metric:?}");
+        }
     }
 
     #[test]

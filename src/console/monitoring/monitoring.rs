@@ -59,6 +59,7 @@ impl Monitoring {
         let Some((deployment, node)) = primary else {
             sampler.reset();
             self.thresholds.check(id, None);
+            self.services.tierings.set(id, None);
             return self.services.durabilities.set(id, None);
         };
 
@@ -69,6 +70,7 @@ impl Monitoring {
             .check(id, measured.as_ref().map(|(_, reading)| *reading));
         if let Some(status) = sampler.durability.take() {
             self.services.durabilities.set(id, Some(status));
+            self.services.tierings.set(id, sampler.tiering.take());
         }
 
         if let Some((sample, reading)) = measured {

@@ -17,7 +17,6 @@ use pontoon_console_db::Store;
 use pontoon_console_state::Services;
 use pontoon_console_state::status_cache::StatusCache;
 use pontoon_control::model::{Health, Overview, Service};
-use pontoon_control::workload::Workload;
 
 use crate::settings::Settings;
 
@@ -49,16 +48,16 @@ impl Workloads {
         }
     }
 
-    /// Stores the workload's initial settings and then calls `create`. In this order, a crash
+    /// Stores a service's initial settings and then calls `create`. In this order, a crash
     /// cannot leave a service without its pending settings.
     pub fn create_with(
         &self,
         id: &str,
-        workload: Workload,
+        settings: Vec<(String, String)>,
         create: impl FnOnce() -> anyhow::Result<Service>,
     ) -> anyhow::Result<Service> {
         let pending = Pending {
-            settings: workload.settings(),
+            settings,
             error: None,
         };
         if pending.settings.is_empty() {

@@ -12,6 +12,7 @@ pub mod services;
 pub mod status_cache;
 #[doc(hidden)]
 pub mod testing;
+mod tiering;
 pub mod webhooks;
 
 pub use changes::Changes;

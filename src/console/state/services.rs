@@ -19,6 +19,7 @@ use crate::changes::Changes;
 use crate::durability::Durabilities;
 use crate::remote::Remotes;
 use crate::status_cache::StatusCache;
+use crate::tiering::Tierings;
 
 /// How long the primary may take to accept an admin session.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,6 +33,7 @@ pub struct Services {
     pub remotes: Remotes,
     pub status_cache: Arc<StatusCache>,
     pub durabilities: Durabilities,
+    pub tierings: Tierings,
     pub changes: Changes,
 }
 
@@ -50,6 +52,7 @@ impl Services {
             remotes: Remotes::new(regions),
             status_cache: Arc::new(StatusCache::new(changes.clone())),
             durabilities: Durabilities::new(store.clone(), changes.clone()),
+            tierings: Tierings::new(store.clone(), changes.clone()),
             store,
             changes,
         }
@@ -115,6 +118,18 @@ impl Services {
         }
         let checked = self.provider.check_size(plan, runtime == Runtime::Docker);
         checked.map_err(|why| Error::Invalid(format!("plan {} does not fit: {why}", plan.id)))
+    }
+
+    /// Like [`Self::check_size`], for a tiered service.
+    pub fn check_tiered_size(&self, plan: &Plan, runtime: Runtime) -> Result<(), Error> {
+        let disk_mib = Tierings::tiered_disk_mib(plan);
+        self.check_size(
+            &Plan {
+                disk_mib,
+                ..plan.clone()
+            },
+            runtime,
+        )
     }
 
     /// Returns notes for the user on which plan limits and guarantees the provider enforces.

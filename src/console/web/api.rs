@@ -178,6 +178,8 @@ struct WorkloadOffer {
     name: &'static str,
     /// The initial settings that differ from the defaults.
     settings: BTreeMap<String, String>,
+    /// Whether a service for this workload can be created with `tiered`.
+    can_be_tiered: bool,
 }
 
 /// Lists the workloads that a service can be created for, the default first.
@@ -188,6 +190,7 @@ async fn workloads(_: TokenUser) -> Json<Vec<WorkloadOffer>> {
         id,
         name: id.title(),
         settings: id.settings().into_iter().collect(),
+        can_be_tiered: true,
     };
     Json(Workload::ALL.map(offer).into())
 }
@@ -221,6 +224,10 @@ struct NewService {
     /// `database` (the default) has synchronous writes and no eviction. `cache` has asynchronous
     /// writes and evicts by `allkeys-s3fifo`, from before the service is `running`.
     workload: Option<Workload>,
+    /// Keeps rarely used values only on disk, so that the service holds four times its memory in
+    /// data.
+    #[serde(default)]
+    tiered: bool,
 }
 
 /// Creates a service.
@@ -238,7 +245,7 @@ async fn create(
         region: new.region,
         plan: new.plan,
     };
-    let service = operations.create_for(&request, new.workload.unwrap_or_default())?;
+    let service = operations.create_for(&request, new.workload.unwrap_or_default(), new.tiered)?;
     Ok((StatusCode::CREATED, Json(service)))
 }
 

@@ -52,7 +52,12 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                     (location)
                 }
             }
-            div.card { (workloads(form)) }
+            div.card {
+                (workloads(form))
+                (form.checkbox("tiered", "tiered", "Keep rarely used values on disk (data tiering)")
+                    .hint("The service holds up to four times its memory in data. This pays for \
+                           values of about 1 KiB or more, if most of them are rarely read."))
+            }
             div.card { (Picker::for_new(caller.console(), chosen).render(form)) }
             div.actions {
                 button { "Create" }
@@ -161,5 +166,9 @@ fn create(caller: &SessionUser, fields: &Fields) -> Result<Service, FieldError> 
         region: region.into(),
         plan: field(fields, "plan").into(),
     };
-    caller.operations.create_for(&request, workload).at("plan")
+    let is_tiered = field(fields, "tiered") == "yes";
+    caller
+        .operations
+        .create_for(&request, workload, is_tiered)
+        .at("plan")
 }

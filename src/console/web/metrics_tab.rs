@@ -120,6 +120,39 @@ const CHARTS: [Chart; 12] = [
     },
 ];
 
+/// The further charts of a service that was tiered in the period.
+const TIERING_CHARTS: [Chart; 3] = [
+    Chart {
+        id: "data",
+        title: "Data",
+        lines: &[(Metric::UsedData, "Used"), (Metric::Maxdata, "Limit")],
+        hint: "Size of the data in memory and on disk, and its limit.",
+    },
+    Chart {
+        id: "tiering",
+        title: "Tiering",
+        lines: &[
+            (Metric::UsedCapacity, "Capacity used"),
+            (Metric::DiskReads, "Reads from disk"),
+        ],
+        hint: "How close the service is to either limit, and the share of the values that \
+               requests needed and that were not in memory.",
+    },
+    Chart {
+        id: "disk-reads",
+        title: "Disk read latency",
+        lines: &[(Metric::DiskReadLatency, "Mean")],
+        hint: "How long a request waited for a value that was not in memory.",
+    },
+];
+
+fn charts(metrics: &Metrics) -> impl Iterator<Item = &'static Chart> {
+    let was_tiered = !metrics.values(Metric::UsedData).is_empty();
+    CHARTS
+        .iter()
+        .chain(TIERING_CHARTS.iter().filter(move |_| was_tiered))
+}
+
 /// Returns the routes for the Metrics tab and its static files.
 pub(crate) fn routes() -> Router<Arc<Console>> {
     let style = || layout::file("text/css", include_str!("metrics.css"));
@@ -197,7 +230,7 @@ fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
                     "Times are in UTC, and each point covers " (step) ". To read values, point at "
                     "a chart, touch it, or focus it and use the arrow keys."
                 }
-                div.charts { @for chart in &CHARTS { (figure(chart, metrics)?) } }
+                div.charts { @for chart in charts(metrics) { (figure(chart, metrics)?) } }
             } @else {
                 section.card.empty {
                     p { "No metrics were recorded in the last " (metrics.range.name()) "." }
@@ -279,7 +312,7 @@ mod tests {
     fn the_tab_shows_every_metric_and_keeps_text_as_text() {
         let metrics = hour(&[Some(2048.0), None]);
         let page = body("s-1", &metrics).unwrap().into_string();
-        assert_eq!(page.matches("<svg").count(), CHARTS.len());
+        assert_eq!(page.matches("<svg").count(), charts(&metrics).count());
         assert_eq!(page.matches("data-values").count(), metrics.series.len());
         assert!(page.contains("|2 KiB|\">2 KiB</strong>"), "{page}");
         assert!(page.contains("&lt;script&gt;") && !page.contains("<script>"));
@@ -293,7 +326,7 @@ mod tests {
     fn an_old_value_is_not_shown_as_current() {
         let page = |last| body("s-1", &hour(last)).unwrap().into_string();
         let stale = page(&[Some(2048.0), None, None]);
-        assert_eq!(stale.matches(">no data<").count(), 18);
+        assert_eq!(stale.matches(">no data<").count(), 23);
         assert!(page(&[]).contains("No metrics were recorded in the last hour."));
     }
 }

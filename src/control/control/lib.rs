@@ -10,4 +10,5 @@ pub mod events;
 pub mod model;
 pub mod plan;
 pub mod planner;
+pub mod tiering;
 pub mod workload;

@@ -47,7 +47,8 @@ pub struct CacheSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Quantity>,
     /// The size of each node's volume. The default is 16 times the plan's default memory, or four
-    /// times `memory` if that is more. A change replaces the nodes one at a time.
+    /// times `memory` if that is more, or 16 times if the service is tiered. A change replaces the
+    /// nodes one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<Quantity>,
     /// The storage class of the volumes. A change replaces the nodes one at a time.
@@ -148,10 +149,14 @@ impl CacheSpec {
         let memory = memory.unwrap_or(memory_mib);
         let cpu = self.cpu.as_ref().and_then(Quantity::millis);
         let disk = self.disk.as_ref().and_then(Quantity::mib);
+        let disk_factor = match self.settings.as_ref().and_then(|settings| settings.tiered) {
+            Some(true) => 16,
+            _ => 4,
+        };
         Size {
             memory_mib: memory,
             cpu_millis: cpu.unwrap_or(cpu_millis),
-            disk_mib: disk.unwrap_or((memory_mib * 16).max(memory.saturating_mul(4))),
+            disk_mib: disk.unwrap_or((memory_mib * 16).max(memory.saturating_mul(disk_factor))),
         }
     }
 
@@ -198,6 +203,7 @@ impl CacheSpec {
             ("search-timeout", number(s.search_timeout)),
             ("search-timeout-max", number(s.search_timeout_max)),
             ("reported-version", s.reported_version.clone()),
+            ("tiered", switch(s.tiered)),
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
@@ -250,6 +256,10 @@ pub struct Settings {
     /// The Redis version that INFO and HELLO report. The default is 7.2.6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reported_version: Option<String>,
+    /// Keeps rarely used values only on disk, so that the service holds four times its memory in
+    /// data. The default is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiered: Option<bool>,
 }
 
 /// How the Services are exposed.

@@ -111,10 +111,13 @@ impl Pass<'_> {
     pub(crate) async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
         let volume = self.volume();
         // A volume needs twice the size of the data, to leave room for the store's compactions.
+        // A tiered service has up to six times as much data as the memory that it reports.
+        let is_tiered = self.cache.spec.settings.as_ref().and_then(|s| s.tiered) == Some(true);
+        let factor = if is_tiered { 2 * 6 } else { 2 };
         let needed_mib = self
             .observed
             .primary()
-            .map_or(0, |s| (s.used_memory >> 20) * 2);
+            .map_or(0, |s| (s.used_memory >> 20) * factor);
         let is_too_small =
             |node: &NodeRecord| volume.disk_mib < node.volume.disk_mib.min(needed_mib);
         if self.state.nodes.iter().any(is_too_small) {

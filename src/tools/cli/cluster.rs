@@ -75,6 +75,10 @@ pub(super) struct Start {
     /// Memory per node, in MiB or with a unit such as 4GB [default: the saved value, or 1024]
     #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
     memory: Option<u64>,
+    /// Keep rarely used values only on disk, so that the service holds four times --memory in data.
+    /// It stays tiered until CONFIG SET tiered no
+    #[arg(long)]
+    tiered: bool,
     #[command(flatten)]
     endpoint: EndpointArgs,
     /// CPU limit per container node, in percent of one core; 0 = unlimited [default: the saved
@@ -304,6 +308,7 @@ pub(super) fn run(args: Args, integrations: &Integrations) -> anyhow::Result<Exi
 impl Start {
     fn overrides(&self) -> SpecOverrides {
         let endpoint = Endpoint::from(self.endpoint.clone());
+        let tiered = self.tiered.then(|| ("tiered".into(), "true".into()));
         SpecOverrides {
             check: Some(pontoon_node::check),
             plan: self.plan,
@@ -316,7 +321,7 @@ impl Start {
             given: endpoint.cert().cloned(),
             bind: self.bind,
             unrestricted: self.unrestricted,
-            settings: [&self.node_settings[..], &self.settings].concat(),
+            settings: [&self.node_settings[..], tiered.as_slice(), &self.settings].concat(),
             console: self.console,
             program: self.program.clone(),
             name: self.name.clone(),

@@ -23,6 +23,7 @@ Examples:
   pontoon dev --dir ./cluster --console 8443                add a web console
   pontoon dev --plan hobbyist --dir ./one --port 6400 \\
       --set durability=async --set maxmemory-policy=allkeys-s3fifo
+  pontoon dev --dir ./large --memory 1GB --tiered           hold 4 GiB of data
   pontoon dev status --dir ./cluster
   pontoon dev stop --dir ./cluster"
 )]

@@ -33,12 +33,26 @@ groups:
           summary: "Standby {{ $labels.standby }} lags by {{ $value }} entries"
           description: "The standby's disk or network cannot keep up with the writes."
       - alert: PontoonMemoryNearlyFull
-        expr: pontoon_memory_used_bytes / (pontoon_memory_max_bytes > 0) > 0.9
+        expr: (pontoon_memory_charged_bytes or pontoon_memory_used_bytes) / (pontoon_memory_max_bytes > 0) > 0.9
         for: 5m
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
           description: "With noeviction, writes are refused at 100%. Choose a larger plan or another maxmemory-policy."
+      - alert: PontoonManyDiskReads
+        expr: rate(pontoon_disk_reads_total[10m]) / (rate(pontoon_value_lookups_total[10m]) > 10) > 0.5
+        for: 30m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} reads {{ $value | humanizePercentage }} of its values from disk"
+          description: "The values in use do not fit in the memory of this tiered service. Choose a larger plan."
+      - alert: PontoonSlowDiskReads
+        expr: histogram_quantile(0.99, rate(pontoon_disk_read_seconds_bucket[5m])) > 0.05
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} to read a value from disk"
+          description: "The disk of this tiered service is overloaded or too slow. Use a local SSD or a larger plan."
       - alert: PontoonDiskNearlyFull
         expr: pontoon_disk_free_bytes < 1073741824
         for: 1m

@@ -132,8 +132,8 @@ spec:
               disk:
                 description: >-
                   The size of each node's volume. The default is 16 times the plan's default
-                  memory, or four times `memory` if that is more. A change replaces the nodes one at a
-                  time.
+                  memory, or four times `memory` if that is more, or 16 times if the service is tiered.
+                  A change replaces the nodes one at a time.
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:
                 - message: must be a quantity between 1Gi and 1Pi, such as 16Gi
@@ -1169,6 +1169,11 @@ spec:
                     maximum: 30000
                     minimum: 1
                     type: integer
+                  tiered:
+                    description: >-
+                      Keeps rarely used values only on disk, so that the service holds four times its
+                      memory in data. The default is false.
+                    type: boolean
                   timeout:
                     description: The seconds after which an idle client is disconnected. 0 = never.
                     format: int64

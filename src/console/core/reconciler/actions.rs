@@ -62,7 +62,7 @@ impl Reconciler {
 
     async fn start(&mut self, deployment: Option<&Deployment>) -> anyhow::Result<()> {
         self.loading_responder = None;
-        let template = self.node_template(deployment);
+        let template = self.node_template(deployment)?;
         self.provider().start(&self.service, &template).await?;
         self.note("start", "service started".into());
         Ok(())
@@ -153,6 +153,7 @@ impl Reconciler {
         self.context.admin.rules.refresh(id).await;
         self.provider().stop(id).await?;
         self.context.services.durabilities.set(id, None);
+        self.context.services.tierings.set(id, None);
         self.watch = None;
         self.primary = None;
         self.password_checked_on = None;
@@ -167,8 +168,13 @@ impl Reconciler {
 
     /// Changes the plan and the release with which nodes start. Running nodes are not affected.
     async fn set_plan(&self, deployment: Option<&Deployment>) -> anyhow::Result<()> {
-        let template = self.node_template(deployment);
+        let tierings = &self.context.services.tierings;
+        let is_disk_pending = self.is_disk_pending()?;
+        let template = self.node_template(deployment)?;
         self.provider().set_plan(&self.service, &template).await?;
+        if is_disk_pending {
+            tierings.mark_disk_applied(&self.service.id)?;
+        }
 
         let plan = &self.service.plan;
         let memory = self.service.memory_mib;

@@ -46,9 +46,10 @@ impl Window {
     pub(super) fn value(&self, metric: AlertMetric) -> Option<f64> {
         let (_, latest) = self.0.back()?;
         match metric {
-            AlertMetric::Memory => {
+            // A tiered service always fills its memory, so only its capacity says how full it is.
+            AlertMetric::Memory => latest.value(Metric::UsedCapacity).or_else(|| {
                 Some(100.0 * latest.value(Metric::UsedMemory)? / latest.value(Metric::Maxmemory)?)
-            }
+            }),
             AlertMetric::Evictions => latest.value(Metric::Evictions),
             AlertMetric::Lag => latest.value(Metric::Lag),
             AlertMetric::Connections => latest.value(Metric::Connections),

@@ -34,6 +34,11 @@ pub enum Metric {
     HitRateHalf,
     HitRateDouble,
     AsyncLag,
+    UsedData,
+    Maxdata,
+    UsedCapacity,
+    DiskReads,
+    DiskReadLatency,
 }
 
 /// The unit of a series.
@@ -55,8 +60,9 @@ impl Metric {
         match self {
             Operations | Evictions => Unit::PerSecond,
             CommitP50 | CommitP99 | ExecutionP50 | ExecutionP99 | AsyncLag => Unit::Microseconds,
-            UsedMemory | Maxmemory | Disk => Unit::Bytes,
-            HitRate | HitRateHalf | HitRateDouble | Cpu => Unit::Percent,
+            DiskReadLatency => Unit::Microseconds,
+            UsedMemory | Maxmemory | Disk | UsedData | Maxdata => Unit::Bytes,
+            HitRate | HitRateHalf | HitRateDouble | Cpu | UsedCapacity | DiskReads => Unit::Percent,
             Connections | Lag => Unit::Count,
             NetworkIn | NetworkOut => Unit::BytesPerSecond,
         }
@@ -186,8 +192,8 @@ pub struct Metrics {
     pub start_ms: i64,
     /// The time that one point covers, in milliseconds.
     pub step_ms: i64,
-    /// One series for each metric. `hit_rate_half`, `hit_rate_double` and `async_lag` are listed
-    /// only if they have a value in this period.
+    /// One series for each metric. `hit_rate_half` and the metrics after it are listed only if they
+    /// have a value in this period.
     pub series: Vec<Series>,
     /// The newest 100 changes of primary in this period, oldest first.
     pub markers: Vec<Marker>,
@@ -215,8 +221,7 @@ impl Metrics {
             values: points.iter().map(|point| point.value(name)).collect(),
         };
         let is_listed = |series: &Series| {
-            use Metric::{AsyncLag, HitRateDouble, HitRateHalf};
-            let is_optional = matches!(series.name, HitRateHalf | HitRateDouble | AsyncLag);
+            let is_optional = series.name as usize > Metric::Lag as usize;
             !is_optional || series.values.iter().any(Option::is_some)
         };
 

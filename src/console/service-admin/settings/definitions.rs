@@ -52,6 +52,12 @@ pub const SETTINGS: &[Setting] = &[
         ],
     },
     Setting {
+        name: "tiered",
+        about: "Keep rarely used values only on disk, so that the service holds four times its \
+                memory in data; can be turned off while the data fits in memory",
+        choices: YES_NO,
+    },
+    Setting {
         name: "lfu-log-factor",
         about: "How slowly a key's access counter grows under the LFU policies",
         choices: &[],

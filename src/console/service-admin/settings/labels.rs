@@ -44,6 +44,7 @@ pub const GROUPS: &[Group] = &[
         title: "Memory and databases",
         settings: &[
             ("maxmemory-policy", "Eviction policy"),
+            ("tiered", "Data tiering"),
             ("lfu-log-factor", "Access counter growth"),
             ("lfu-decay-time", "Access counter decay"),
             ("databases", "Databases"),

@@ -8,6 +8,7 @@ use maud::{Markup, html};
 
 use pontoon_console_base::Error;
 use pontoon_control::model::{DesiredState, Node, Overview, Role};
+use pontoon_control::tiering::TieringStatus;
 
 use super::{connect, diagram};
 use crate::forms::FormState;
@@ -109,7 +110,11 @@ fn summary(caller: &SessionUser, overview: &Overview) -> Markup {
                 dt { "Plan" }
                 dd { (plans::name(console, service)) ", " (plans::mib(service.memory_mib.into())) }
                 @if let Some(primary) = primary {
-                    dt { "Data size" } dd { (plans::memory_used(service, primary)) }
+                    @if let Some(tiering) = console.services.tierings.get(&service.id) {
+                        (tiering_facts(&tiering))
+                    } @else {
+                        dt { "Data size" } dd { (plans::memory_used(service, primary)) }
+                    }
                     dt { "Keys" } dd { (count(primary.keys)) }
                 }
                 @if let Some(durability) = console.services.durabilities.get(&service.id) {
@@ -257,5 +262,15 @@ fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> 
             (form.input("recover-name", "name", &label).required())
             div.actions { button.danger name="action" value="recover" { "Recover" } }
         }
+    }
+}
+
+fn tiering_facts(tiering: &TieringStatus) -> Markup {
+    html! {
+        dt { "Data size" } dd { (bytes(tiering.data_bytes)) " of " (bytes(tiering.max_data_bytes)) }
+        dt { "In memory" }
+        dd { (bytes(tiering.memory_bytes)) " of " (bytes(tiering.max_memory_bytes)) }
+        dt { "Capacity used" } dd { (format!("{:.0}%", tiering.capacity_percent)) }
+        dt { "Disk reads" } dd { (capitalized(&tiering.reads_text())) }
     }
 }

@@ -44,6 +44,9 @@ Examples:
         /// a cache has asynchronous writes and evicts keys. Both are settings that you can change
         #[arg(long, value_enum, default_value_t)]
         workload: Workload,
+        /// Keep rarely used values only on disk, so that the service holds four times its memory
+        #[arg(long)]
+        tiered: bool,
         #[command(flatten)]
         location: Location,
         #[command(flatten)]
@@ -108,22 +111,27 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             name,
             plan,
             workload,
+            tiered,
             location,
             wait,
         } => {
             let console = place.open()?;
             let plan = catalog::plan_id(&console, &plan).await?;
             let (cloud, region) = location.resolve(&console).await?;
-            // A console of an earlier release would silently ignore `workload`, so check for
-            // support.
-            if workload != Workload::default()
-                && console.get_if_supported("workloads").await?.is_none()
-            {
-                bail!("the console's release does not support --workload; upgrade the console");
+            // A console of an earlier release would silently ignore `workload` and `tiered`.
+            if workload != Workload::default() || tiered {
+                let Some(offers) = console.get_if_supported("workloads").await? else {
+                    let flag = if tiered { "--tiered" } else { "--workload" };
+                    bail!("the console's release does not support {flag}; upgrade the console");
+                };
+                if tiered && offers[0]["can_be_tiered"] != true {
+                    bail!("the console's release does not support --tiered; upgrade the console");
+                }
             }
 
             let request = json!({
                 "name": name, "plan": plan, "cloud": cloud, "region": region, "workload": workload,
+                "tiered": tiered,
             });
             let created = console.send(Method::POST, "services", Some(request));
             let created = created.await?;

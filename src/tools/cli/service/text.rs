@@ -5,6 +5,7 @@ use serde_json::Value as Json;
 use pontoon_common::time::stamp;
 use pontoon_console_base::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::tiering::TieringStatus;
 use pontoon_term::table;
 
 /// Returns a string field of a JSON object, or "" if it is missing.
@@ -160,6 +161,9 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
         serde_json::from_value::<DurabilityStatus>(overview["durability"].clone())
     {
         facts += &format!("Durability  {durability}\n");
+    }
+    if let Ok(tiering) = serde_json::from_value::<TieringStatus>(overview["tiering"].clone()) {
+        facts += &format!("Tiered data  {tiering}\n");
     }
     if let Some(window) = window {
         facts += &format!("Recovery window  {window}\n");

@@ -23,6 +23,8 @@ use super::options::Options;
 use super::report::Report;
 use crate::clock::now_ms;
 use crate::service::select_database;
+/// A tiered service keeps maxmemory divided by this for the values in use and the store's cache.
+const TIERED_RESERVE_SHARE: u64 = 3;
 
 /// The capacity of the service that would receive the keys.
 #[derive(Default)]
@@ -32,6 +34,8 @@ struct Target {
     maxmemory: Option<u64>,
     /// The memory used by the service's existing keys, in bytes, if --merge would keep them.
     kept: u64,
+    /// The limit on the data in bytes (0 = unlimited), if the service is tiered.
+    maxdata: Option<u64>,
     missing_databases: Vec<u32>,
 }
 
@@ -42,6 +46,8 @@ pub struct Preview {
     source_bytes: u64,
     /// The estimated memory that the keys would use in Pontoon, in bytes, by value type.
     memory: BTreeMap<&'static str, u64>,
+    /// The part of `memory` that a tiered service could not move to disk.
+    resident: u64,
     /// The database, name and size in bytes of the largest key.
     largest: Option<(u32, String, u64)>,
     target: Target,
@@ -62,6 +68,7 @@ pub fn dry_run(options: &Options, maxmemory: Option<u64>) -> anyhow::Result<Prev
         report: Report::new(options.names().join(", ")),
         source_bytes: 0,
         memory: BTreeMap::new(),
+        resident: 0,
         largest: None,
         target: Target::default(),
         service_problems: Vec::new(),
@@ -75,8 +82,8 @@ pub fn dry_run(options: &Options, maxmemory: Option<u64>) -> anyhow::Result<Prev
     Ok(preview)
 }
 
-/// Returns the number of bytes that a key would count towards maxmemory.
-fn memory_of(key: Key) -> u64 {
+/// Returns a key as a service would hold it in memory.
+fn entry_of(key: Key) -> Entry {
     use pontoon_keyspace::Value as Stored;
     fn boxed<T>(data: T) -> Box<Coll<T>> {
         Box::new(Coll::new(0, data))
@@ -94,13 +101,12 @@ fn memory_of(key: Key) -> u64 {
         Value::Stream(v) => Stored::Stream(boxed(v)),
     };
 
-    let entry = Entry {
+    Entry {
         key: Small::new(&key.key),
         value,
         expire_at: key.expire_at,
         access: 0,
-    };
-    entry.bytes()
+    }
 }
 
 impl Preview {
@@ -142,8 +148,10 @@ impl Preview {
         let db = key.db;
         let name = key.key.clone();
         let kind = key.value.view().type_name();
-        let bytes = memory_of(key);
+        let entry = entry_of(key);
+        let bytes = entry.bytes();
 
+        self.resident += pontoon_keyspace::tiering::resident_bytes(&entry);
         *self.memory.entry(kind).or_default() += bytes;
         if self.largest.as_ref().is_none_or(|old| bytes > old.2) {
             self.largest = Some((db, name.escape_ascii().to_string(), bytes));
@@ -153,11 +161,17 @@ impl Preview {
 
     fn inspect(&mut self, options: &Options, service: &mut Conn) -> anyhow::Result<()> {
         let mut number = |name: &str| -> anyhow::Result<Option<u64>> {
-            Ok(service.info("memory", name)?.and_then(|n| n.parse().ok()))
+            Ok(service
+                .info("everything", name)?
+                .and_then(|n| n.parse().ok()))
         };
         self.target.maxmemory = number("maxmemory")?;
+        if number("tiered")? == Some(1) {
+            self.target.maxdata = number("maxdata")?;
+        }
         if options.merges() {
-            self.target.kept = number("used_memory_dataset")?.unwrap_or(0);
+            let on_disk = number("bytes_on_disk")?.unwrap_or(0);
+            self.target.kept = number("used_memory_dataset")?.unwrap_or(0) + on_disk;
         }
 
         if !options.merges() && !options.flushes() && !service.databases()?.is_empty() {
@@ -192,19 +206,40 @@ impl Preview {
     }
 
     fn fits_memory(&self) -> Option<bool> {
-        let fits = |limit| limit == 0 || self.needed_memory() <= limit;
-        self.target.maxmemory.map(fits)
+        self.target.maxmemory.map(|_| self.size_problem().is_none())
+    }
+
+    /// Says which limit the data would exceed.
+    fn size_problem(&self) -> Option<String> {
+        let maxmemory = self.target.maxmemory.filter(|limit| *limit > 0)?;
+        let exceeds = |what: &str, needed: u64, name: &str, limit: u64| {
+            let [needed_text, limit_text] = [needed, limit].map(HumanBytes);
+            (limit > 0 && needed > limit)
+                .then(|| format!("{what} about {needed_text}, but {name} is {limit_text}"))
+        };
+        let Some(maxdata) = self.target.maxdata else {
+            return exceeds(
+                "the data needs",
+                self.needed_memory(),
+                "maxmemory",
+                maxmemory,
+            );
+        };
+
+        // Small values need no room for the values in use, or for the store's cache.
+        let movable = self
+            .memory
+            .values()
+            .sum::<u64>()
+            .saturating_sub(self.resident);
+        let needed = MEMORY_BASE + self.resident + movable.min(maxmemory / TIERED_RESERVE_SHARE);
+        exceeds("the data needs", self.needed_memory(), "maxdata", maxdata)
+            .or_else(|| exceeds("keys and small values need", needed, "maxmemory", maxmemory))
     }
 
     fn problems(&self) -> Vec<String> {
         let mut problems = self.report.omissions("would be");
-        if self.fits_memory() == Some(false) {
-            problems.push(format!(
-                "the data needs about {}, but maxmemory is {}",
-                HumanBytes(self.needed_memory()),
-                HumanBytes(self.target.maxmemory.unwrap_or(0))
-            ));
-        }
+        problems.extend(self.size_problem());
         problems.extend(self.service_problems.iter().cloned());
         problems
     }
@@ -246,7 +281,10 @@ impl Preview {
         text += &match self.target.maxmemory {
             None => format!(", which needs a plan of at least {} MiB", self.plan_mib()),
             Some(0) => ", and maxmemory is unlimited".to_string(),
-            Some(limit) => format!(" of maxmemory {}", HumanBytes(limit)),
+            Some(limit) => match self.target.maxdata {
+                Some(maxdata) => format!(" of maxdata {} (tiered)", HumanBytes(maxdata)),
+                None => format!(" of maxmemory {}", HumanBytes(limit)),
+            },
         };
         text += &match problems[..] {
             [] => "\nresult: the import would be complete".to_string(),
@@ -277,6 +315,7 @@ impl Preview {
             ("largest_key", json!(largest)),
             ("plan_memory_mib", json!(self.plan_mib())),
             ("maxmemory_bytes", json!(self.target.maxmemory)),
+            ("maxdata_bytes", json!(self.target.maxdata)),
             ("missing_databases", json!(self.target.missing_databases)),
             (
                 "fits",
