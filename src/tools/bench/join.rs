@@ -109,8 +109,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
         let removed = admin.clone().remove(NodeRequest { id }).await;
         removed.map_err(refused)?;
-        drop(node.process);
-        std::fs::remove_dir_all(&node.data)?;
+        node.discard()?;
     }
 
     let p99_ratio = impact::p99_ratio(&pairs)?;
@@ -205,6 +204,12 @@ impl Node {
             data,
             process,
         })
+    }
+
+    /// Stops the node, and deletes its data.
+    pub(crate) fn discard(self) -> anyhow::Result<()> {
+        drop(self.process);
+        Ok(std::fs::remove_dir_all(&self.data)?)
     }
 }
 

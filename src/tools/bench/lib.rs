@@ -20,6 +20,8 @@
 //! - `failover`, `zones`, `catch_up`, `join`, `backup` and `export` measure Pontoon alone. The last
 //!   three share the code in `impact`.
 //! - `documents` measures JSON documents and search indexes.
+//! - `tiering` compares a tiered service with `kvrocks`, each under a `memory_limit`.
+//! - `recovery` compares backups, restores and snapshots with a plain copy.
 //! - `against` compares two Pontoon builds.
 
 /// Prints a progress message to standard error.
@@ -45,20 +47,24 @@ mod fill;
 mod goal;
 mod impact;
 mod join;
+mod kvrocks;
 mod load;
 mod memory;
+mod memory_limit;
 mod nodes;
 mod noop_server;
 mod pairs;
 mod pauses;
 mod per_key;
 mod process;
+mod recovery;
 mod redis;
 mod replies;
 mod restart;
 mod scripts;
 mod stats;
 mod syncs;
+mod tiering;
 mod tls_stream;
 mod traces;
 mod valkey_args;
@@ -107,6 +113,8 @@ Examples:
   pontoon bench export                measure write latency while a replica syncs
   pontoon bench field-expiry          compare expiring hash fields with Valkey
   pontoon bench documents             measure JSON commands and search indexes
+  pontoon bench tiering               compare a tiered service with Kvrocks
+  pontoon bench recovery              time backups, restores and snapshots
   pontoon bench commands              compare every command on a large value"
 )]
 pub struct Args {
@@ -137,6 +145,8 @@ enum Benchmark {
     CatchUp(catch_up::Args),
     Commands(commands::Args),
     Documents(documents::Args),
+    Tiering(tiering::Args),
+    Recovery(recovery::Args),
 }
 
 /// Runs the benchmark that `args` selects.
@@ -163,6 +173,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(Benchmark::CatchUp(args)) => catch_up::run(args).await,
                 Some(Benchmark::Commands(args)) => commands::run(args).await,
                 Some(Benchmark::Documents(args)) => documents::run(args).await,
+                Some(Benchmark::Tiering(args)) => tiering::run(args).await,
+                Some(Benchmark::Recovery(args)) => recovery::run(args).await,
             }
         };
 

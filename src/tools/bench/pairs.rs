@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::Target;
 use super::cluster::{Pontoon, wait_settled};
+use super::kvrocks::Kvrocks;
 use super::load::{Load, Shape};
 use super::nodes::Nodes;
 use super::process::cpu_seconds;
@@ -55,6 +56,7 @@ pub(crate) enum Server<'a> {
     Pontoon(&'a Pontoon),
     Nodes(&'a Nodes),
     Peer(&'a mut Redis),
+    Kvrocks(&'a Kvrocks),
 }
 
 impl Server<'_> {
@@ -63,6 +65,7 @@ impl Server<'_> {
             Server::Pontoon(pontoon) => Ok(pontoon.leader()?.1),
             Server::Nodes(nodes) => Ok(nodes.primary().clone()),
             Server::Peer(peer) => Ok(peer.target().clone()),
+            Server::Kvrocks(peer) => Ok(peer.target.clone()),
         }
     }
 
@@ -71,6 +74,7 @@ impl Server<'_> {
             Server::Pontoon(pontoon) => pontoon.pids(false),
             Server::Nodes(nodes) => Ok(nodes.pids()),
             Server::Peer(peer) => Ok(peer.pids()),
+            Server::Kvrocks(peer) => Ok(vec![peer.pid()]),
         }
     }
 
@@ -81,6 +85,7 @@ impl Server<'_> {
             Server::Pontoon(pontoon) => pontoon.wait_settled().await,
             Server::Nodes(nodes) => wait_settled(async || nodes.backlog_bytes().await).await,
             Server::Peer(peer) => peer.wait_settled().await,
+            Server::Kvrocks(peer) => peer.wait_settled().await,
         }
     }
 }
@@ -140,6 +145,16 @@ pub(crate) async fn measure(
     shape: Shape,
     pairs: u32,
 ) -> anyhow::Result<Row> {
+    measure_beside(load, servers, (shape, None), pairs).await
+}
+
+/// Like [`measure`], with a second, unmeasured load on the first server during its runs.
+pub(crate) async fn measure_beside(
+    load: String,
+    servers: &mut [Server<'_>; 2],
+    (shape, beside): (Shape, Option<Shape>),
+    pairs: u32,
+) -> anyhow::Result<Row> {
     let mut runs = [Vec::new(), Vec::new()];
     for pair in 0..pairs {
         progress!("{load}: pair {} of {pairs}", pair + 1);
@@ -147,7 +162,13 @@ pub(crate) async fn measure(
             for server in servers.iter_mut() {
                 server.wait_settled().await?;
             }
+
+            let start = |shape| Load::start(servers[0].target()?, shape, rand::random());
+            let other = beside.filter(|_| side == 0).map(start).transpose()?;
             runs[side].push(run(&servers[side], shape, pair.into()).await?);
+            if let Some(other) = other {
+                other.wait().await?;
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! - For speed, a request is built by copying an encoded template and overwriting the key's digits
 //!   and the value.
-//! - Keys are uniformly distributed, and have 16 bytes unless a workload says otherwise. Values are
+//! - Keys are uniformly distributed and have 16 bytes, unless a workload says otherwise. Values are
 //!   random bytes, so they cannot be compressed.
 
 pub(crate) mod members;
@@ -29,6 +29,19 @@ impl Random {
     /// Returns a number in `0..n`, with a bias of less than n / 2^64.
     pub(crate) fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
+    }
+
+    /// Returns a number in `0..n` with a Zipf distribution of exponent 0.99. The popular numbers
+    /// are scattered, so that their keys do not share blocks on disk.
+    fn zipf(&mut self, n: u64) -> u64 {
+        const ONE_MINUS_EXPONENT: f64 = 0.01;
+        const PRIME: u64 = 1_000_000_007;
+
+        // Inverts the integral of the density.
+        let share = self.next() as f64 / u64::MAX as f64;
+        let total = (n as f64 + 1.0).powf(ONE_MINUS_EXPONENT) - 1.0;
+        let rank = (share * total + 1.0).powf(1.0 / ONE_MINUS_EXPONENT) as u64;
+        rank.wrapping_mul(PRIME) % n
     }
 
     /// Overwrites `bytes` with random data.
@@ -87,6 +100,8 @@ pub(crate) enum Workload {
     /// PUBLISH to 100 subscribers; the load generator also reads for them, so its headroom is
     /// overstated
     Publish,
+    /// GET of a key with a Zipf distribution of exponent 0.99
+    GetZipf,
     /// JSON.GET of one member. This workload and the next three need the data of [`members`], so
     /// `--mix` does not offer them.
     #[value(skip)]
@@ -109,6 +124,7 @@ impl Workload {
             Workload::Set => "set",
             Workload::SetTtl => "set-ttl",
             Workload::Get => "get",
+            Workload::GetZipf => "get-zipf",
             Workload::Get90 => "get90",
             Workload::Get80 => "get80",
             Workload::Incr => "incr",
@@ -160,6 +176,7 @@ impl Workload {
             | Workload::Eval
             | Workload::JsonSet => b"+OK\r\n".to_vec(),
             Workload::Get
+            | Workload::GetZipf
             | Workload::Get90
             | Workload::Get80
             | Workload::JsonGet
@@ -232,6 +249,7 @@ struct Template {
     /// The offset of each value in `bytes`.
     values: Vec<usize>,
     value_size: usize,
+    is_zipf: bool,
 }
 
 impl Template {
@@ -289,7 +307,12 @@ impl Template {
         let start = out.len();
         out.extend_from_slice(&self.bytes);
         for (at, range) in &self.keys {
-            number_key(&mut out[start + at..], random.below(*range));
+            let number = if self.is_zipf {
+                random.zipf(*range)
+            } else {
+                random.below(*range)
+            };
+            number_key(&mut out[start + at..], number);
         }
         for at in &self.values {
             random.fill(&mut out[start + at..start + at + self.value_size]);
@@ -321,6 +344,13 @@ impl Requests {
                 vec![(100, set.value(value_size).word(b"EX").word(TTL_SECONDS))]
             }
             Workload::Get => vec![(100, get())],
+            Workload::GetZipf => vec![(
+                100,
+                Template {
+                    is_zipf: true,
+                    ..get()
+                },
+            )],
             Workload::Get90 => vec![(90, get()), (10, set())],
             Workload::Get80 => {
                 let set = Template::new(5).word(b"SET").key(b"key:", keys);

@@ -6,6 +6,7 @@ import struct
 
 import pytest
 
+from cgroup_tree import delegate, parent_cgroup
 from harness import BIN, peer_binary, pontoon
 
 pytestmark = [pytest.mark.alone, pytest.mark.long]
@@ -15,8 +16,9 @@ SMALL_CLOUD = ["--keys", 1000, "--warm-up", 0, "--set", "store_flush_interval_ms
 
 @pytest.fixture
 def bench(tmp_path):
-    def run(*args):
-        done = pontoon("bench", *args, "--dir", tmp_path, "--output", "json", check=False)
+    def run(*args, **options):
+        flags = ["--dir", tmp_path, "--output", "json"]
+        done = pontoon("bench", *args, *flags, check=False, **options)
         # Status 3 is a verdict on the figures.
         assert done.returncode in (0, 3), done.stderr
         return json.loads(done.stdout)
@@ -154,3 +156,24 @@ def test_pauses_are_measured_in_every_scenario(bench):
     assert all(row["pontoon"]["get_ms"]["median"] > 0 for row in rows.values())
     assert rows["expiry"]["get_ratio"] and not rows["switchover"]["get_ratio"]
     assert report["connections"]["closed"] == 0
+
+
+@pytest.mark.root
+@pytest.mark.timeout(600)
+def test_a_tiered_service_is_compared_with_kvrocks(bench):
+    small = ["--memory", 256, "--data-percent", 100, "--warm-up", 0]
+    delegate(parent_cgroup(), ["memory"])
+    peer = ["--kvrocks", peer_binary("kvrocks"), "--cgroup", parent_cgroup()]
+    report = bench("tiering", *BRIEFLY, *small, *peer, timeout=600)
+    assert [row["ratio"]["median"] > 0 for row in report["rows"]] == [True] * 5
+    assert 36 < report["per_key"]["bytes"] < 200
+
+
+def test_recovery_is_timed_beside_a_copy(bench):
+    rows = bench("recovery", "--data", 32, "--rounds", 1)["rows"]
+    assert [row["step"] for row in rows if row["seconds"] > 0][1:] == [
+        "backup",
+        "verification",
+        "restore",
+        "new node",
+    ]

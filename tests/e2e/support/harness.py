@@ -32,6 +32,7 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 # Peer servers by the name that tests use: the conda-forge package, which is also the binary's name,
 # and its version.
 PEERS = {
+    "kvrocks": ("kvrocks", "2.14.0"),
     "redis-6.2": ("redis-server", "6.2.6"),
     "redis-7.2": ("redis-server", "7.2.11"),
     "redis-7.4": ("redis-server", "7.4.7"),
