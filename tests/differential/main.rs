@@ -66,6 +66,9 @@ struct Args {
     /// Keeps a 256 MiB plan filled to 97% of maxmemory; FLUSHDB takes the place of FLUSHALL
     #[arg(long, conflicts_with = "planted")]
     nearly_full: bool,
+    /// Makes the service tiered, and moves the values of each command's keys to disk before it runs
+    #[arg(long)]
+    tiered: bool,
     /// Fails if any command was sent fewer times than this
     #[arg(long, default_value_t = 0)]
     each: u64,
@@ -122,6 +125,9 @@ fn main() -> anyhow::Result<ExitCode> {
         args.nearly_full,
     )?;
     let peer = servers.connect(2)?.peer;
+    if args.tiered {
+        servers.force_values_to_disk()?;
+    }
     let grammar = Grammar::new(peer, args.family.as_deref())?;
     if args.planted {
         return find_planted(&servers, &grammar, seed);
@@ -201,6 +207,9 @@ fn main() -> anyhow::Result<ExitCode> {
     );
     for (rule, count) in servers.accepted.borrow().iter() {
         println!("accepted {count} times: {rule}");
+    }
+    if args.tiered {
+        servers.check_reads_from_disk()?;
     }
     if args.nearly_full {
         filler::check(&mut servers.connect(2)?.pontoon)?;

@@ -145,6 +145,44 @@ impl Servers {
         Ok(servers)
     }
 
+    /// Makes Pontoon tiered, with the values of each command's keys on disk when it arrives.
+    pub(crate) fn force_values_to_disk(&self) -> anyhow::Result<()> {
+        let words = [
+            "CONFIG",
+            "SET",
+            "tiered",
+            "yes",
+            "debug-cool-values",
+            "always",
+        ];
+        let deadline = Instant::now() + START_TIMEOUT;
+        // A new cluster refuses this until it has raised its version.
+        loop {
+            let reply = self.connect(2)?.pontoon.words(&words)?;
+            if reply.kind == b'+' {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "not tiered: {reply:?}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Fails unless Pontoon still reads values from disk.
+    pub(crate) fn check_reads_from_disk(&self) -> anyhow::Result<()> {
+        let mut pontoon = self.connect(2)?.pontoon;
+        for request in ["CONFIG RESETSTAT", "SET probe value", "GET probe"] {
+            pontoon.words(&request.split(' ').collect::<Vec<_>>())?;
+        }
+
+        let info = pontoon.words(&["INFO", "tiering"])?.text;
+        let info = String::from_utf8_lossy(&info);
+        ensure!(
+            info.contains("\ndisk_reads:1\r"),
+            "no read from disk: {info}"
+        );
+        Ok(())
+    }
+
     /// Like `try_connect`, but retries while the servers are starting or an election is in
     /// progress.
     pub(crate) fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {

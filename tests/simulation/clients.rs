@@ -22,6 +22,7 @@ use pontoon_resp::{Value, parse_value};
 use crate::documents;
 use crate::hash_fields;
 use crate::invariants::{mark, marks};
+use crate::large_values;
 use crate::leases;
 use crate::ledger::Ledger;
 use crate::locks;
@@ -160,6 +161,7 @@ impl Clients {
         let first_mixed = CLIENTS + 2 + multi_key::CLIENTS + hash_fields::CLIENTS;
         mixed::start(&local, |number| client(first_mixed + number));
         documents::start(&local, seed, || client(CLIENTS));
+        large_values::start(&local, || client(CLIENTS));
 
         Clients {
             runtime,

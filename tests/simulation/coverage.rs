@@ -68,6 +68,9 @@ pub(crate) struct Coverage {
     pub json_writes: u64,
     /// Number of searches that had to find such a write.
     pub searches: u64,
+    /// Number of reads of cold values, and of those that failed or returned a wrong byte.
+    pub cold_reads: u64,
+    pub faulty_reads: u64,
 }
 
 /// The events that must each occur in 90 % of the seeds of a long run.
@@ -88,7 +91,7 @@ pub(crate) const REQUIRED_COVERAGE: [&str; 12] = [
 
 impl Coverage {
     /// The counters by name.
-    pub(crate) fn list(&self) -> [(&'static str, u64); 39] {
+    pub(crate) fn list(&self) -> [(&'static str, u64); 41] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),
@@ -129,6 +132,8 @@ impl Coverage {
             ("barriers", self.barriers),
             ("json-writes", self.json_writes),
             ("searches", self.searches),
+            ("cold-reads", self.cold_reads),
+            ("faulty-reads", self.faulty_reads),
         ]
     }
 }

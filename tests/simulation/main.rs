@@ -14,6 +14,7 @@ mod durable;
 mod faults;
 mod hash_fields;
 mod invariants;
+mod large_values;
 mod leases;
 mod ledger;
 mod locks;
@@ -127,6 +128,7 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         steps: args.steps,
         print: args.trace,
     };
+    report_unreadable_values(seed, dir.path());
     let mut world = World::new(&plan, dir.path());
     world.run(&plan);
 
@@ -142,6 +144,22 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
     // `World` has reference cycles, so exit the process instead of dropping it.
     drop(dir);
     std::process::exit(if passed { 0 } else { 3 });
+}
+
+/// Makes it a violation if a node gives up on a cold value, which it reports by a panic. No
+/// injected fault lasts long enough to justify that.
+fn report_unreadable_values(seed: u64, dir: &std::path::Path) {
+    let dir = dir.to_owned();
+    let previous = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let message = panic.payload().downcast_ref::<String>();
+        if let Some(message) = message.filter(|m| m.starts_with("cold value: ")) {
+            println!("WRONG: seed {seed}: {message}");
+            let _ = std::fs::remove_dir_all(&dir);
+            std::process::exit(3);
+        }
+        previous(panic);
+    }));
 }
 
 /// The parsed output of one seed's process.

@@ -13,8 +13,9 @@ use tokio::task::LocalSet;
 use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::{Clock, Source};
 use pontoon_config as config;
+use pontoon_engine::tiering::{self, Forced};
 use pontoon_net::transport::{BoxFuture, Dial, Listen};
-use pontoon_node::{env::Env, run_on};
+use pontoon_node::{env::Env, run_with_extras};
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
@@ -102,6 +103,24 @@ fn uptime() -> Duration {
     STARTED.get_or_init(Instant::now).elapsed() + Duration::from_secs(1000)
 }
 
+/// When a node is configured as tiered. The service becomes tiered once such a node is its primary.
+#[derive(Clone, Copy)]
+pub(crate) enum Tiered {
+    Never,
+    Always,
+    AfterRestart,
+}
+
+impl Tiered {
+    pub(crate) fn of_seed(seed: u64) -> Tiered {
+        match seed % 4 {
+            1 => Tiered::Always,
+            3 => Tiered::AfterRestart,
+            _ => Tiered::Never,
+        }
+    }
+}
+
 /// A simulated machine and its node, across restarts.
 pub(crate) struct Node {
     pub id: u64,
@@ -113,6 +132,7 @@ pub(crate) struct Node {
     bootstrap: bool,
     process: Option<Process>,
     pub witness: bool,
+    tiered: Tiered,
     /// The number of times that the node has been started.
     pub starts: u64,
     /// If set, the node is paused: its tasks are not polled before this time.
@@ -183,6 +203,8 @@ impl Env for SimEnv {
     }
 
     fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
+        // The simulated data is tiny, so nothing would leave memory by itself.
+        tiering::options_mut(&mut server.engine.lock()).forced = Forced::Idle;
         *self.handles.lock() = Some(NodeHandles {
             group: group.clone(),
             server: server.clone(),
@@ -209,6 +231,7 @@ impl Node {
         seed: u64,
         net: Net,
         members: Vec<config::Member>,
+        tiered: Tiered,
     ) -> Node {
         Node {
             id,
@@ -219,6 +242,7 @@ impl Node {
             bootstrap: members.first().is_some_and(|m| m.id == id),
             witness: members.iter().any(|m| m.id == id && !m.data),
             members,
+            tiered,
             process: None,
             starts: 0,
             paused_until: None,
@@ -280,9 +304,17 @@ impl Node {
         };
 
         let config = self.config();
+        let extras = config::Extras {
+            tiered: match self.tiered {
+                Tiered::Never => false,
+                Tiered::Always => true,
+                Tiered::AfterRestart => self.starts > 1,
+            },
+            ..config::Extras::default()
+        };
         let exit_slot = exit_reason.clone();
         local.spawn_local(async move {
-            let result = run_on(&env, config, std::future::pending()).await;
+            let result = run_with_extras(&env, config, extras, std::future::pending()).await;
             *exit_slot.lock() = Some(result.err().map_or("it ended".into(), |e| format!("{e:#}")));
         });
 

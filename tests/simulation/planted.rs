@@ -29,7 +29,10 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     }
 }
 
-const CASES: [Case; 23] = [
+/// The invariants that can be the first to show that a key has the wrong value.
+const WRONG_VALUE: &[&str] = &["cold value", "state equality", "linearizable", "whole"];
+
+const CASES: [Case; 30] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -63,6 +66,13 @@ const CASES: [Case; 23] = [
     case("slow-search-before-commit", &["gate"]),
     case("search-reads-later-writes", &["whole"]),
     case("stale-standby-index", &["fresh", "linearizable"]),
+    case("cool-before-durable", &["cold value"]),
+    case("unchecked-read", WRONG_VALUE),
+    case("install-outdated-read", WRONG_VALUE),
+    case("failed-read-is-miss", WRONG_VALUE),
+    case("undo-loses-cold-key", &["undo"]),
+    case("outdated-summary", &["cold value", "exit"]),
+    case("sweep-live-generation", &["cold value", "exit"]),
 ];
 
 /// Tests the bugs in `only`, or all bugs if it is empty, and prints a Markdown table. Returns true

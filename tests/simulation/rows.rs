@@ -3,11 +3,12 @@
 //!
 //! It keeps the guarantees that the store relies on. A flush stores the buffered changes and the
 //! log position that they reach atomically, and is durable when `write` returns. Corruption is
-//! detected by a checksum.
+//! detected by a checksum. Some reads of cold values fail or return a wrong byte.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,6 +20,14 @@ use pontoon_store::{Error, Position, WriteBuffer};
 /// The name of the file that holds all key-value pairs of a store directory.
 pub(crate) const FILE: &str = "rows";
 
+/// One in this many reads of cold values is faulty. Each value needs fewer, so that a repeated read
+/// succeeds.
+const FAULT_INTERVAL: u64 = 13;
+
+/// The number of reads of cold values on all nodes, and of the faulty ones among them.
+pub(crate) static COLD_READS: AtomicU64 = AtomicU64::new(0);
+pub(crate) static FAULTY_READS: AtomicU64 = AtomicU64::new(0);
+
 /// The store backend of simulated nodes.
 pub(crate) struct FileBackend;
 
@@ -27,6 +36,38 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 struct RowsDirectory {
     dir: PathBuf,
     rows: Mutex<Rows>,
+    /// The number of reads since the first flush. Reads before that load the node, and never fail.
+    reads: Mutex<Option<u64>>,
+}
+
+impl RowsDirectory {
+    /// Starts a read of a cold value. Returns whether it must return a wrong byte.
+    fn inject_fault(&self) -> Result<bool, Error> {
+        let mut reads = self.reads.lock();
+        let Some(reads) = reads.as_mut() else {
+            return Ok(false);
+        };
+        *reads += 1;
+        COLD_READS.fetch_add(1, Ordering::Relaxed);
+        if !reads.is_multiple_of(FAULT_INTERVAL) {
+            return Ok(false);
+        }
+
+        FAULTY_READS.fetch_add(1, Ordering::Relaxed);
+        if reads.is_multiple_of(2) {
+            return Err(io(&self.dir, "read", &std::io::ErrorKind::TimedOut.into()));
+        }
+        Ok(true)
+    }
+}
+
+/// Returns a copy of a row's value, in which the last bit is flipped if `is_wrong`.
+fn copy(value: &[u8], is_wrong: bool) -> Vec<u8> {
+    let mut value = value.to_vec();
+    if let Some(last) = value.last_mut() {
+        *last ^= u8::from(is_wrong);
+    }
+    value
 }
 
 fn io(dir: &Path, what: &str, e: &std::io::Error) -> Error {
@@ -105,6 +146,7 @@ impl Backend for FileBackend {
         let open = RowsDirectory {
             dir: dir.into(),
             rows: Mutex::new(rows),
+            reads: Mutex::default(),
         };
         Ok((Arc::new(open), position))
     }
@@ -126,6 +168,7 @@ impl Directory for RowsDirectory {
     }
 
     fn write(&self, buffer: &WriteBuffer, position: &Position, _: &dyn Fn()) -> Result<(), Error> {
+        self.reads.lock().get_or_insert(0);
         let mut rows = self.rows.lock();
         buffer.drain(|op| {
             match op {
@@ -156,6 +199,24 @@ impl Directory for RowsDirectory {
             }
         }
         Ok(())
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let is_wrong = self.inject_fault()?;
+        Ok(self.rows.lock().get(key).map(|value| copy(value, is_wrong)))
+    }
+
+    fn scan_prefixes(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        on_row: &mut OnRow<'_>,
+    ) -> Result<(), Error> {
+        let is_wrong = self.inject_fault()?;
+        self.scan(first, None, &mut |key, value| {
+            let is_inside = key <= last || key.starts_with(last);
+            Ok(is_inside && on_row(key, &copy(value, is_wrong))?)
+        })
     }
 
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -20,7 +21,8 @@ use crate::coverage::Coverage;
 use crate::faults::{self, Faults};
 use crate::invariants::Invariants;
 use crate::net::Net;
-use crate::node::{self, Node};
+use crate::node::{self, Node, Tiered};
+use crate::rows;
 use crate::trace::Trace;
 
 /// The parameters of a run.
@@ -71,7 +73,8 @@ impl World {
         let nodes = (1..=3)
             .map(|id| {
                 let dir = dir.join(id.to_string());
-                Node::new(id, dir, rng.random(), net.clone(), members.clone())
+                let tiered = Tiered::of_seed(plan.seed);
+                Node::new(id, dir, rng.random(), net.clone(), members.clone(), tiered)
             })
             .collect();
 
@@ -132,6 +135,8 @@ impl World {
         self.coverage.expired = observed.fields.expired;
         self.coverage.json_writes = observed.documents.confirmed.len() as u64;
         self.coverage.searches = observed.documents.searches;
+        self.coverage.cold_reads = rows::COLD_READS.load(Ordering::Relaxed);
+        self.coverage.faulty_reads = rows::FAULTY_READS.load(Ordering::Relaxed);
         self.coverage.locks = observed.locks.timed;
         self.coverage.time_guesses = observed.locks.guesses;
 
@@ -230,8 +235,10 @@ impl World {
             let id = self.nodes[index].id;
             self.clients.observed.lock().nodes.retain(|n| *n != id);
         } else if !expected.iter().any(|l| reason.contains(l)) || reason.contains("digest") {
-            self.violations
-                .push(format!("node {} ended: {reason}", self.nodes[index].id));
+            self.violations.push(format!(
+                "exit: node {} ended: {reason}",
+                self.nodes[index].id
+            ));
         }
     }
 
@@ -348,7 +355,8 @@ impl World {
 
         let dir = self.dir.join(id.to_string());
         let seed = self.rng.random();
-        let mut node = Node::new(id, dir, seed, self.net.clone(), members);
+        let tiered = Tiered::of_seed(self.seed);
+        let mut node = Node::new(id, dir, seed, self.net.clone(), members, tiered);
         node.start();
         self.nodes.push(node);
         if !witness {
