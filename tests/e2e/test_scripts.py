@@ -102,7 +102,7 @@ SCRIPTS = [
     script("backup", "e2e/backup/backup"),
     script("stores", "e2e/backup/stores --short", "ci downloads"),
     script("stores", "e2e/backup/stores", "downloads long"),
-    script("carry", "e2e/backup/carry", "ci"),
+    script("carry", "e2e/backup/carry", "ci heavy"),
     script("compose", "e2e/docker/compose_test", "downloads", minutes=25),
     script("engines", "e2e/docker/engines", "alone downloads long root", minutes=25),
     script("managed", "e2e/docker/engines killed", "quiet downloads long root", minutes=90),

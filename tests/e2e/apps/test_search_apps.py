@@ -65,6 +65,7 @@ def test_the_manuals_commands_reply_as_shown(service):
         assert render(client.execute_command(*shlex.split(request))) == reply, request
 
 
+@pytest.mark.online
 def test_the_manuals_python_runs_as_pasted(service):
     program = "".join(code_blocks("python"))
     shown = re.findall(r"^print\(.*  # (.*)", program, re.MULTILINE)
