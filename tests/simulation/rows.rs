@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
 use pontoon_common::write_batch::RowOp;
@@ -35,7 +35,8 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 struct RowsDirectory {
     dir: PathBuf,
-    rows: Mutex<Rows>,
+    /// Reads are recursive, because loading can read a cold value in the middle of a scan.
+    rows: RwLock<Rows>,
     /// The number of reads since the first flush. Reads before that load the node, and never fail.
     reads: Mutex<Option<u64>>,
 }
@@ -145,7 +146,7 @@ impl Backend for FileBackend {
         let (rows, position) = load(dir)?;
         let open = RowsDirectory {
             dir: dir.into(),
-            rows: Mutex::new(rows),
+            rows: RwLock::new(rows),
             reads: Mutex::default(),
         };
         Ok((Arc::new(open), position))
@@ -169,7 +170,7 @@ impl Directory for RowsDirectory {
 
     fn write(&self, buffer: &WriteBuffer, position: &Position, _: &dyn Fn()) -> Result<(), Error> {
         self.reads.lock().get_or_insert(0);
-        let mut rows = self.rows.lock();
+        let mut rows = self.rows.write();
         buffer.drain(|op| {
             match op {
                 RowOp::Put { key, value } => drop(rows.insert(key.to_vec(), value.to_vec())),
@@ -191,7 +192,7 @@ impl Directory for RowsDirectory {
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error> {
-        for (key, value) in self.rows.lock().range(from.to_vec()..) {
+        for (key, value) in self.rows.read_recursive().range(from.to_vec()..) {
             if to.is_some_and(|to| key.as_slice() >= to)
                 || !on_row(key, value).map_err(Error::Row)?
             {
@@ -203,7 +204,11 @@ impl Directory for RowsDirectory {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let is_wrong = self.inject_fault()?;
-        Ok(self.rows.lock().get(key).map(|value| copy(value, is_wrong)))
+        Ok(self
+            .rows
+            .read_recursive()
+            .get(key)
+            .map(|value| copy(value, is_wrong)))
     }
 
     fn scan_prefixes(
