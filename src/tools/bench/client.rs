@@ -83,7 +83,7 @@ impl Client {
             let mut client = Client { inner };
             if !target.password.is_empty() {
                 client
-                    .ask(&[b"AUTH", b"default", target.password.as_bytes()])
+                    .ask(&[b"AUTH", target.password.as_bytes()])
                     .await
                     .context("AUTH")?;
             }
