@@ -1,6 +1,6 @@
 //! Writes a large file near the disk's speed, without stalling other syncs on the same disk.
 //!
-//! The kernel is told to start writing each small piece at once, while the caller prepares the
+//! The kernel starts writing each small piece at once, while the caller prepares the
 //! next. A sync then finds little left to do.
 //!
 //! Invariant: after each successful write, fewer than `SYNC_LEN` bytes are unsynced. That also

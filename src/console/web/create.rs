@@ -55,7 +55,7 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
             div.card {
                 (workloads(form))
                 (form.checkbox("tiered", "tiered", "Keep rarely used values on disk (data tiering)")
-                    .hint("The service holds up to four times its memory in data. This pays for \
+                    .hint("The service stores up to four times its memory in data. This pays for \
                            values of about 1 KiB or more, if most of them are rarely read."))
             }
             div.card { (Picker::for_new(caller.console(), chosen).render(form)) }

@@ -27,7 +27,7 @@ pub(crate) struct Writer {
     buffer: Vec<u8>,
 }
 
-/// Creates a pipe that holds up to `buffers` buffers.
+/// Creates a pipe that holds at most `buffers` buffers.
 pub(crate) fn new(buffers: usize) -> (Sender, Reader) {
     let (out, buffers) = mpsc::channel(buffers);
     let rest = Bytes::new();

@@ -2,7 +2,7 @@
 //! else waits for the disk.
 //!
 //! The request releases the lock while its values are read, and is then dispatched again from the
-//! start, so that expiry and permissions are checked anew.
+//! start, so that expiry and permissions are checked again.
 //!
 //! Invariant: this is only an optimization. A value that is still cold when the request runs, such
 //! as one that a script has not declared, is read under the lock.

@@ -54,7 +54,7 @@ impl ValueStore for Store {
     }
 }
 
-/// A tiered primary whose store writes only when it is told to.
+/// A tiered primary whose store writes only on request.
 struct Primary {
     engine: Arc<Engine>,
     store: Arc<Store>,
