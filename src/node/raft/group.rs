@@ -33,6 +33,7 @@ use super::follower_delay;
 use super::lease::Lease;
 use super::log_retention::Archive;
 use super::log_storage::LogStorage;
+use super::log_storage::placeholders::Resolver;
 use super::network::Factory;
 use super::peer_service::VoteGate;
 use super::peers::Peers;
@@ -150,7 +151,7 @@ impl Group {
     pub async fn start(
         options: Options,
         log: Log,
-        state_machine: StateMachine,
+        mut state_machine: StateMachine,
         engine: Arc<Engine>,
         store: Arc<Store>,
         peers: Arc<Peers>,
@@ -186,7 +187,8 @@ impl Group {
 
         let restarted = log.vote().is_some();
         let empty = !restarted && log.last().is_none();
-        let storage = LogStorage::new(log.clone());
+        let storage = LogStorage::with_placeholders(log.clone());
+        state_machine.resolver = Some(Resolver::new(storage.clone()));
         let factory = Factory::new(options.id, options.witness, peers.clone(), lease.clone());
         let raft = Raft::new(options.id, config, factory.clone(), storage, state_machine).await?;
 

@@ -4,11 +4,13 @@
 //! for the disk: `save_vote` must not return before the vote is durable, and `append` waits for
 //! queue space when the writer is far behind. Old entries are read from disk on a blocking thread.
 
+pub(crate) mod placeholders;
+
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
@@ -24,12 +26,25 @@ use crate::limits;
 #[derive(Clone)]
 pub struct LogStorage {
     log: Log,
+    /// Whether the entries to apply are returned as [`placeholders`].
+    has_placeholders: bool,
 }
 
 impl LogStorage {
     /// Wraps `log` as openraft's log storage.
     pub fn new(log: Log) -> LogStorage {
-        LogStorage { log }
+        LogStorage {
+            log,
+            has_placeholders: false,
+        }
+    }
+
+    /// Like [`Self::new`], for a state machine that has a [`placeholders::Resolver`].
+    pub(crate) fn with_placeholders(log: Log) -> LogStorage {
+        LogStorage {
+            log,
+            has_placeholders: true,
+        }
     }
 
     /// Returns the underlying write-ahead log.
@@ -99,8 +114,7 @@ impl RaftLogReader<Config> for LogStorage {
         self.read(start..end, limits::APPEND_LEN).await
     }
 
-    /// Reads in chunks. After a restart the range may be the whole log, which may not fit in
-    /// memory.
+    /// Returns the entries to apply. They are read in chunks, because they may not fit in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -124,10 +138,7 @@ impl RaftLogReader<Config> for LogStorage {
                 Err(e) => Some((vec![Err(e)], None)),
             }
         });
-        Box::pin(futures_util::StreamExt::flat_map(
-            chunks,
-            stream::iter::<Vec<_>>,
-        ))
+        Box::pin(chunks.flat_map(stream::iter::<Vec<_>>))
     }
 
     async fn get_key_log_ids(
@@ -171,6 +182,10 @@ impl EntryCursor {
             }
             self.started = true;
             self.next = last.log_id.index + 1;
+        }
+
+        if self.storage.has_placeholders {
+            return Ok(entries.into_iter().map(placeholders::of).collect());
         }
         Ok(entries)
     }

@@ -27,9 +27,10 @@ use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
 use pontoon_keyspace::{Keys, Layout};
 use pontoon_store::ext::StoreExt;
-use pontoon_store::{Position, Store};
+use pontoon_store::{Position, Store, point_reads};
 use pontoon_wal::Log;
 
+use super::log_storage::placeholders::Resolver;
 use super::snapshot_stream::SnapshotDir;
 use super::snapshots::{Builder, Snapshot, Snapshots};
 use super::types::{Applied, Config, Entry, LogId, Payload, SnapshotMeta, StoredMembership};
@@ -50,6 +51,8 @@ pub struct StateMachine {
     engine: Arc<Engine>,
     store: Arc<Store>,
     snapshots: Snapshots,
+    /// Set if Raft passes placeholders instead of entries.
+    pub(crate) resolver: Option<Resolver>,
     membership: StoredMembership,
     membership_bytes: Bytes,
     /// The last [`Extra`] and its JSON. It changes only when a collection is created.
@@ -107,6 +110,7 @@ impl StateMachine {
             engine,
             store,
             snapshots,
+            resolver: None,
             membership: StoredMembership::default(),
             membership_bytes: Bytes::new(),
             extra: None,
@@ -451,7 +455,10 @@ impl RaftStateMachine<Config> for StateMachine {
     {
         self.load_installed()?;
         while let Some(entry) = entries.next().await {
-            let (entry, responder) = entry?;
+            let (mut entry, responder) = entry?;
+            if let Some(resolver) = &mut self.resolver {
+                entry = resolver.resolve(entry, entries.size_hint().0).await?;
+            }
             debug_assert!(
                 self.applied
                     .is_none_or(|last| last.index < entry.log_id.index),
@@ -582,7 +589,6 @@ pub(crate) fn load_data(
         next_gen: extra.next_gen,
         digest: position.digest,
     };
-    let cuts = store.cuts()?;
 
     // The access statistics for eviction are not stored, so treat each key as created at the
     // store's cluster time. The encoding of that time depends on the eviction policy.
@@ -602,7 +608,7 @@ pub(crate) fn load_data(
         let load = Load {
             source: &StoredRows(store),
             values: cold_values::of(store),
-            cuts: &cuts,
+            cuts: &point_reads::cuts_of_prefix(store, &[rows::KEY])?,
             threads,
             recorded,
             limits: data_limits,
@@ -611,6 +617,7 @@ pub(crate) fn load_data(
         return load.run();
     }
 
+    let cuts = store.cuts()?;
     let parts: Vec<parking_lot::Mutex<Part>> = (0..=cuts.len())
         .map(|_| parking_lot::Mutex::new(Part::new(seed)))
         .collect();

@@ -54,6 +54,15 @@ pub fn scan(store: &Store, first: &[u8], last: &[u8], on_row: &mut OnRow<'_>) ->
     store.shared.db()?.scan_prefixes(first, last, on_row)
 }
 
+/// Like [`Store::cuts`], for the rows that start with `prefix`. It does not read the indexes of the
+/// other rows' files.
+///
+/// # Errors
+/// Fails if the store has stopped.
+pub fn cuts_of_prefix(store: &Store, prefix: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    store.shared.db()?.cuts_of_prefix(prefix)
+}
+
 /// The log index up to which changes are on disk.
 pub fn durable_index(store: &Store) -> u64 {
     store

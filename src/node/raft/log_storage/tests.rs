@@ -200,6 +200,38 @@ async fn a_stream_returns_all_entries_across_chunks() {
 }
 
 #[tokio::test]
+async fn placeholders_have_no_bodies_and_resolve_to_their_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options {
+        segment_len: 8 << 20,
+        ..options(0)
+    };
+    let mut storage = LogStorage::with_placeholders(Log::open(dir.path(), options).unwrap());
+    let mut entries: Vec<_> = (0..20).map(|i| normal(i, limits::APPEND_LEN / 3)).collect();
+    for entry in &mut entries[7..] {
+        entry.log_id = LogId::new_term_index(2, entry.log_id.index);
+    }
+    let membership = crate::types::Membership::new_with_defaults(vec![[1].into()], []);
+    entries[7].payload = EntryPayload::Membership(membership);
+    append(&mut storage, entries.clone()).await;
+
+    let stream = storage.entries_stream(3..25).await;
+    let found: Vec<_> = stream.try_collect().await.unwrap();
+    assert_eq!(found.len(), 17);
+    assert_eq!(found[3].payload, normal(0, 0).payload);
+    assert_eq!(found[4], entries[7]);
+
+    let mut resolver = placeholders::Resolver::new(storage.clone());
+    for (at, placeholder) in found.iter().enumerate() {
+        let resolved = resolver.resolve(placeholder.clone(), 16 - at).await;
+        assert!(resolved.unwrap() == entries[3 + at], "entry {at}");
+    }
+
+    let of_another_term = normal(9, 0);
+    assert!(resolver.resolve(of_another_term, 0).await.is_err());
+}
+
+#[tokio::test]
 async fn a_tail_that_conflicts_with_the_store_is_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open(dir.path(), options(1 << 20)).unwrap();
