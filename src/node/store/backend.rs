@@ -76,8 +76,16 @@ pub trait Directory: Send + Sync {
     }
     /// Returns keys that divide the rows into parts of about the same size.
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error>;
+    /// Like [`Self::cuts`], if only the rows that start with `prefix` matter.
+    fn cuts_of_prefix(&self, _prefix: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+        self.cuts()
+    }
     /// The number of sorted runs that await compaction.
     fn runs(&self) -> u64;
+    /// Whether a further run should wait for a compaction.
+    fn is_behind(&self) -> bool {
+        self.runs() >= crate::limits::STORE_RUNS_MAX
+    }
     /// The total size of the live files, in bytes.
     fn disk_bytes(&self) -> u64;
     /// Whether a compaction would free much space. `data` is the size of the data set, in

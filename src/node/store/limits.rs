@@ -5,7 +5,7 @@ pub(crate) use pontoon_common::limits::*;
 /// The maximum number of files that RocksDB keeps open. They count toward `FILES_RESERVED`.
 pub const STORE_OPEN_FILES_MAX: u64 = 256;
 /// The maximum number of sorted runs that await compaction. At the limit, the store waits before it
-/// writes another.
+/// writes another. Each running compaction can have as many again.
 pub const STORE_RUNS_MAX: u64 = 32;
 /// The size of RocksDB's cache of index and data blocks, in bytes.
 pub const STORE_CACHE_BYTES: usize = 8 * 1024 * 1024;

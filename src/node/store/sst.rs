@@ -1,8 +1,8 @@
 //! Reads the rows of a checkpoint without RocksDB, from files that need not be in a file system.
 //!
 //! Backup verification keeps a backup's files encrypted, and RocksDB's C API cannot read such
-//! files. This reader supports only the SST features that the options in `rocks.rs` enable, and
-//! returns an error for any other.
+//! files. This reader supports only the SST features that the options in `rocks::options` enable,
+//! and returns an error for any other.
 //!
 //! Invariants: this reader returns the same rows as RocksDB does for the same files. Every block's
 //! checksum is verified before the block is used. A cursor keeps one index block and one data block

@@ -490,10 +490,7 @@ impl Shared {
         // Pause automatic compactions if their output might not fit on the disk. `Store::reclaim`
         // starts a compaction once it fits.
         db.hold_merges(self.lacks_compaction_space(&*db) && db.runs() < limits::STORE_RUNS_MAX);
-        while db.runs() >= limits::STORE_RUNS_MAX
-            && !self.is_disk_nearly_full()
-            && !db.lacked_room()
-        {
+        while db.is_behind() && !self.is_disk_nearly_full() && !db.lacked_room() {
             std::thread::sleep(STALL_POLL_INTERVAL);
             db.health()?;
         }
