@@ -29,6 +29,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use pontoon_common::background;
 use pontoon_common::disk_space::Space;
 use pontoon_proto::{Frame, peer_client::PeerClient};
 
@@ -399,7 +400,9 @@ impl RaftNetworkV2<Config> for Client {
 
         let header = wire::encode_snapshot_header(&vote, &snapshot.meta);
         let (out, parts) = tokio::sync::mpsc::channel(limits::SNAPSHOT_QUEUE);
-        let dir = snapshot.snapshot;
+        // The receiver verifies the files, so this node does that only to explain a failure.
+        let owner = snapshot.snapshot;
+        let dir = SnapshotDir::at(owner.path().into());
         let has_data = self.has_data;
         let taken = progress.clone();
         let open_sender = move || {
@@ -438,7 +441,10 @@ impl RaftNetworkV2<Config> for Client {
             Err(status) => {
                 // If reading the snapshot failed here, the peer reports only that the stream ended
                 // early. Report the real cause.
-                if let Ok(Err(error)) = reading.await
+                let read = reading.await.unwrap_or(Ok(()));
+                let verify = move || if has_data { owner.verify() } else { Ok(()) };
+                let verified = background::lower(verify).await.unwrap_or(Ok(()));
+                if let Err(error) = verified.and(read)
                     && !matches!(error, snapshot_stream::Error::Ended)
                 {
                     tracing::error!(target_node = self.target, %error, "cannot read the snapshot");

@@ -157,6 +157,12 @@ impl SnapshotDir {
         }
     }
 
+    /// Runs the check that was given to [`SnapshotDir::checked`], if any. Blocks.
+    pub(crate) fn verify(&self) -> Result<(), Error> {
+        let check = |check: &Check| check(&self.path).map_err(Error::Damaged);
+        self.check.as_ref().map_or(Ok(()), check)
+    }
+
     /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
@@ -278,9 +284,7 @@ impl Sender {
     /// Prepares to send `header` and then the files of `dir`. If `dir` was created with
     /// [`SnapshotDir::checked`], its files are verified first.
     pub fn of(dir: SnapshotDir, header: Bytes, progress: Arc<Progress>) -> Result<Self, Error> {
-        if let Some(check) = &dir.check {
-            check(dir.path()).map_err(Error::Damaged)?;
-        }
+        dir.verify()?;
 
         let files = list(dir.path())?;
         let bytes: u64 = files.iter().map(|(_, length)| length).sum();

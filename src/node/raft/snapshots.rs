@@ -3,8 +3,8 @@
 //! Invariants: a snapshot is on disk before Raft learns of it. Only the newest snapshot is kept,
 //! along with any older one that is still being sent.
 //!
-//! A snapshot's files are verified by the task that sends them, not when Raft asks the state
-//! machine for the snapshot, because no entries are applied during that call.
+//! A snapshot's files are verified by their receiver, and here only after a transfer has failed. A
+//! corrupt snapshot is then replaced.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -24,6 +24,8 @@ const SLOWDOWN_FACTOR: f64 = 1.5;
 const SLOWDOWN_MIN_SECONDS: f64 = 0.000_5;
 /// The factor by which a transfer's rate rises at each update, unless replication has slowed down.
 const RECOVERY_FACTOR: f64 = 1.25;
+/// Replaces `RECOVERY_FACTOR` while no client writes.
+const IDLE_FACTOR: f64 = 2.0;
 /// The maximum factor by which the rate rises per update while clients write and the transfer is
 /// already faster than `Throttle::busy_rate`.
 const PROBE_FACTOR: f64 = 1.05;
@@ -175,7 +177,7 @@ impl Throttle {
         let stats = self.load.0.lock();
         let was_busy = std::mem::replace(&mut self.was_busy, stats.is_busy);
         if !stats.is_busy {
-            return (achieved * RECOVERY_FACTOR).max(limits::SNAPSHOT_RATE_MAX);
+            return (achieved * IDLE_FACTOR).max(limits::SNAPSHOT_RATE_MAX);
         }
 
         let is_recent = |at| now.duration_since(at) < 2 * RATE_UPDATE_INTERVAL;
@@ -282,7 +284,7 @@ mod tests {
         let after = transfer_seconds(throttle(), 320, (20, 2));
         assert!(after < 4.5, "the rate did not recover: {after} s");
         let idle = transfer_seconds(throttle(), 640, (0, 0));
-        assert!((1.0..2.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
+        assert!((0.5..1.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
     }
 
     #[test]
@@ -314,7 +316,7 @@ mod tests {
         let idle = full_backup(640, 0);
         let large = full_backup(4800, 20);
         assert!((9.5..10.5).contains(&busy), "{busy} s at 8 MiB/s");
-        assert!((1.0..2.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
+        assert!((0.5..1.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
         assert!((235.0..245.0).contains(&large), "{large} s at 20 MiB/s");
     }
 
