@@ -3,7 +3,7 @@
 //! Each chunk is authenticated, together with its position and the object's name, before it is
 //! decompressed. Only one chunk is held in memory.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 
 use super::Error;
 use super::cipher::{Cipher, TAG_LEN};
@@ -16,6 +16,13 @@ const CHUNK_LEN: usize = 64 << 10;
 /// The zstd compression level. At the default of 3, compressing an incompressible block took 2.5
 /// ms, during which clients' writes waited for the CPU.
 const LEVEL: i32 = 1;
+/// The plain bytes in one zstd frame.
+const FRAME_LEN: u64 = 1 << 20;
+/// After a frame that has shrunk by less than this part, the next one is longer and barely
+/// compressed. Random data would otherwise cost a fifth of a backup's CPU time.
+const SAVING_MIN_DIVISOR: u64 = 16;
+const FAST_LEVEL: i32 = -1000;
+const FAST_FRAME_LEN: u64 = 15 * FRAME_LEN;
 
 /// Each object has its own key, so the nonce is just the chunk's number and whether it is the last.
 fn nonce(count: u32, is_last: bool) -> [u8; 12] {
@@ -39,11 +46,34 @@ pub fn seal(key: &DataKey, name: &str, plain: impl Read, out: impl Write) -> io:
     sealer.out.write_all(MAGIC)?;
     sealer.out.write_all(&salt)?;
 
-    let mut zstd = zstd::Encoder::new(&mut sealer, LEVEL)?;
-    io::copy(&mut BufReader::with_capacity(CHUNK_LEN, plain), &mut zstd)?;
-    zstd.finish()?;
+    let mut plain = BufReader::with_capacity(CHUNK_LEN, plain);
+    loop {
+        let before = sealer.len();
+        let plain_len = write_frame(plain.by_ref().take(FRAME_LEN), LEVEL, &mut sealer)?;
+        let has_shrunk = sealer.len() - before < plain_len - plain_len / SAVING_MIN_DIVISOR;
+        if !has_shrunk && !plain.fill_buf()?.is_empty() {
+            write_frame(plain.by_ref().take(FAST_FRAME_LEN), FAST_LEVEL, &mut sealer)?;
+        }
+        if plain.fill_buf()?.is_empty() {
+            break;
+        }
+    }
     sealer.emit(true)?;
     sealer.out.flush()
+}
+
+/// Compresses all of `plain` as one frame, and returns its plain length.
+fn write_frame(mut plain: impl BufRead, level: i32, out: impl Write) -> io::Result<u64> {
+    let mut zstd = zstd::Encoder::new(out, level)?;
+    let mut len = 0;
+    while let buffer @ [_, ..] = plain.fill_buf()? {
+        let count = buffer.len();
+        zstd.write_all(buffer)?;
+        plain.consume(count);
+        len += count as u64;
+    }
+    zstd.finish()?;
+    Ok(len)
 }
 
 struct Sealer<'a, W> {
@@ -55,6 +85,11 @@ struct Sealer<'a, W> {
 }
 
 impl<W: Write> Sealer<'_, W> {
+    /// The bytes that have been written to it.
+    fn len(&self) -> u64 {
+        u64::from(self.count) * CHUNK_LEN as u64 + self.chunk.len() as u64
+    }
+
     fn emit(&mut self, is_last: bool) -> io::Result<()> {
         let nonce = nonce(self.count, is_last);
         self.cipher
@@ -186,6 +221,18 @@ mod tests {
                 plain
             );
         }
+    }
+
+    #[test]
+    fn compression_resumes_after_random_data() {
+        let key = DataKey::fresh();
+        let mut plain = random_bytes(FRAME_LEN as usize).repeat(16);
+        let digits = random_bytes(2 * FRAME_LEN as usize);
+        plain.extend(digits.iter().map(|byte| b'0' + byte % 10));
+
+        let whole = sealed(&key, "p", &plain);
+        assert!(whole.len() < plain.len() - FRAME_LEN as usize);
+        assert!(opened(&key, "p", &whole).unwrap() == plain);
     }
 
     #[test]
