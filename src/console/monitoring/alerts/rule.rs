@@ -40,6 +40,8 @@ pub enum AlertMetric {
     HitRatio,
     Lag,
     Connections,
+    DiskReads,
+    DiskLatency,
 }
 
 impl<'de> Deserialize<'de> for AlertMetric {
@@ -49,7 +51,8 @@ impl<'de> Deserialize<'de> for AlertMetric {
         all.find(|metric| input::same(metric.name(), &text))
             .ok_or_else(|| {
                 serde::de::Error::custom(format!(
-                    "invalid metric {text:?}: use memory, evictions, hit_ratio, lag or connections"
+                    "invalid metric {text:?}: use memory, evictions, hit_ratio, lag, connections, \
+                     disk_reads or disk_latency"
                 ))
             })
     }
@@ -69,7 +72,14 @@ impl AlertMetric {
             Self::HitRatio => "hit ratio",
             Self::Lag => "replication lag",
             Self::Connections => "connections",
+            Self::DiskReads => "reads from disk",
+            Self::DiskLatency => "disk read latency",
         }
+    }
+
+    /// Whether only a tiered service has this metric.
+    pub(super) fn needs_tiering(self) -> bool {
+        matches!(self, Self::DiskReads | Self::DiskLatency)
     }
 
     /// The side of the threshold on which the alert fires.
@@ -84,7 +94,8 @@ impl AlertMetric {
     /// The text that follows a value.
     pub fn unit(self) -> &'static str {
         match self {
-            Self::Memory | Self::HitRatio => "%",
+            Self::Memory | Self::HitRatio | Self::DiskReads => "%",
+            Self::DiskLatency => " ms",
             Self::Evictions => "/s",
             Self::Lag => " entries",
             Self::Connections => "",
@@ -107,7 +118,9 @@ impl AlertMetric {
 
     fn check_threshold(self, threshold: f64, text: &str) -> Result<(), Error> {
         let expected = match self {
-            Self::Memory if !(0.0..100.0).contains(&threshold) => "a percentage below 100",
+            Self::Memory | Self::DiskReads if !(0.0..100.0).contains(&threshold) => {
+                "a percentage below 100"
+            }
             Self::HitRatio if !(f64::MIN_POSITIVE..=100.0).contains(&threshold) => {
                 "a percentage above 0 and up to 100"
             }
@@ -127,8 +140,9 @@ impl AlertMetric {
 pub struct AlertRule {
     /// The metric to watch.
     pub metric: AlertMetric,
-    /// Percent for `memory` and `hit_ratio`, keys per second for `evictions`, log entries for
-    /// `lag`, and clients for `connections`. `hit_ratio` fires below it, and the others above it.
+    /// Percent for `memory`, `hit_ratio` and `disk_reads`, keys per second for `evictions`, log
+    /// entries for `lag`, clients for `connections`, and milliseconds for `disk_latency`.
+    /// `hit_ratio` fires below it, and the others above it.
     pub threshold: f64,
     /// How long the threshold must be crossed, from 0 to 86400 seconds; 60 by default.
     #[serde(default = "default_duration_s")]

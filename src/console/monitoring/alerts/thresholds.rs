@@ -64,7 +64,8 @@ pub struct AlertStatus {
 pub struct ServiceAlerts {
     /// Increases with every change of the rules.
     pub version: u64,
-    /// One entry for each metric.
+    /// One entry for each metric. `disk_reads` and `disk_latency` are listed only for a tiered
+    /// service, or if they have a rule.
     pub alerts: Vec<AlertStatus>,
 }
 
@@ -211,7 +212,10 @@ impl Thresholds {
     pub fn service_alerts(&self, id: &str) -> anyhow::Result<ServiceAlerts> {
         let shared = self.alert_state(id, Instant::now())?;
         let state = shared.lock();
-        let metrics = AlertMetric::VARIANTS.iter();
+        let metrics = AlertMetric::VARIANTS.iter().filter(|metric| {
+            let has_rule = state.rules.trackers.contains_key(metric);
+            !metric.needs_tiering() || state.window.is_tiered() || has_rule
+        });
         Ok(ServiceAlerts {
             version: state.rules.version,
             alerts: metrics.map(|&metric| state.status(metric)).collect(),

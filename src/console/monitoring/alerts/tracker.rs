@@ -19,9 +19,9 @@ const RESOLVE_DELAY: Duration = Duration::from_secs(60);
 const IDLE_RESOLVE_DELAY: Duration = Duration::from_secs(300);
 /// The longest time between two samples that count as consecutive. It allows for a failover.
 const GAP_MAX: Duration = Duration::from_secs(30);
-/// The number of samples over which the hit ratio is computed, which is about a minute.
+/// The number of samples over which a ratio is computed, which is about a minute.
 const WINDOW_LEN: usize = 12;
-/// The fewest lookups in those samples that give a meaningful hit ratio.
+/// The fewest lookups in those samples that give a meaningful ratio.
 const LOOKUPS_MIN: f64 = 20.0;
 
 /// A service's latest consecutive samples.
@@ -53,13 +53,23 @@ impl Window {
             AlertMetric::Evictions => latest.value(Metric::Evictions),
             AlertMetric::Lag => latest.value(Metric::Lag),
             AlertMetric::Connections => latest.value(Metric::Connections),
-            AlertMetric::HitRatio => {
-                let samples = self.0.iter();
-                let all = samples.fold(Reading::default(), |all, (_, next)| all.merge(next));
-                all.value(Metric::HitRate)
-                    .filter(|_| all.weight(Metric::HitRate) >= LOOKUPS_MIN)
-            }
+            AlertMetric::HitRatio => self.mean(Metric::HitRate),
+            AlertMetric::DiskReads => self.mean(Metric::DiskReads),
+            AlertMetric::DiskLatency => Some(self.mean(Metric::DiskReadLatency)? / 1000.0),
         }
+    }
+
+    /// The mean over all lookups of the window, if there were enough.
+    fn mean(&self, metric: Metric) -> Option<f64> {
+        let samples = self.0.iter();
+        let all = samples.fold(Reading::default(), |all, (_, next)| all.merge(next));
+        all.value(metric)
+            .filter(|_| all.weight(metric) >= LOOKUPS_MIN)
+    }
+
+    pub(super) fn is_tiered(&self) -> bool {
+        let latest = self.0.back();
+        latest.is_some_and(|(_, reading)| reading.value(Metric::UsedCapacity).is_some())
     }
 }
 

@@ -147,6 +147,8 @@ fn rule_fields(alert: &AlertStatus, form: &FormState) -> Markup {
         AlertMetric::HitRatio => "Percent of the last minute's lookups",
         AlertMetric::Lag => "Log entries that the slowest standby is behind",
         AlertMetric::Connections => "Clients connected to the primary",
+        AlertMetric::DiskReads => "Percent of the values that the last minute's requests needed",
+        AlertMetric::DiskLatency => "Mean of the last minute's reads, in milliseconds",
     };
 
     let threshold = alert

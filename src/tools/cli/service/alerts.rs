@@ -21,7 +21,8 @@ pub(super) enum Action {
     /// Show or change a service's alert thresholds
     ///
     /// The metrics are memory (percent), evictions (per second), hit-ratio (percent), lag (log
-    /// entries) and connections. The hit ratio fires below its threshold, and the others above.
+    /// entries) and connections. A tiered service also has disk-reads (percent) and disk-latency
+    /// (milliseconds). The hit ratio fires below its threshold, and the others above.
     #[command(after_help = "\
 Examples:
   pontoon service alerts sessions --dir ./console
@@ -102,8 +103,17 @@ impl DestinationSelector {
 
 /// The unit that may follow a value of `metric`.
 fn unit(metric: &str) -> &'static str {
-    match input::find(metric, ["memory", "hit_ratio", "evictions", "lag"]) {
-        Some("memory" | "hit_ratio") => "%",
+    let metrics = [
+        "memory",
+        "hit_ratio",
+        "evictions",
+        "lag",
+        "disk_reads",
+        "disk_latency",
+    ];
+    match input::find(metric, metrics) {
+        Some("memory" | "hit_ratio" | "disk_reads") => "%",
+        Some("disk_latency") => " ms",
         Some("evictions") => "/s",
         Some("lag") => " entries",
         _ => "",

@@ -85,6 +85,22 @@ async fn the_hit_ratio_needs_traffic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn disk_alerts_are_offered_to_tiered_services_and_use_milliseconds() {
+    let listed = |service: &Fixture| -> Vec<_> {
+        let alerts = service.thresholds.service_alerts("s-1").unwrap().alerts;
+        let metrics = alerts.iter().map(|alert| alert.metric);
+        metrics.filter(|metric| metric.needs_tiering()).collect()
+    };
+    let mut service = Fixture::new(AlertMetric::DiskLatency, 0);
+    service.sample(1, None);
+    assert_eq!(listed(&service), [AlertMetric::DiskLatency]);
+
+    assert_eq!(service.sample(12, Some(49_000.0)), 0);
+    assert_eq!(service.sample(12, Some(51_000.0)), 1);
+    assert_eq!(listed(&service).len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn powering_off_or_deleting_a_service_resolves_its_alerts() {
     for (wanted, reason) in [
         (DesiredState::Off, "powered off"),
