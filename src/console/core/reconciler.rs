@@ -69,6 +69,7 @@ pub(crate) fn start(context: Arc<LoopContext>, service: Service, dns_name: Optio
             last_problem: String::new(),
             failures: TaskFailures::default(),
             last_replacement: None,
+            snapshot_progress: None,
             password_checked_on: None,
             sampler: metrics_history::Sampler::default(),
             loading_responder: None,
@@ -105,6 +106,8 @@ struct Reconciler {
     /// Failures that are retried on every pass, and logged only when they start or change.
     failures: TaskFailures,
     last_replacement: Option<Instant>,
+    /// The progress of the snapshot that a new node was last seen receiving.
+    snapshot_progress: Option<String>,
     /// The ID of the last primary that was verified to accept the password in the service's URI.
     password_checked_on: Option<u64>,
     sampler: metrics_history::Sampler,
@@ -480,10 +483,7 @@ impl Reconciler {
         let overview = Overview {
             service: self.service.clone(),
             health,
-            doing: match action {
-                Some(Action::Delete) => "archiving the last writes, then deleting the data".into(),
-                action => action.map_or(String::new(), planner::doing),
-            },
+            doing: self.describe(action),
             connection: deployment
                 .and_then(|p| p.connection.clone())
                 .map(|c| connection_of(c, &nodes, deployment.map_or("", |p| &p.name))),
@@ -505,6 +505,17 @@ impl Reconciler {
             overview,
             is_restoring: action == Some(&Action::Restore),
         });
+    }
+
+    fn describe(&self, action: Option<&Action>) -> String {
+        let doing = action.map_or(String::new(), planner::doing);
+        match (action, &self.snapshot_progress) {
+            (Some(Action::Delete), _) => "archiving the last writes, then deleting the data".into(),
+            (Some(Action::Join(_) | Action::Replace { .. }), Some(progress)) => {
+                format!("{doing}: {progress}")
+            }
+            _ => doing,
+        }
     }
 }
 

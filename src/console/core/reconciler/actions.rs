@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use pontoon_admin_client::{Topology, grpc};
+use pontoon_common::transfer::SNAPSHOT_HEADER_PREFIX;
 use pontoon_console_backups::GRACE_MS;
 use pontoon_console_base::provider::{Deployment, Provider};
 use pontoon_console_base::{Error, now_ms};
@@ -25,6 +26,13 @@ use super::reasons::replacement_reason;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying to stop nodes on an unreachable host.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Describes the snapshot that the primary with this status is sending to `node`, if any.
+fn snapshot_progress<T>(status: &tonic::Response<T>, node: u64) -> Option<String> {
+    let name = format!("{SNAPSHOT_HEADER_PREFIX}{node}");
+    let text = status.metadata().get(name)?.to_str().ok()?;
+    (!text.is_empty()).then(|| text.into())
+}
 
 impl Reconciler {
     pub(super) async fn execute(
@@ -241,7 +249,7 @@ impl Reconciler {
     /// Replaces the member `old` with `new`, and deletes `old`. If `new` has not caught up yet, the
     /// next reconciliation pass tries again.
     async fn replace(
-        &self,
+        &mut self,
         old: u64,
         new: u64,
         view: &Topology,
@@ -254,7 +262,10 @@ impl Reconciler {
             node: Some(node),
             timeout_ms: u64::try_from(CATCH_UP_TIMEOUT.as_millis())?,
         };
+        self.snapshot_progress = None;
         if let Err(why) = with_timeout(leader.replace(request)).await {
+            let status = with_timeout(leader.status(Empty {})).await;
+            self.snapshot_progress = status.ok().and_then(|s| snapshot_progress(&s, new));
             return match why.code() {
                 tonic::Code::DeadlineExceeded => Ok(()),
                 _ => Err(request_failed(why)),
@@ -303,6 +314,7 @@ impl Reconciler {
         let status = with_timeout(leader.status(Empty {}))
             .await
             .map_err(request_failed)?;
+        self.snapshot_progress = snapshot_progress(&status, new);
         let status = status.into_inner();
         if status.members.iter().all(|m| m.id != new) {
             let request = self.add_request(new, deployment)?;
