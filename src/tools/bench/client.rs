@@ -23,8 +23,10 @@ use super::replies::Counter;
 
 /// The cipher suite as it is shown in reports.
 pub(crate) const CIPHER: &str = "TLS 1.3, TLS_AES_128_GCM_SHA256";
-/// The timeout for connecting and for each read.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for connecting.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for each read. A server that is being loaded may wait for its compactions.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server's address and credentials.
 #[derive(Clone)]
@@ -79,7 +81,7 @@ impl Client {
                 .connect(name, tcp)
                 .await?;
 
-            let inner = AsyncClient::new(stream, usize::MAX, Some(REQUEST_TIMEOUT));
+            let inner = AsyncClient::new(stream, usize::MAX, Some(READ_TIMEOUT));
             let mut client = Client { inner };
             if !target.password.is_empty() {
                 client
@@ -90,10 +92,10 @@ impl Client {
             anyhow::Ok(client)
         };
 
-        match tokio::time::timeout(REQUEST_TIMEOUT, connect).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
             Ok(result) => result.with_context(|| format!("cannot connect to {}", target.addr)),
             Err(_) => bail!(
-                "connecting to {} timed out after {REQUEST_TIMEOUT:?}",
+                "connecting to {} timed out after {CONNECT_TIMEOUT:?}",
                 target.addr
             ),
         }

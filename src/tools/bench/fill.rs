@@ -10,6 +10,8 @@ use super::workload::{key, value_of};
 /// The pipeline depth of each connection.
 const BATCH: u64 = 128;
 const CONNECTIONS: u64 = 8;
+/// The keys in one MSET of [`fill_in_groups`].
+const GROUP_KEYS: u64 = 32;
 /// A prime. Multiplying by it modulo the number of keys visits every key exactly once, in a
 /// scattered order.
 const STRIDE: u64 = 1_000_000_007;
@@ -77,6 +79,37 @@ impl Kind {
 /// Sets each key once, as a string, in a scattered order.
 pub(crate) async fn fill(target: &Target, name: &str, data: DataArgs) -> anyhow::Result<()> {
     fill_as(Kind::Strings, target, name, data).await
+}
+
+/// Like [`fill`], with MSET, for a server that syncs once for each command. Progress is counted in
+/// groups of keys.
+pub(crate) async fn fill_in_groups(
+    target: &Target,
+    name: &str,
+    data: DataArgs,
+) -> anyhow::Result<()> {
+    let groups = data.keys.div_ceil(GROUP_KEYS);
+    let set_group = |group| {
+        let numbers = (group..data.keys).step_by(groups as usize);
+        let pair = |number| {
+            [
+                key(number).to_vec(),
+                value_of(number, data.value_size as usize),
+            ]
+        };
+        let pairs: Vec<_> = numbers.flat_map(pair).collect();
+
+        let mut words = vec![b"MSET".as_slice()];
+        words.extend(pairs.iter().map(Vec::as_slice));
+        request(&words)
+    };
+    fill_with(
+        target,
+        &format!("{name}, in groups of {GROUP_KEYS}"),
+        groups,
+        &set_group,
+    )
+    .await
 }
 
 /// Like [`fill`], for any data type.

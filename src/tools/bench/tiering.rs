@@ -122,7 +122,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     fill::fill(&tiered.pontoon.leader()?.1, "pontoon", data).await?;
     let (mut rows, mut goals) = in_memory(args, &scratch, &tiered, data).await?;
 
-    fill::fill(&kvrocks.target, "kvrocks", data).await?;
+    fill::fill_in_groups(&kvrocks.target, "kvrocks", data).await?;
     let mut servers = [Server::Pontoon(&tiered.pontoon), Server::Kvrocks(&kvrocks)];
     for (name, mix, goal) in [
         ("GET, Zipf 0.99 ÷ Kvrocks", Workload::GetZipf, 1.2),
@@ -215,12 +215,13 @@ async fn in_memory(
     Ok((rows, vec![Goal::AtLeast(0.9), Goal::AtLeast(0.6)]))
 }
 
-/// Runs a load for three times its duration, so that its popular keys are in memory.
+/// Runs a load in pipelines for eight times its duration, so that its popular keys are in memory.
 async fn warm_up(server: &Server<'_>, shape: Shape) -> anyhow::Result<()> {
     progress!("bringing the popular keys into memory");
     let shape = Shape {
         warm_up: Duration::ZERO,
-        duration: 3 * shape.duration,
+        duration: 8 * shape.duration,
+        pipeline: HOT_PIPELINE,
         ..shape
     };
     Load::start(server.target()?, shape, rand::random())?
