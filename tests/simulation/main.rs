@@ -40,6 +40,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
 use coverage::REQUIRED_COVERAGE;
+use node::Tiered;
 use world::{Plan, World};
 
 /// Minimum number of seeds for which a run enforces `REQUIRED_COVERAGE`.
@@ -64,6 +65,9 @@ struct Args {
     /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
+    /// Skips the seeds whose nodes are not tiered
+    #[arg(long)]
+    tiered: bool,
     /// Host turns during which faults are injected, in each seed
     #[arg(long, default_value_t = 50_000)]
     steps: u64,
@@ -253,21 +257,13 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
     };
 
     let started = Instant::now();
-    let next = Mutex::new(args.from);
+    let is_wanted = |seed: &u64| !args.tiered || Tiered::of_seed(*seed) != Tiered::Never;
+    let seeds = Mutex::new((args.from..).filter(is_wanted).take(count as usize));
     let reports: Mutex<Vec<(u64, SeedReport)>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
             scope.spawn(|| {
-                loop {
-                    let seed = {
-                        let Ok(mut next) = next.lock() else { return };
-                        *next += 1;
-                        *next - 1
-                    };
-                    if seed >= args.from + count {
-                        return;
-                    }
-
+                while let Some(seed) = seeds.lock().ok().and_then(|mut seeds| seeds.next()) {
                     let result =
                         run_world(seed, steps, false, &[]).unwrap_or_else(|e| SeedReport {
                             violations: vec![format!("seed {seed}: {e:#}")],

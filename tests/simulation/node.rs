@@ -104,7 +104,7 @@ fn uptime() -> Duration {
 }
 
 /// When a node is configured as tiered. The service becomes tiered once such a node is its primary.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Tiered {
     Never,
     Always,
