@@ -1,5 +1,5 @@
-//! Archives the last writes of a service before it stops. For a service that is being deleted, also
-//! archives them from the disks of its nodes.
+//! Archives the last writes of a service before it stops or loses a node. For a service that is
+//! being deleted, also archives them from the disks of its nodes.
 //!
 //! The disks are read even if the primary's log was archived just before it stopped, because
 //! clients could write until then.
@@ -23,23 +23,33 @@ impl Backups {
     /// Archives the last writes of a service that is about to be powered off or deleted. The
     /// service stops even if archiving fails.
     pub async fn archive_before_stop(&self, service: &Service) {
-        let id = service.id.as_str();
+        // The nodes keep the log. It is archived after the next power-on, or from their disks.
+        self.try_archive(&service.id, Base::No, "the service stops")
+            .await;
+    }
+
+    /// Archives the log before a node is deleted. It may be the last one with the entries that are
+    /// not archived yet, because a node that has joined by a snapshot has no earlier ones.
+    pub async fn archive_before_removal(&self, id: &str) {
+        self.try_archive(id, Base::Never, "a node is deleted").await;
+    }
+
+    async fn try_archive(&self, id: &str, base: Base, occasion: &str) {
         if self.services.primary(id).is_err() {
             return;
         }
 
         let archive = async {
             let _turn = self.locks.of(id).await;
-            self.archive(id, Base::No).await.map(drop)
+            self.archive(id, base).await.map(drop)
         };
         let archived = tokio::time::timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
 
         if !matches!(archived, Ok(Ok(()))) {
-            // The nodes keep the log. It is archived after the next power-on, or from their disks.
             tracing::warn!(
                 service = id,
                 ?archived,
-                "cannot archive the log before the service stops"
+                "cannot archive the log before {occasion}"
             );
         }
     }

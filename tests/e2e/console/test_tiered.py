@@ -57,9 +57,25 @@ def test_a_tiered_service_gets_more_disk_and_shows_both_limits(new_console, tmp_
     assert status(large)["max_data_bytes"] == 512 << 20
     assert "of 512 MiB" in Session(console).get(f"/services/{large}").text
     assert "Tiered data  1" in cli(console, "show", "large")
+    alerts = json.loads(cli(console, "alerts", "large", "--set=disk-latency=5ms", "--output=json"))
+    assert [alert["threshold"] for alert in alerts["alerts"][-2:]] == [None, 5]
     wait_for("the history", lambda: any(history(console, large)["used_data"]))
 
     later = create("later")
     assert (status(later), disk_mib(console, later)) == (None, 1024)
+
+    def window():
+        return console.api("GET", f"/services/{later}/recovery-window")[1]
+
+    def node_ids():
+        return [node["id"] for node in console.api("GET", f"/services/{later}")[1]["nodes"]]
+
+    wait_for("the first backup", lambda: window()["full_backups"])
+    fill(console.service(later).client(), 100)
+    written = console.service(later).admin("status")["nodes"][0]["applied"]
     cli(console, "settings", "later", "--set", "tiered=yes")
     wait_for("the larger limit", lambda: (status(later) or {})["max_data_bytes"] == 512 << 20)
+
+    # The larger disk needs a new node, which may lack the old node's log.
+    wait_for("the old node to leave", lambda: node_ids() == [2], 120)
+    assert window()["to_index"] >= written

@@ -237,6 +237,9 @@ impl Reconciler {
 
     /// Removes a node from the Raft membership, and then deletes it.
     async fn remove_member(&self, node: u64, view: &Topology) -> anyhow::Result<()> {
+        let backups = &self.context.backups;
+        backups.archive_before_removal(&self.service.id).await;
+
         let mut leader = self.leader(view).await?;
         let removed = with_timeout(leader.remove(NodeRequest { id: node })).await;
         removed.map_err(request_failed)?;
@@ -274,7 +277,10 @@ impl Reconciler {
 
         let text = format!("node {new} has caught up and replaced node {old}");
         self.note("replacement", text);
-        self.provider().remove_node(&self.service.id, old).await
+
+        let id = &self.service.id;
+        self.context.backups.archive_before_removal(id).await;
+        self.provider().remove_node(id, old).await
     }
 
     async fn delete_non_member(&self, node: u64) -> anyhow::Result<()> {
