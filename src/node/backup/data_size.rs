@@ -69,7 +69,7 @@ pub async fn check(current: &Repository, source: &Repository, target: Target) ->
         None => Ok(()),
         Some((bytes, limit)) => Err(Error::Reach(format!(
             "the backup holds {} MiB of data at that point, but the service now allows only {} MiB; \
-             choose a larger plan or raise the limit first. The service was not stopped",
+             choose a larger plan, raise the limit or turn tiering on first. The service was not stopped",
             bytes.div_ceil(1 << 20),
             limit >> 20
         ))),

@@ -36,7 +36,7 @@ impl Operations {
         let console = &self.console;
         let overview = self.overview(id)?;
         let new = self.allowed_plan(&overview, plan)?;
-        check_data_fits(&overview, new)?;
+        check_data_fits(&overview, self.console.services.tierings.get(id), new)?;
 
         let service = &overview.service;
         let mut change = PlanChange::default();

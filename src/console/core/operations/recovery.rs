@@ -89,7 +89,8 @@ impl Operations {
         // Fail early if the data does not fit the plan. The restore checks this too, but only after
         // it has loaded the data.
         if state.choice.is_latest() && size.memory_mib < source.memory_mib {
-            check_data_fits(&self.overview(id)?, size)?;
+            let tiering = self.console.services.tierings.get(id);
+            check_data_fits(&self.overview(id)?, tiering, size)?;
         }
 
         let forking = self

@@ -17,6 +17,7 @@ use pontoon_control::model::{
     Change, DesiredState, Overview, Power, RecoveryOption, Service, Window,
 };
 use pontoon_control::planner::shape_of;
+use pontoon_control::tiering::TieringStatus;
 
 use super::Operations;
 
@@ -107,7 +108,7 @@ impl Operations {
                 )));
             }
         };
-        check_data_fits(&overview, new)?;
+        check_data_fits(&overview, self.console.services.tierings.get(id), new)?;
 
         let is_held = self.console.backups.hold_history(&overview.service, new)?;
         self.console.store.set_plan(id, plan, new.memory_mib)?;
@@ -298,22 +299,29 @@ impl Operations {
     }
 }
 
-/// Refuses a plan whose `maxmemory` is below the service's memory usage.
-pub(super) fn check_data_fits(overview: &Overview, new: &Plan) -> Result<(), Error> {
-    let used = overview
-        .nodes
-        .iter()
-        .map(|n| n.used_memory)
-        .max()
-        .unwrap_or(0);
+/// Refuses a plan whose `maxmemory` is below the service's memory usage. The nodes of a tiered
+/// service report the share of their capacity as that usage, so its error names the data instead.
+pub(super) fn check_data_fits(
+    overview: &Overview,
+    tiering: Option<TieringStatus>,
+    new: &Plan,
+) -> Result<(), Error> {
+    let nodes = overview.nodes.iter();
+    let memory = nodes.map(|n| n.used_memory).max().unwrap_or(0);
     let maxmemory = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
-    if used > maxmemory {
+    let maxdata = config::maxdata(new.memory_mib.into(), u64::MAX);
+    let (used, limit) = match tiering {
+        Some(tiering) if tiering.data_bytes > maxdata => (tiering.data_bytes, maxdata),
+        _ => (memory, maxmemory),
+    };
+
+    if used > limit {
         return Err(Error::Conflict(format!(
             "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first, or \
              choose a larger plan",
             used >> 20,
             new.name,
-            maxmemory >> 20
+            limit >> 20
         )));
     }
     Ok(())

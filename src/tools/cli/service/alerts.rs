@@ -121,7 +121,8 @@ fn unit(metric: &str) -> &'static str {
 }
 
 fn parse_threshold(text: &str) -> anyhow::Result<(String, f64)> {
-    let expected = "expected a metric and a number, such as memory=80% or connections=500";
+    let expected =
+        "expected a metric and a number, such as memory=80%, connections=500 or disk-latency=0.5ms";
     let (metric, number) = text.split_once('=').context(expected)?;
     let number = input::trim(number).to_lowercase().replace('_', "");
     let number = number.strip_suffix(unit(metric).trim()).unwrap_or(&number);
