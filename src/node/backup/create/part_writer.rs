@@ -1,6 +1,7 @@
 //! Writes one backup file: one thread compresses, encrypts and stores it, and another hashes it.
 //!
-//! Invariant: both threads have the lowest priority, so that they take no CPU from clients.
+//! Invariant: both threads have a low priority, but not the lowest, at which clients that occupy
+//! every core would starve them.
 
 use std::io::{self, Write};
 use std::thread::{self, JoinHandle};
@@ -19,7 +20,6 @@ use crate::{Error, Repository, object, pipe};
 /// Maximum number of buffers that wait for each thread. A buffer holds one snapshot chunk or one
 /// message of log entries.
 const QUEUE_LEN: usize = 8;
-const NICENESS: i32 = 19;
 /// The bytes that are hashed between two chances to yield the CPU.
 const HASH_STEP_LEN: usize = 32 << 10;
 
@@ -104,7 +104,7 @@ impl PartWriter {
         // Encryption needs a dedicated thread, because a thread cannot raise its priority again
         // after lowering it.
         let spawned = thread::Builder::new().name("seal".into()).spawn(move || {
-            background::lower_priority(NICENESS);
+            background::lower_priority(background::NICENESS);
             let _ = result_sender.send(seal(&key, &object_name, plain, store));
         });
         spawned.map_err(failed)?;
