@@ -102,7 +102,7 @@ def test_a_full_tiered_cache_stays_up(cluster, new_cluster, tmp_path, record_pro
         full_seconds = time.monotonic() - full_since
 
     # A full cache evicts even without writes, as when a client connects.
-    cluster.client().config_set("maxmemory-policy", "noeviction")
+    cluster.command("CONFIG", "SET", "maxmemory-policy", "noeviction")
     expected = digest(cluster)
     info = tiering(cluster.client())
     pontoon("backup", "create", "--dir", cluster.dir, *archive, timeout=STEP_TIMEOUT)
