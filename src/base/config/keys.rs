@@ -241,7 +241,8 @@ keys! {
     /// The host:port at which clients reach the standbys through a gateway. SENTINEL reports it,
     /// and its clients see the role of a replica. Empty = none.
     replica_endpoint: String, Text, String::new();
-    /// The file that lists the service's shards, which the supervisor writes. Empty = no shards.
+    /// The file that lists the service's shards, which the supervisor writes. Empty =
+    /// shard-directory.json beside peer_ca, once that exists.
     shard_directory: PathBuf, Text, PathBuf::new();
 }
 

@@ -9,6 +9,7 @@ pub mod limits;
 pub mod link;
 pub mod outbound;
 pub mod shard_directory;
+pub mod shard_status;
 pub mod socket;
 pub mod tls;
 pub mod transport;

@@ -14,11 +14,18 @@ use crate::tls::peer::Files;
 
 /// The maximum number of shards in a service.
 pub const SHARDS_MAX: u16 = 16;
+/// The name under which a node looks for the file beside its peer CA, unless it is given a path.
+pub const FILE_NAME: &str = "shard-directory.json";
 
 /// The shards of a service, in the order of their numbers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
+    /// A single entry stands for a service without shards.
     pub shards: Vec<Entry>,
+    /// The service had no shards at first. Shard 0 then keeps all slots until it gets a goal, even
+    /// if it has no keys.
+    #[serde(default)]
+    pub is_converted: bool,
 }
 
 /// The addresses of one shard, each as `host:port`.
@@ -50,8 +57,8 @@ impl Directory {
 
         let count = directory.shards.len();
         ensure!(
-            (2..=SHARDS_MAX.into()).contains(&count),
-            "{shown} lists {count} shards; expected 2 to {SHARDS_MAX}"
+            (1..=SHARDS_MAX.into()).contains(&count),
+            "{shown} lists {count} shards; expected 1 to {SHARDS_MAX}"
         );
         Ok(directory)
     }

@@ -2,9 +2,12 @@
 //! distribution model").
 
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
 /// The number of slots.
 pub const COUNT: u16 = 16384;
+/// The maximum number of shards among which the slots are divided.
+pub const SHARDS_MAX: u16 = 16;
 
 /// Returns a key's hash slot: the CRC16 (XMODEM) of its hash tag, or of the whole key if it has no
 /// tag, modulo the number of slots.
@@ -23,15 +26,51 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The slots of shard `number`, if they are divided evenly among `count` shards.
-pub fn range_of_shard(number: u16, count: u16) -> RangeInclusive<u16> {
-    let first = |number: u16| (u32::from(number) * u32::from(COUNT) / u32::from(count)) as u16;
-    first(number)..=first(number + 1) - 1
+/// The shard of each slot in a service with `count` shards, from 1 to [`SHARDS_MAX`].
+///
+/// Each further shard takes the highest slots of all earlier ones. A change of the count therefore
+/// moves slots only to the added shards, or only from the removed ones.
+pub fn layout(count: u16) -> &'static [u8] {
+    static LAYOUTS: [OnceLock<Vec<u8>>; SHARDS_MAX as usize] =
+        [const { OnceLock::new() }; SHARDS_MAX as usize];
+
+    LAYOUTS[usize::from(count - 1)].get_or_init(|| {
+        if count == 1 {
+            return vec![0; COUNT.into()];
+        }
+
+        let share = |number: u16| COUNT / count + u16::from(number < COUNT % count);
+        let mut room: Vec<u16> = (0..count).map(share).collect();
+        let mut keep_or_give = |owner: &u8| match &mut room[usize::from(*owner)] {
+            0 => count as u8 - 1,
+            left => {
+                *left -= 1;
+                *owner
+            }
+        };
+        layout(count - 1).iter().map(&mut keep_or_give).collect()
+    })
 }
 
-/// The shard whose [`range_of_shard`] contains `slot`.
+/// The shard that has `slot` in the [`layout`] for `count` shards.
 pub fn shard_of(slot: u16, count: u16) -> u16 {
-    (((u32::from(slot) + 1) * u32::from(count) - 1) / u32::from(COUNT)) as u16
+    layout(count)[usize::from(slot)].into()
+}
+
+/// Splits the `owners` of all slots into ranges with one owner each.
+pub fn runs(owners: &[u8]) -> impl Iterator<Item = (RangeInclusive<u16>, u16)> {
+    let mut next = 0;
+    owners.chunk_by(u8::eq).map(move |run| {
+        let first = next;
+        next += run.len() as u16;
+        (first..=next - 1, run[0].into())
+    })
+}
+
+/// The ranges of slots that `owners` gives to shard `number`.
+pub fn ranges_of(owners: &[u8], number: u16) -> Vec<RangeInclusive<u16>> {
+    let own = runs(owners).filter(|(_, owner)| *owner == number);
+    own.map(|(range, _)| range).collect()
 }
 
 /// The checksum of each single byte.
@@ -59,16 +98,27 @@ fn crc16(bytes: &[u8]) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use super::{COUNT, SHARDS_MAX, layout, ranges_of};
+
     #[test]
-    fn every_slot_belongs_to_exactly_one_shard() {
-        for count in 1..=16 {
-            let owned =
-                |number| super::range_of_shard(number, count).map(move |slot| (slot, number));
-            let expected = (0..super::COUNT).map(|slot| (slot, super::shard_of(slot, count)));
-            assert!((0..count).flat_map(owned).eq(expected), "{count} shards");
+    fn a_further_shard_takes_an_even_share_and_nothing_else_moves() {
+        for count in 2..=SHARDS_MAX {
+            for number in 0..count {
+                let slots = ranges_of(layout(count), number)
+                    .into_iter()
+                    .flatten()
+                    .count();
+                assert!(
+                    slots.abs_diff((COUNT / count).into()) <= 1,
+                    "{number} of {count}"
+                );
+            }
+
+            let mut changes = layout(count - 1).iter().zip(layout(count));
+            assert!(changes.all(|(old, new)| old == new || u16::from(*new) == count - 1));
         }
         // Stored data depends on this division.
-        assert_eq!(super::range_of_shard(1, 3), 5461..=10921);
+        assert_eq!(ranges_of(layout(3), 2), [5462..=8191, 13653..=16383]);
     }
 
     #[test]

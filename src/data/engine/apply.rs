@@ -218,6 +218,9 @@ impl EngineState {
         // A batch that corrects cluster time can have an earlier timestamp than the one before.
         self.sequence.time_ms = header.time_ms;
         if is_own && let Some(batch) = self.in_flight.pop_front() {
+            if let Some(tap) = &mut self.tap {
+                tap.push(self.parts.iter().chain([payload]));
+            }
             return Ok(self.commit_own_batch(header, batch));
         }
 
@@ -481,6 +484,10 @@ impl EngineState {
             }
             Mutation::SystemPut { table, value, .. } if table == Table::ClusterVersion as u8 => {
                 version::check(value)?;
+            }
+            // The shard may have lost the slots of tracked keys.
+            Mutation::SystemPut { table, .. } if table == Table::Shard as u8 => {
+                self.tracking.touch_all();
             }
             _ => {}
         }

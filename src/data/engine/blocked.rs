@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::pressure;
+use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::{EntryRef, Keys};
 use pontoon_resp::ReplyBuffer;
 
@@ -60,7 +61,8 @@ impl EngineState {
 
     /// Serves the blocked XREADGROUP CLAIM requests for which an entry has become idle long enough.
     pub fn serve_claims(&mut self) {
-        if self.blocking.is_empty() || !self.is_primary() || self.is_batch_full() {
+        let is_frozen = Ownership::of(&self.ks.system).is_some_and(|own| own.is_deciding());
+        if self.blocking.is_empty() || !self.is_primary() || self.is_batch_full() || is_frozen {
             return;
         }
         let now = self.tick();
@@ -242,19 +244,41 @@ impl EngineState {
         self.release_all(|waiter| waiter.wait <= committed);
     }
 
-    fn release_all(&mut self, can_retry: impl Fn(&Waiter) -> bool) {
-        for waiter in self.blocking.remove_all() {
-            let mut out = ReplyBuffer::new(waiter.proto);
-            out.error(CommandError::UNBLOCKED.as_str());
-            let reply_slot = waiter.parcel.clone();
-            let can_retry = can_retry(&waiter);
-            reply_slot.deliver(BlockedReply {
-                reply: out.take(),
-                era: 0,
-                wait: 0,
-                ran: None,
-                unserved: waiter.unserved().filter(|_| can_retry),
-            });
+    /// Unblocks the clients that wait for a key which `is_lost` selects, because another shard has
+    /// its slot now. Each request runs again, and is then redirected.
+    pub(crate) fn release_blocked_on(&mut self, is_lost: impl Fn(&[u8]) -> bool) {
+        let waiters = self.blocking.waiters.iter();
+        let lost =
+            waiters.filter(|(_, blocked)| blocked.waiter.block.keys.iter().any(|key| is_lost(key)));
+        let mut clients: Vec<u64> = lost.map(|(client, _)| *client).collect();
+        clients.sort_unstable();
+
+        for client in clients {
+            if let Some(waiter) = blocking::remove(&mut self.blocking, client) {
+                release(waiter, true);
+            }
         }
     }
+
+    fn release_all(&mut self, can_retry: impl Fn(&Waiter) -> bool) {
+        for waiter in self.blocking.remove_all() {
+            let can_retry = can_retry(&waiter);
+            release(waiter, can_retry);
+        }
+    }
+}
+
+/// Returns a blocked request to its connection, or fails it with UNBLOCKED.
+fn release(waiter: Waiter, can_retry: bool) {
+    let mut out = ReplyBuffer::new(waiter.proto);
+    out.error(CommandError::UNBLOCKED.as_str());
+
+    let reply_slot = waiter.parcel.clone();
+    reply_slot.deliver(BlockedReply {
+        reply: out.take(),
+        era: 0,
+        wait: 0,
+        ran: None,
+        unserved: waiter.unserved().filter(|_| can_retry),
+    });
 }

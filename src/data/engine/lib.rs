@@ -38,6 +38,7 @@ pub mod lock_times;
 pub mod pause;
 mod pipeline;
 pub mod propagate;
+pub mod shard;
 pub mod state;
 pub mod sweeper;
 #[cfg(test)]

@@ -38,6 +38,7 @@ use crate::command::ctx::{Stats, Watches};
 use crate::command::propagate::Record;
 use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
 use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX};
+use crate::shard::Tap;
 
 /// How many of a batch's most recent wakers are checked for a duplicate.
 const WAKERS_COMPARED: usize = 8;
@@ -158,6 +159,8 @@ pub struct EngineState {
     pub(super) indexes: Indexes,
     pub(super) tiering: Tiering,
     pub(super) lock_times: LockTimes,
+    /// The committed batches that a move of slots has not read yet.
+    pub(super) tap: Option<Tap>,
     /// The maximum bytes of mutations in one log entry.
     piece_len: usize,
     /// Whether the proposer task must be woken to start a timeout, because the pending batch is
@@ -254,6 +257,7 @@ impl EngineState {
             indexes: Indexes::default(),
             tiering: Tiering::default(),
             lock_times: LockTimes::default(),
+            tap: None,
             piece_len: PIECE_LEN_MAX,
             needs_hold_timer: false,
             freed: Arc::default(),

@@ -23,6 +23,8 @@ use crate::types::Small;
 
 use self::s3fifo::S3Fifo;
 use super::{ClassicEntry, Db, Keys, Keyspace, Layout};
+use crate::keys::PROTECTED_SKIPS_MAX;
+use crate::shard::is_protected;
 
 pub use estimator::Estimate;
 pub use usage::*;
@@ -203,8 +205,40 @@ impl Keyspace {
                 self.compact.victim(&ranking, &self.seed, rng)?
             }
         };
+        if is_protected(self, &victim.1) {
+            return self.unprotected_victim(settings, now_ms, rng);
+        }
         self.observe_victim(settings.policy);
         Some(victim)
+    }
+
+    /// Draws a random key that is not part of a move of slots. Nobody uses such keys, so a policy
+    /// would choose them again and again.
+    #[cold]
+    fn unprotected_victim(
+        &mut self,
+        settings: &Settings,
+        now_ms: u64,
+        rng: &mut impl Rng,
+    ) -> Option<(u32, Vec<u8>)> {
+        let policy = if settings.policy.volatile() {
+            Policy::VolatileRandom
+        } else {
+            Policy::AllKeysRandom
+        };
+        let settings = Settings {
+            policy,
+            ..*settings
+        };
+
+        for _ in 0..PROTECTED_SKIPS_MAX {
+            let ranking = self.usage.ranking(&settings, now_ms);
+            let victim = self.compact.victim(&ranking, &self.seed, rng)?;
+            if !is_protected(self, &victim.1) {
+                return Some(victim);
+            }
+        }
+        None
     }
 
     fn classic_victim(

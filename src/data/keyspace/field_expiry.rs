@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::keys::PROTECTED_SKIPS_MAX;
 use crate::mutation::Mutation;
+use crate::shard::is_protected;
 use crate::types::Small;
 use crate::{Diverged, Effects, Keys, Keyspace, Mutate};
 
@@ -64,7 +66,10 @@ impl Keyspace {
                 .take_while(move |(at, _)| *at <= now_ms)
                 .map(move |(_, key)| (db, key.to_vec()))
         });
-        due.take(max).collect()
+        let due = due.take(max.saturating_add(PROTECTED_SKIPS_MAX));
+        due.filter(|(_, key)| !is_protected(self, key))
+            .take(max)
+            .collect()
     }
 
     /// Whether a key is a hash with a field that has expired but is not yet deleted.

@@ -16,11 +16,15 @@ use crate::compact::record::{Kind, Record};
 use crate::compact::slab;
 use crate::compact::table::Handle;
 use crate::compact::times::Times;
+use crate::shard::Ownership;
 use crate::system::Table;
 use crate::tiering::{ColdKey, ColdRef, ValueKind};
 use crate::types::{Place, Seed, Small, Str, View};
 use crate::value::{Entry, EntryRef, TABLE_SLOT_BYTES, ValueRef};
 use crate::{IMPORT_LEASE, Keyspace, SystemTables, field_expiry};
+
+/// How many expired keys of a move of slots one search for expired keys looks at.
+pub(crate) const PROTECTED_SKIPS_MAX: usize = 4096;
 
 /// How keys are stored in memory. The store's rows, the digests and SCAN cursors are the same in
 /// both layouts.
@@ -524,13 +528,22 @@ impl Keyspace {
             let keys = keys.take(max - due.len());
             due.extend(keys.map(|(at, key)| (db, *at, key.as_bytes())));
         }
+        // Protected keys stay due, so each call starts elsewhere and skips only a few.
+        let own = Ownership::of(&self.system).filter(|own| own.is_moving());
+        let start = own.map(|_| rand::random());
+        let mut skipped = 0;
         for (db, table) in (0..).zip(self.compact.tables()) {
-            let _ = table.visit_due(now_ms, |handle| {
-                if due.len() == max {
+            let _ = table.visit_due_from(start, now_ms, |handle| {
+                if due.len() == max || skipped == PROTECTED_SKIPS_MAX {
                     return ControlFlow::Break(());
                 }
+
                 let key = table.at(handle);
-                due.push((db, key.expire_at(), key.name()));
+                if own.is_some_and(|own| own.protects(key.name())) {
+                    skipped += 1;
+                } else {
+                    due.push((db, key.expire_at(), key.name()));
+                }
                 ControlFlow::Continue(())
             });
         }

@@ -7,6 +7,7 @@
 //! in the store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clock_offset::ClockOffset;
 use crate::mutation::version;
-use crate::shard::{self, Shard};
+use crate::shard::{self, Ownership};
 use crate::tiering::LAYOUT_ENTRY;
 
 use super::rows;
@@ -69,8 +70,8 @@ pub struct System {
     pub(crate) clock_offset: Option<ClockOffset>,
     /// Whether [`LAYOUT_ENTRY`] exists, cached from its table.
     pub(crate) has_tiered_rows: bool,
-    /// The shard, cached from its table entry.
-    pub(crate) shard: Option<Shard>,
+    /// The shard's slots, cached from their table entry.
+    pub(crate) ownership: Option<Arc<Ownership>>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -168,6 +169,7 @@ impl System {
             (Table::Source, ASYNC_MARKER),
             (Table::Storage, LAYOUT_ENTRY),
             (Table::Shard, shard::NAME),
+            (Table::Source, shard::HIDDEN),
         ] {
             if let Some(value) = self.table(table).get(name) {
                 digest = digest.wrapping_sub(digest_of(table as u8, name, value));
@@ -196,7 +198,7 @@ impl System {
         } else if table == Table::Storage as u8 && name == LAYOUT_ENTRY {
             self.has_tiered_rows = value.is_some();
         } else if table == Table::Shard as u8 && name == shard::NAME {
-            self.shard = value.as_deref().map(Shard::parse);
+            self.ownership = value.as_deref().map(Ownership::decode).map(Arc::new);
         }
 
         let summary = self.tables.entry(table).or_default();

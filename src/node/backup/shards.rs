@@ -5,15 +5,30 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::chain;
+use crate::inventory::Inventory;
 use crate::target::Target;
 use crate::{Error, Repository};
 
 const NAME: &str = "shards";
+/// The number of former shards that a list remembers.
+const FORMER_MAX: usize = 256;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct List {
     /// The shards' cluster IDs, which name their archives.
     archives: Vec<String>,
+    /// The shards that were removed or replaced, oldest first.
+    #[serde(default)]
+    former: Vec<Former>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Former {
+    number: usize,
+    archive: String,
+    /// When the change was recorded, which is some time after it.
+    until_ms: u64,
 }
 
 /// The flag of `pontoon backup restore` that takes a [`Source`] for each shard, as JSON.
@@ -36,12 +51,56 @@ pub struct Source {
 /// # Errors
 /// Fails if the store fails, or the list is corrupt.
 pub async fn read(repository: &Repository) -> anyhow::Result<Option<Vec<String>>> {
+    let archives = read_list(repository).await?.archives;
+    Ok((archives.len() > 1).then_some(archives))
+}
+
+async fn read_list(repository: &Repository) -> anyhow::Result<List> {
     let names = repository.kept_names(NAME).await?;
     if names.iter().all(|(name, _)| name != NAME) {
-        return Ok(None);
+        return Ok(List::default());
     }
-    let list: List = serde_json::from_slice(&repository.kept(NAME).await?)?;
-    Ok(Some(list.archives))
+    Ok(serde_json::from_slice(&repository.kept(NAME).await?)?)
+}
+
+/// Returns the names of the archives from which the service can be restored to the time `ms`, by
+/// number. `first` is the archive of shard 0.
+///
+/// A shard is included from its first full backup on. It may own no slot at that time, which only
+/// the restored slot maps show.
+///
+/// # Errors
+/// Fails if the store fails, or the list is corrupt.
+pub async fn at_time<F: Future<Output = anyhow::Result<Repository>>>(
+    first: &Repository,
+    ms: u64,
+    open: impl Fn(String) -> F,
+) -> anyhow::Result<Vec<String>> {
+    let list = read_list(first).await?;
+    let mut chosen = vec![first.service().to_string()];
+    'shards: for number in 1.. {
+        let former = list
+            .former
+            .iter()
+            .rev()
+            .filter(|former| former.number == number && former.until_ms > ms);
+        let newest_first: Vec<String> = list
+            .archives
+            .get(number)
+            .into_iter()
+            .chain(former.map(|former| &former.archive))
+            .cloned()
+            .collect();
+        for name in newest_first {
+            let inventory = Inventory::read(&open(name.clone()).await?, 0).await?;
+            if chain::full_backup(&inventory, Target::Time(ms)).is_ok() {
+                chosen.push(name);
+                continue 'shards;
+            }
+        }
+        break;
+    }
+    Ok(chosen)
 }
 
 /// Stores the names of the archives of all shards. A shard's name changes when it is restored or
@@ -55,14 +114,38 @@ pub async fn record(repository: &Repository, archives: &[String]) -> Result<(), 
     }
 
     // A corrupt list is replaced.
-    if read(repository)
-        .await
-        .is_ok_and(|list| list.as_deref() == Some(archives))
-    {
+    let mut list = match read_list(repository).await {
+        Err(error)
+            if !error.is::<serde_json::Error>()
+                && !matches!(
+                    error.downcast_ref(),
+                    Some(Error::Tampered(_) | Error::Truncated(_) | Error::Swapped { .. })
+                ) =>
+        {
+            return Err(Error::Content(format!(
+                "cannot read the list of shards: {error:#}"
+            )));
+        }
+        list => list.unwrap_or_default(),
+    };
+    if list.archives == archives {
         return Ok(());
     }
-    let list = serde_json::json!(List {
-        archives: archives.to_vec()
-    });
-    repository.keep(NAME, list.to_string().as_bytes()).await
+
+    let old = std::mem::replace(&mut list.archives, archives.to_vec());
+    let gone = old
+        .into_iter()
+        .enumerate()
+        .filter(|(_, name)| !archives.contains(name));
+    let until_ms = crate::now_ms();
+    list.former.extend(gone.map(|(number, archive)| Former {
+        number,
+        archive,
+        until_ms,
+    }));
+    list.former
+        .drain(..list.former.len().saturating_sub(FORMER_MAX));
+    repository
+        .keep(NAME, serde_json::json!(list).to_string().as_bytes())
+        .await
 }

@@ -7,6 +7,7 @@
 
 mod capacity;
 
+use std::cell::RefCell;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use pontoon_backup::restore::{Reached, Search};
 use pontoon_backup::rules::{Installed, Replacement};
 use pontoon_backup::target::Target;
 use pontoon_backup::{Error, Repository, format};
+use pontoon_keyspace::shard::Ownership;
 use pontoon_raft::force_recover::{bootstrap_checked, shift_after};
 use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
@@ -86,6 +88,26 @@ pub async fn restore_node(
     data_dir: &Path,
     node: &NewNode,
 ) -> Result<(Restored, Installed, Inventory), Error> {
+    Ok(restore_shard(repository, request, data_dir, node).await?.0)
+}
+
+/// What the restored data says about the service's shards.
+#[derive(Debug, Clone, Default)]
+pub struct Slots {
+    pub own: Option<Arc<Ownership>>,
+    pub has_keys: bool,
+}
+
+/// Like [`restore_node`], but also returns the slots of the restored data.
+///
+/// # Errors
+/// Fails as [`restore_node`] does.
+pub async fn restore_shard(
+    repository: &Repository,
+    request: Request,
+    data_dir: &Path,
+    node: &NewNode,
+) -> Result<((Restored, Installed, Inventory), Slots), Error> {
     if let Target::Time(ms) = request.target {
         pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
     }
@@ -99,8 +121,8 @@ pub async fn restore_node(
             is_loaded: Arc::default(),
         };
         match try_restore(repository, &search, &attempt, data_dir, node.clone()).await {
-            Ok((restored, installed)) => {
-                return Ok((restored, installed, search.finish(&chain).await));
+            Ok((restored, installed, slots)) => {
+                return Ok(((restored, installed, search.finish(&chain).await), slots));
             }
             Err(Error::Content(why)) if !attempt.is_loaded.load(Relaxed) => {
                 search.skip_full_backup(&chain, why)?;
@@ -125,7 +147,7 @@ async fn try_restore(
     attempt: &Attempt<'_>,
     data_dir: &Path,
     node: NewNode,
-) -> Result<(Restored, Installed), Error> {
+) -> Result<(Restored, Installed, Slots), Error> {
     let chain = attempt.chain;
     let full_backup = &chain.base;
     repository.expect(chain.stored_len());
@@ -154,18 +176,24 @@ async fn try_restore(
     });
     let dir = data_dir.to_path_buf();
     let bootstrap = tokio::task::spawn_blocking(move || {
-        bootstrap_checked(
+        let slots = RefCell::default();
+        let result = bootstrap_checked(
             &dir,
             (&unpacked, at),
             on_load.chain(entries.into_iter().flatten()),
             (node.id, node.member),
             &node.cluster,
             &node.rules,
-            &|data, installed| match node.capacity {
-                Some(capacity) => capacity.check(data, installed),
-                None => Ok(()),
+            &|data, installed| {
+                slots.replace(Slots {
+                    own: Ownership::of(&data.ks.system).cloned(),
+                    has_keys: !data.ks.is_empty(),
+                });
+                node.capacity
+                    .map_or(Ok(()), |capacity| capacity.check(data, installed))
             },
-        )
+        );
+        result.map(|(_, installed)| (installed, slots.take()))
     });
 
     let sender = out.clone();
@@ -203,8 +231,8 @@ async fn try_restore(
     }
 
     let result = bootstrap.await.map_err(|e| Error::Content(e.to_string()))?;
-    let (_, installed) = result.map_err(|e| Error::Content(format!("{e:#}")))?;
-    Ok((last, installed))
+    let (installed, slots) = result.map_err(|e| Error::Content(format!("{e:#}")))?;
+    Ok((last, installed, slots))
 }
 
 /// Appends entries that postpone all expiry times by the age of the last restored entry. Returns

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_net::allowlist::Allow;
+use pontoon_net::shard_directory::FILE_NAME;
 use pontoon_net::tls::proxy::Key;
 use pontoon_raft::ext::GroupExt;
 use pontoon_server::endpoints::{self, Endpoints};
@@ -80,9 +81,13 @@ pub(crate) fn create(
     };
     endpoints::set(&server, addresses);
     if !extras.shard_directory.as_os_str().is_empty() {
-        shards::join(&server, &extras.shard_directory).context("shard_directory")?;
+        let file = shards::File::Required(extras.shard_directory.clone());
+        shards::join(&server, file, Arc::new(shards::TlsConnector)).context("shard_directory")?;
+    } else if !config.peer_ca.as_os_str().is_empty() {
+        // A running service can get shards without a restart of its nodes.
+        let file = shards::File::Optional(config.peer_ca.with_file_name(FILE_NAME));
+        shards::join(&server, file, Arc::new(shards::TlsConnector))?;
     }
-
     server.listen_to_engine();
     Ok((server, view_sender))
 }

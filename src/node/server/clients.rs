@@ -47,6 +47,12 @@ pub struct Client {
     pub(crate) announced: Mutex<crate::replicas::ReplicaCapabilities>,
     /// The client has sent CLIENT CAPA REDIRECT. Not even RESET clears this.
     pub(crate) capa_redirect: AtomicBool,
+    /// The client has sent CLIENT CAPA SHARDS, and so sees each shard by itself.
+    pub(crate) capa_shards: AtomicBool,
+    /// If another shard routes this session here, the version of its slot map; otherwise 0.
+    pub(crate) routed_by: AtomicU64,
+    /// The connection of this admin session goes on as a link for routed sessions.
+    pub(crate) becomes_link: AtomicBool,
     pub(crate) uses_replica_endpoint: AtomicBool,
     pub(crate) durability: ClientDurability,
 }
@@ -181,6 +187,12 @@ struct Inbox {
 }
 
 impl Client {
+    /// Whether this session runs the requests that a plain client has sent to some shard.
+    #[inline]
+    pub(crate) fn is_routed(&self) -> bool {
+        self.routed_by.load(Ordering::Relaxed) != 0
+    }
+
     /// Queues a pushed message. A client that exceeds its output buffer limits is disconnected.
     pub fn send(&self, message: Bytes) {
         let hard = &self.bounds.hard;
@@ -412,9 +424,10 @@ impl Clients {
         max: usize,
     ) -> Option<Arc<Client>> {
         let mut all = self.all.lock();
-        // Admin sessions do not count toward `max`. Excluding them takes a scan of all clients, so
-        // do that only when the total has reached the limit.
-        let full = all.len() >= max && all.values().filter(|c| !c.operator).count() >= max;
+        // Admin and routed sessions do not count toward `max`. Excluding them takes a scan of all
+        // clients, so do that only when the total has reached the limit.
+        let counts = |client: &&Arc<Client>| !client.operator && !client.is_routed();
+        let full = all.len() >= max && all.values().filter(counts).count() >= max;
         if full || all.contains_key(&id) {
             return None;
         }
@@ -441,6 +454,9 @@ impl Clients {
             footprint: Footprint::default(),
             announced: Mutex::default(),
             capa_redirect: AtomicBool::new(false),
+            capa_shards: AtomicBool::new(false),
+            routed_by: AtomicU64::new(0),
+            becomes_link: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),
             durability: ClientDurability::default(),
         });

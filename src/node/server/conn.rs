@@ -12,6 +12,7 @@ mod execute;
 mod forwarding;
 mod intake;
 mod prefetch;
+mod routing;
 mod stall;
 
 use std::future::{Future, poll_fn};
@@ -38,6 +39,7 @@ use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, staleness};
 use crate::limits::REPLY_BACKLOG_MAX;
+use crate::shards::router::Router;
 pub(crate) use buffer_limits::shrink_if_empty;
 use early_replies::EarlyReplies;
 use intake::Intake;
@@ -127,6 +129,10 @@ pub struct Conn<S> {
     /// Replies were written since `state_sender` last reported the session's state.
     has_unreported_replies: bool,
     forwarding: forwarding::State,
+    /// Set once a plain client has needed another shard.
+    router: Option<Box<Router>>,
+    /// The version of the slot map with which the shard channels were last compared.
+    channels_checked: u64,
 }
 
 /// A blocked request and its timeout.
@@ -232,11 +238,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             state_sender: None,
             has_unreported_replies: false,
             forwarding: forwarding::State::default(),
+            router: None,
+            channels_checked: 0,
         }
     }
 
     /// Serves the client until the connection closes, and then releases its session.
     pub async fn run(mut self) {
+        self.serve().await;
+        self.close().await;
+    }
+
+    /// Like [`Conn::run`], but returns the stream of an admin session that has become a link.
+    pub(crate) async fn run_until_link(mut self) -> Option<S> {
+        self.serve().await;
+        if self.session.client.becomes_link.load(Relaxed) {
+            return Some(self.stream);
+        }
+        self.close().await;
+        None
+    }
+
+    async fn serve(&mut self) {
         self.session.client.footprint.adopt_sockets();
         // The engine's lock guard borrows this handle, which leaves `self` free to be changed.
         let server = self.server.clone();
@@ -244,7 +267,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             match poll_fn(|cx| self.next_event(&server, cx)).await {
                 Event::Closed => break,
                 Event::Needs(Need::ReadIndex) => self.request_read_index().await,
+                Event::Needs(_) if self.session.client.is_routed() => {
+                    self.decline_routed_requests().await;
+                    break;
+                }
                 Event::Needs(need) => {
+                    self.router = None;
                     if !self.commit_early_replies().await || !self.reach_primary(need).await {
                         break;
                     }
@@ -252,8 +280,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
 
+        if self.session.client.is_routed()
+            && self.eof
+            && self.replies.is_empty()
+            && self.blocked.is_none()
+        {
+            self.decline_routed_requests().await;
+        }
+        self.router = None;
         self.release_session().await;
-        self.close().await;
     }
 
     /// Gets a read index from the primary for the buffered requests, or refuses the next request.
@@ -413,7 +448,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let timeout = self.server.live.timeout_s.load(Relaxed);
         let is_waiting =
             self.session.subscriptions() > 0 || self.blocked.is_some() || self.worker_job.is_some();
-        let exempt = is_waiting || self.session.monitor || self.session.replica;
+        let exempt = is_waiting
+            || self.session.monitor
+            || self.session.replica
+            || self.session.client.is_routed();
 
         // A client whose replies wait for a commit does not count as idle. A client that leaves
         // ready replies unread does.

@@ -6,7 +6,7 @@
 mod execute;
 mod repeat;
 pub(crate) mod search;
-mod slots;
+pub(crate) mod slots;
 mod standby;
 mod tally;
 pub(crate) mod tiering;
@@ -40,7 +40,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::session::{Multi, Progress, ReplyMode};
-use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, wait};
+use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, shards, wait};
 use crate::limits::QUEUED_COMMANDS_MAX;
 
 /// The outcome of dispatching a request.
@@ -347,6 +347,7 @@ fn effective_flags(
     match &session.multi {
         Some(multi) if spec.full_name == "exec" => spec.flags.union(multi.flags),
         _ if spec.has(Flags::NO_MANDATORY_KEYS) => scripts::flags_of(server, core, spec, args),
+        _ if shards::is_import(spec, args) => spec.flags.union(Flags::WRITE).union(Flags::DENYOOM),
         _ => spec.flags,
     }
 }

@@ -84,7 +84,7 @@ impl Server {
             }
             event => {
                 if let Some(shards) = self.live.shards() {
-                    shards.relay(&event);
+                    shards.relay(self, &event);
                 }
                 self.hub.deliver_event(event);
             }

@@ -194,6 +194,10 @@ struct Capabilities {
     durability: Option<Choice>,
     /// The client may have seen uncommitted writes, so it must be closed if the primary is lost.
     exposed: bool,
+    /// The client has sent CLIENT CAPA SHARDS.
+    capa_shards: bool,
+    /// See [`Client::routed_by`]. Only a shard's router sets it.
+    routed_by: u64,
 }
 
 impl Capabilities {
@@ -203,12 +207,16 @@ impl Capabilities {
             uses_replica_endpoint: client.uses_replica_endpoint.load(Relaxed),
             durability: Some(client.durability.choice()),
             exposed: client.durability.is_exposed(),
+            capa_shards: client.capa_shards.load(Relaxed),
+            routed_by: 0,
         }
     }
 
     /// Applies these capabilities to a client. An older node omits the fields, and the client then
     /// keeps its current values.
     fn grant(self, client: &Client) {
+        client.capa_shards.fetch_or(self.capa_shards, Relaxed);
+        client.routed_by.fetch_max(self.routed_by, Relaxed);
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
         client
             .uses_replica_endpoint
@@ -303,6 +311,29 @@ impl Preamble {
     }
 }
 
+/// Encodes the first message of a session that runs a plain client's requests on some shard, under
+/// the slot map with this `version`. It has only the state that affects data commands.
+pub(crate) fn routed_opening(session: &Session, proto: Proto, version: u64) -> Vec<u8> {
+    let client = &session.client;
+    let preamble = Preamble {
+        addr: client.addr.clone(),
+        laddr: client.laddr.clone(),
+        authenticated: session.authenticated,
+        user: session.identity.user().to_vec(),
+        resp3: proto == Proto::Resp3,
+        name: client.about.lock().name.clone(),
+        no_touch: session.no_touch,
+        tracking: session.tracked.clone(),
+        ..Preamble::default()
+    };
+    let capabilities = Capabilities {
+        durability: Some(client.durability.choice()),
+        routed_by: version,
+        ..Capabilities::default()
+    };
+    capabilities.encode_with(&preamble)
+}
+
 /// Encodes the first message of a connection between two nodes: a big-endian `u32` length, followed
 /// by JSON.
 fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
@@ -363,7 +394,12 @@ pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::So
     let mut session = Session::new(client);
     session.authenticated = true;
     session.operator = true;
-    Conn::new(stream, server, session).run().await;
+    if let Some(stream) = Conn::new(stream, server.clone(), session)
+        .run_until_link()
+        .await
+    {
+        links::serve_channels(server, stream).await;
+    }
 }
 
 /// Serves a connection on which another node forwards one session, or a link with many.
@@ -376,7 +412,7 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
 }
 
 /// Serves one channel of a link.
-async fn accept_session(server: Arc<Server>, mut stream: Stream) {
+pub(crate) async fn accept_session(server: Arc<Server>, mut stream: Stream) {
     if let Some(opening) = read_opening(&mut stream).await {
         serve_opening(server, stream, opening).await;
     }
@@ -404,13 +440,21 @@ async fn serve_session(
     preamble: Preamble,
     capabilities: Capabilities,
 ) {
-    let max = crate::memory_guard::client_limit(&server);
+    // A routed session has counted toward the limit of the shard that its client is connected to.
+    let is_routed = capabilities.routed_by != 0;
+    let max = if is_routed {
+        usize::MAX
+    } else {
+        crate::memory_guard::client_limit(&server)
+    };
     let addr = preamble.addr.clone();
     let laddr = preamble.laddr.clone();
     let clients = &server.clients;
     // A restarted node reuses ids, so this one may still belong to a dead session. The client then
     // gets a new id.
-    let with_same_id = clients.add_with_id(preamble.id, addr.clone(), laddr.clone(), -1, max);
+    let id = Some(preamble.id).filter(|_| !is_routed);
+    let with_same_id =
+        id.and_then(|id| clients.add_with_id(id, addr.clone(), laddr.clone(), -1, max));
     let Some(client) = with_same_id.or_else(|| clients.add(addr, laddr, -1, max)) else {
         server.counters.rejected.fetch_add(1, Relaxed);
         return refuse(stream, preamble.framed, super::listener::MAX_CLIENTS_ERROR).await;

@@ -29,6 +29,8 @@ struct Span {
     /// The replies are eligible to be sent before their commit; `release_early` decides whether
     /// they are.
     may_leave_early: bool,
+    /// The span is empty, and keeps the place of a reply that will come from other shards.
+    is_routed: bool,
 }
 
 /// Replies to subscription changes, which must follow the messages that were published before those
@@ -64,6 +66,8 @@ pub struct PendingReplies {
     /// yet.
     undecided: u64,
     withheld: Option<Box<Withheld>>,
+    /// The number of routed spans.
+    routed: usize,
 }
 
 impl PendingReplies {
@@ -77,6 +81,7 @@ impl PendingReplies {
             cut: false,
             undecided: 0,
             withheld: None,
+            routed: 0,
         }
     }
 
@@ -101,6 +106,7 @@ impl PendingReplies {
         // one.
         let can_join = |last: &Span| {
             last.era == era
+                && !last.is_routed
                 && last.batch >= batch
                 && (batch == 0 || may_leave_early || !last.may_leave_early)
         };
@@ -111,9 +117,39 @@ impl PendingReplies {
                 era,
                 batch,
                 may_leave_early: may_leave_early && batch > 0,
+                is_routed: false,
             }),
         }
         self.starts_span = false;
+    }
+
+    /// Keeps a place for a reply from other shards. Later replies wait for it.
+    pub(crate) fn mark_routed(&mut self) {
+        self.routed += 1;
+        self.spans.push_back(Span {
+            len: 0,
+            era: 0,
+            batch: 0,
+            may_leave_early: false,
+            is_routed: true,
+        });
+    }
+
+    /// Whether all replies before the oldest routed one are ready.
+    pub(crate) fn awaits_routed(&self) -> bool {
+        self.spans.front().is_some_and(|span| span.is_routed)
+    }
+
+    /// Makes the oldest routed reply ready. It must be awaited.
+    pub(crate) fn complete_routed(&mut self, reply: BytesMut) {
+        debug_assert!(self.awaits_routed());
+        self.spans.pop_front();
+        self.routed -= 1;
+        if self.ready.is_empty() && reply.len() > CAPACITY_MAX {
+            self.ready = reply;
+        } else {
+            self.ready.extend_from_slice(&reply);
+        }
     }
 
     /// Like [`PendingReplies::mark`], but sets the reply aside until
@@ -217,7 +253,9 @@ impl PendingReplies {
         }
 
         let mut committed_len = 0;
-        while let Some(span) = self.spans.pop_front() {
+        while !self.awaits_routed()
+            && let Some(span) = self.spans.pop_front()
+        {
             match outcome(span.era, span.batch) {
                 Outcome::Pending => {
                     self.spans.push_front(span);
@@ -260,8 +298,15 @@ impl PendingReplies {
         self.marked == self.out.len()
     }
 
+    /// Drops all replies that are not ready, because the outcome of the next is unknown.
+    pub(crate) fn give_up(&mut self) {
+        self.cut = true;
+        self.drop_all();
+    }
+
     fn drop_all(&mut self) {
         self.spans.clear();
+        self.routed = 0;
         self.withheld = None;
         self.out.buffer_mut().clear();
         self.marked = 0;
@@ -323,7 +368,7 @@ impl PendingReplies {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len() == 0 && !self.is_withholding()
+        self.len() == 0 && !self.is_withholding() && self.routed == 0
     }
 
     /// Returns the numbers of the batches that pending replies wait for. Replies from an

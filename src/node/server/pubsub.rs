@@ -201,17 +201,37 @@ impl PubSub {
                 payload,
                 sharded,
             } => self.deliver(&channel, &payload, sharded),
-            Event::Keyspace { event, db, key, .. } => {
-                let flags = *self.notify_flags.lock();
-                if flags & notify::KEYSPACE != 0 {
-                    let mut channel = format!("__keyspace@{db}__:").into_bytes();
-                    channel.extend_from_slice(&key);
-                    self.deliver(&channel, event.as_bytes(), false);
-                }
-                if flags & notify::KEYEVENT != 0 {
-                    self.deliver(format!("__keyevent@{db}__:{event}").as_bytes(), &key, false);
-                }
+            Event::Keyspace { .. } => {
+                self.each_notification(&event, |channel, payload| {
+                    self.deliver(channel, payload, false)
+                });
             }
+        }
+    }
+
+    /// Calls `visit` with the channel and the payload of each message for a keyspace notification.
+    pub(crate) fn each_notification(&self, event: &Event, mut visit: impl FnMut(&[u8], &[u8])) {
+        let Event::Keyspace {
+            class,
+            event,
+            db,
+            key,
+        } = event
+        else {
+            return;
+        };
+        if *class == MARKER_CLASS {
+            return;
+        }
+
+        let flags = *self.notify_flags.lock();
+        if flags & notify::KEYSPACE != 0 {
+            let mut channel = format!("__keyspace@{db}__:").into_bytes();
+            channel.extend_from_slice(key);
+            visit(&channel, event.as_bytes());
+        }
+        if flags & notify::KEYEVENT != 0 {
+            visit(format!("__keyevent@{db}__:{event}").as_bytes(), key);
         }
     }
 

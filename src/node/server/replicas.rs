@@ -17,6 +17,7 @@ mod key_file;
 mod link;
 mod modules;
 mod replica;
+pub(crate) mod scan;
 mod scratch;
 mod source;
 #[cfg(test)]
@@ -47,8 +48,10 @@ use pontoon_keyspace::{Keys, SystemTables, indexing};
 use pontoon_resp::put_request;
 
 use self::full_sync::{CopySource, FullSync};
+pub(crate) use self::key_file::KeyFile;
 use self::replica::{Additions, Replica};
 pub(crate) use self::replica::{ReplicaCapabilities, ReplicaStatus};
+pub(crate) use self::scratch::Scratch;
 pub use self::source::{Checkpoint, Checkpoints, Cursor};
 use super::clients::Client;
 use super::{Server, Session, commands};
@@ -149,6 +152,16 @@ impl Replicas {
         let copies = (Arc::downgrade(server), Arc::new(copies));
         let set = server.replicas.copies.set(copies);
         debug_assert!(set.is_ok(), "full copies already have a source");
+    }
+
+    pub(crate) fn source(&self) -> io::Result<Arc<CopySource>> {
+        let source = self.copies.get().map(|(_, copies)| copies.clone());
+        source.ok_or_else(|| io::Error::other("this node has no store"))
+    }
+
+    /// Creates a temporary directory beside those of the full syncs. Blocks.
+    pub(crate) fn scratch(&self, server: &Server) -> io::Result<Scratch> {
+        Scratch::create(&self.source()?.dir, server.disk.clone())
     }
 
     /// Disconnects all replicas, and waits briefly until no thread reads a checkpoint any more.

@@ -159,7 +159,7 @@ impl RuntimeConfig {
     /// The service's shards, if it has several.
     #[inline]
     pub(crate) fn shards(&self) -> Option<&Arc<Shards>> {
-        self.shards.get()
+        self.shards.get().filter(|shards| shards.listed() > 1)
     }
 
     /// Whether subscribers are disconnected by a failover.

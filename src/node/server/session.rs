@@ -85,6 +85,8 @@ pub struct Progress {
     pub(crate) search: SearchProgress,
     /// On a tiered service, whether the request's values were in memory when it was last tried.
     pub(crate) values: Option<Readiness>,
+    /// Since when the request has waited for its slot.
+    pub(crate) slot_wait: Option<Instant>,
 }
 
 impl Progress {

@@ -1,111 +1,165 @@
 //! What a node does as a member of one shard among several. Each shard is an ordinary Raft group.
 //!
-//! `dispatch::slots` redirects clients. `rules` keeps users and settings equal on all shards, and
-//! `messages` relays PUBLISH. Both use a `link`, an admin session on another shard's primary, where
-//! `requests` answers.
+//! - `dispatch::slots` decides whether a request belongs here. `router` sends those of plain clients
+//!   to other shards.
+//! - `maps` spreads the slot map, and `moves` changes it.
+//! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
+//! - `survey` counts the requests that would fail if a service had shards.
+//!
+//! Shards talk over a `link`, an admin session on another shard's primary, where `requests` answers.
 //!
 //! Invariants: shards send each other only committed state. A shard serves its slots whether or not
 //! it reaches the others.
 
 mod link;
+mod maps;
 mod messages;
+mod moves;
 mod requests;
+pub(crate) mod router;
 mod rules;
+mod status;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering::Relaxed;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use arc_swap::ArcSwap;
+use tokio::sync::watch;
 
 use pontoon_common::background;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Spec;
-use pontoon_keyspace::shard::Shard;
-use pontoon_net::shard_directory::{Directory, Entry};
-use pontoon_resp::slot;
+use pontoon_keyspace::shard::{Ownership, cluster_hash};
+use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
 
+pub use self::link::{Connector, TlsConnector};
 use self::messages::Outbox;
-pub(crate) use self::requests::serve;
-use crate::Server;
+pub(crate) use self::requests::{is_import, serve};
 use crate::dispatch::Handler;
+use crate::{Server, Session};
+
+const _: () = assert!(SHARDS_MAX == pontoon_resp::slot::SHARDS_MAX);
 
 pub(crate) const UNSUPPORTED: CommandError =
     CommandError::new("ERR this command is not supported on a service with shards");
 
-/// How often the directory is read again, because nodes come and go.
+/// How often the directory is read again, because nodes and shards come and go.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// The admin sessions that one shard can have on another: for messages, for a change of the rules,
-/// for copying the rules, and one that a failed primary has left behind.
-const SESSIONS_PER_SHARD: usize = 4;
+/// The admin sessions that one shard can have on another: for messages, maps, a move, a change and a
+/// copy of the rules, links that are being opened, and those that a failed primary has left behind.
+const SESSIONS_PER_SHARD: usize = 12;
 
-/// The shards of the service, as one node sees them.
+/// The file that lists the shards.
+pub enum File {
+    Required(PathBuf),
+    /// The service has no shards while this file is absent.
+    Optional(PathBuf),
+}
+
+/// The shards of the service, as one node sees them. A service without shards counts as shard 0.
 pub(crate) struct Shards {
     /// The shard that this node belongs to.
-    pub own: Shard,
+    pub number: u16,
+    /// See [`Ownership::cluster`].
+    cluster: u64,
     server: Weak<Server>,
     path: PathBuf,
+    connector: Arc<dyn Connector>,
     directory: ArcSwap<Directory>,
+    /// The number of shards in the directory.
+    listed: AtomicU16,
+    /// Another shard has sent a map that divides the slots, although this one has none.
+    has_heard_map: AtomicBool,
+    /// Notifies the tasks of a change of the directory, or of this shard's [`Ownership`].
+    changed: watch::Sender<()>,
     /// The messages for each shard, by its number.
     outboxes: Vec<Outbox>,
     rules: rules::State,
+    pub moves: moves::State,
+    links: router::Links,
+    pub survey: survey::State,
 }
 
-/// Makes `server` a member of its shard in the directory at `path`, before it accepts clients.
+/// Makes `server` a member of its shard in the directory `file`, before it accepts clients.
 ///
 /// # Errors
 /// Fails if the directory is unreadable, or does not list this node's cluster.
-pub fn join(server: &Arc<Server>, path: &Path) -> anyhow::Result<()> {
-    let directory = Directory::read(path)?;
-    let own = own_shard(server, &directory)?;
+pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> anyhow::Result<()> {
+    let (path, directory) = match file {
+        File::Optional(path) if !path.exists() => (path, Directory::default()),
+        File::Optional(path) | File::Required(path) => (path.clone(), Directory::read(&path)?),
+    };
     let shards = Shards {
-        own,
+        number: own_number(server, &directory)?,
+        cluster: cluster_hash(&server.view.borrow().cluster_id),
         server: Arc::downgrade(server),
-        path: path.into(),
+        path,
+        connector,
+        listed: AtomicU16::new(directory.shards.len().try_into()?),
         directory: ArcSwap::from_pointee(directory),
-        outboxes: (0..own.count).map(|_| Outbox::default()).collect(),
+        has_heard_map: AtomicBool::new(false),
+        changed: watch::Sender::new(()),
+        outboxes: (0..SHARDS_MAX).map(|_| Outbox::default()).collect(),
         rules: rules::State::default(),
+        moves: moves::State::default(),
+        links: router::Links::default(),
+        survey: survey::State::default(),
     };
 
     let _ = server.live.shards.set(Arc::new(shards));
-    server.live.redirect.store(true, Relaxed);
     Ok(())
 }
 
-fn own_shard(server: &Server, directory: &Directory) -> anyhow::Result<Shard> {
+fn own_number(server: &Server, directory: &Directory) -> anyhow::Result<u16> {
+    if directory.shards.len() < 2 {
+        return Ok(0);
+    }
+
     let cluster_id = server.view.borrow().cluster_id.clone();
     let unlisted = || format!("cluster {cluster_id} is not one of the service's shards");
-    Ok(Shard {
-        number: directory.number_of(&cluster_id).with_context(unlisted)?,
-        count: directory.shards.len().try_into()?,
-    })
+    directory.number_of(&cluster_id).with_context(unlisted)
 }
 
-/// Starts the tasks that talk to the other shards, if there are any. They end with the server.
+/// Starts the tasks that follow the directory and talk to the other shards. They end with the
+/// server.
 pub fn spawn_tasks(server: &Server) {
-    let Some(shards) = server.live.shards() else {
+    let Some(shards) = server.live.shards.get() else {
         return;
     };
 
     tokio::spawn(shards.clone().follow_directory());
-    for number in shards.others() {
-        tokio::spawn(shards.clone().send_messages(number));
-    }
-    if shards.own.number != rules::HOLDER {
+    tokio::spawn(shards.clone().run_moves());
+    if shards.number != rules::HOLDER {
         tokio::spawn(shards.clone().follow_rules());
     }
 }
 
+/// Whether requests must stay within one hash slot, and in database 0.
+#[inline]
+pub(crate) fn has_slots(server: &Server, core: &EngineState) -> bool {
+    server.live.redirects() || Ownership::of(&core.ks.system).is_some()
+}
+
+/// Whether a session gets the protocol of Redis Cluster, and so sees each shard by itself.
+#[inline]
+pub(crate) fn speaks_cluster(server: &Server, session: &Session) -> bool {
+    let has_asked = || session.operator || session.client.capa_shards.load(Relaxed);
+    server.live.redirects() || server.live.shards().is_some() && has_asked()
+}
+
 /// Returns the handler of a command that must take effect on all shards.
 #[inline]
-pub(crate) fn handler_of(server: &Server, spec: &Spec) -> Option<Handler> {
-    let is_service_wide = server.live.shards().is_some() && rules::is_change(spec);
-    is_service_wide.then_some(rules::change as Handler)
+pub(crate) fn handler_of(server: &Server, core: &EngineState, spec: &Spec) -> Option<Handler> {
+    let shards = server.live.shards()?;
+    let has_shards = Ownership::of(&core.ks.system).is_some() || shards.needs_map();
+    (has_shards && rules::is_change(spec)).then_some(rules::change as Handler)
 }
 
 impl Shards {
@@ -113,33 +167,77 @@ impl Shards {
         self.directory.load_full()
     }
 
-    /// Whether the node's data is known to belong to another shard.
-    pub(crate) fn is_misplaced(&self, core: &EngineState) -> bool {
-        Shard::of(&core.ks.system).is_some_and(|stored| stored != self.own)
+    /// The number of shards in the directory, including those that own no slot.
+    #[inline]
+    pub(crate) fn listed(&self) -> u16 {
+        self.listed.load(Relaxed).max(1)
     }
 
-    /// The error that redirects a client to the owner of `slot`.
-    pub(crate) fn moved(&self, slot: u16) -> CommandError {
-        let owner = usize::from(slot::shard_of(slot, self.own.count));
+    /// Whether this node must not serve data that has no [`Ownership`].
+    #[inline]
+    pub(crate) fn needs_map(&self) -> bool {
+        self.listed() > 1
+            && (self.number > 0
+                || !self.directory.load().is_converted
+                || self.has_heard_map.load(Relaxed))
+    }
+
+    /// Whether `own` was recorded by this node's Raft group, and not by one that it was copied from.
+    #[inline]
+    pub(crate) fn is_confirmed(&self, own: &Ownership) -> bool {
+        own.number == self.number && own.cluster == self.cluster
+    }
+
+    /// Returns an error if the node's data is known to belong elsewhere.
+    pub(crate) fn check_placement(&self, core: &EngineState) -> Result<(), CommandError> {
+        let stored = Ownership::of(&core.ks.system);
+        let is_placed = match stored {
+            Some(own) => {
+                own.number == self.number && own.map.members().last() < Some(&self.listed())
+            }
+            None => !self.needs_map() || core.ks.is_empty(),
+        };
+        if is_placed {
+            Ok(())
+        } else {
+            Err(wrong_shard(stored, self.number, self.listed()))
+        }
+    }
+
+    /// The error that redirects a client to `owner`.
+    pub(crate) fn moved(&self, slot: u16, owner: u16) -> CommandError {
         // Redis writes an IPv6 address without brackets.
-        let address = self.directory.load().shards[owner]
-            .endpoint
-            .replace(['[', ']'], "");
-        CommandError::text(format!("MOVED {slot} {address}"))
+        match self.entry(owner) {
+            Ok(entry) => CommandError::text(format!(
+                "MOVED {slot} {}",
+                entry.endpoint.replace(['[', ']'], "")
+            )),
+            Err(error) => CommandError::text(format!("TRYAGAIN {error}")),
+        }
     }
 
     /// The maximum number of admin sessions that the shards have on this node.
     pub(crate) fn sessions_max(&self) -> usize {
-        SESSIONS_PER_SHARD * usize::from(self.own.count)
+        SESSIONS_PER_SHARD * usize::from(self.listed())
     }
 
-    fn entry(&self, number: u16) -> Entry {
-        self.directory.load().shards[usize::from(number)].clone()
+    fn entry(&self, number: u16) -> anyhow::Result<Entry> {
+        let entry = self
+            .directory
+            .load()
+            .shards
+            .get(usize::from(number))
+            .cloned();
+        entry.with_context(|| format!("this node has no address of shard {number} yet"))
     }
 
-    /// The numbers of all shards but this one.
+    /// The numbers of all listed shards but this one.
     fn others(&self) -> impl Iterator<Item = u16> {
-        (0..self.own.count).filter(|number| *number != self.own.number)
+        (0..self.listed()).filter(|number| *number != self.number)
+    }
+
+    fn server(&self) -> anyhow::Result<Arc<Server>> {
+        self.server.upgrade().context("the node is stopping")
     }
 
     /// Whether this node is its shard's primary; `None` once the server has stopped.
@@ -147,25 +245,72 @@ impl Shards {
         self.server.upgrade().map(|server| server.engine.leading())
     }
 
+    /// Reads the directory regularly, and starts the tasks for each shard that it lists.
     async fn follow_directory(self: Arc<Self>) {
+        let mut started = 0;
         let mut has_failed = false;
-        while let Some(server) = self.server.upgrade() {
-            let reloaded = self.reload(server).await;
+        while self.is_primary().is_some() {
+            for number in self.others().filter(|number| *number >= started) {
+                tokio::spawn(self.clone().send_messages(number));
+                tokio::spawn(self.clone().send_maps(number));
+            }
+            started = started.max(self.listed());
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+
+            let reloaded = self.reload().await;
             if let (Err(error), false) = (&reloaded, has_failed) {
                 tracing::warn!("keeping the previous list of shards: {error:#}");
             }
             has_failed = reloaded.is_err();
-            tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     }
 
-    async fn reload(&self, server: Arc<Server>) -> anyhow::Result<()> {
+    async fn reload(&self) -> anyhow::Result<()> {
         let path = self.path.clone();
-        let directory = background::blocking(move || Directory::read(&path)).await??;
-        let listed = own_shard(&server, &directory)?;
-        ensure!(listed == self.own, "this node is now listed as {listed}");
+        if self.listed() == 1 && !path.exists() {
+            return Ok(());
+        }
 
+        let directory = background::blocking(move || Directory::read(&path)).await??;
+        let number = own_number(&*self.server()?, &directory)?;
+        ensure!(
+            number == self.number,
+            "this node is now listed as shard {number}"
+        );
+        let old = self.directory();
+        if *old == directory {
+            return Ok(());
+        }
+
+        for (number, entry) in (0..).zip(&old.shards) {
+            if directory.number_of(&entry.cluster_id) != Some(number) {
+                self.links.forget(number);
+            }
+        }
+        let listed = directory.shards.len().try_into()?;
         self.directory.store(Arc::new(directory));
+        self.listed.store(listed, Relaxed);
+        self.has_heard_map.fetch_and(listed > 1, Relaxed);
+        self.changed.send_replace(());
         Ok(())
     }
+}
+
+/// The error of a node that runs as shard `number` of `listed`, with data that has another place.
+pub(crate) fn wrong_shard(
+    stored: Option<&Arc<Ownership>>,
+    number: u16,
+    listed: u16,
+) -> CommandError {
+    let describe = |number: u16, count: usize| match count {
+        1 => "a service without shards".into(),
+        _ => format!("shard {number} of a service with {count} shards"),
+    };
+    let stored = stored.map_or((0, 1), |own| (own.number, own.map.slot_counts().len()));
+    CommandError::text(format!(
+        "CLUSTERDOWN the data belongs to {}, but this node runs as {}; start or restore all \
+         shards together",
+        describe(stored.0, stored.1),
+        describe(number, listed.into())
+    ))
 }

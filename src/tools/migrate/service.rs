@@ -9,7 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use pontoon_psync::{Conn, Uri};
-use pontoon_resp::Value;
+use pontoon_resp::{Value, slot};
+
+/// Makes a session see each shard by itself, also where plain clients see one server.
+const CAPA_SHARDS: &[&[u8]] = &[b"CLIENT", b"CAPA", b"SHARDS"];
 
 /// The location of a service. It is resolved again for each connection.
 #[derive(Default)]
@@ -39,6 +42,9 @@ impl Service {
         let (uri, ca) = self.endpoint()?;
         let mut conn = Conn::open_until(&uri, ca.as_deref(), Duration::from_secs(1), halt)?;
         request_sync(&mut conn).context("CLIENT DURABILITY")?;
+        if matches!(self, Service::Shard { .. }) {
+            conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
+        }
         Ok(conn)
     }
 
@@ -75,11 +81,24 @@ impl Service {
             })
         };
 
+        anyhow::ensure!(
+            conn.info("cluster", "cluster_resharding")?.as_deref() != Some("1"),
+            "slots are being moved between the shards; try again when that has finished"
+        );
+        conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
         let map = conn.ask(&[b"CLUSTER", b"SLOTS"])?;
-        let ranges = map
-            .as_slice()
-            .filter(|ranges| ranges.len() == usize::from(count));
-        let shards = ranges.and_then(|ranges| ranges.iter().map(shard).collect());
+        let of_number = |number: u16| {
+            let first = i64::from(
+                *slot::ranges_of(slot::layout(count), number)
+                    .first()?
+                    .start(),
+            );
+            let starts = |range: &&Value| {
+                range.as_slice().and_then(<[_]>::first) == Some(&Value::Int(first))
+            };
+            shard(map.as_slice()?.iter().find(starts)?)
+        };
+        let shards: Option<Vec<Service>> = (0..count).map(of_number).collect();
         shards.context("the service's reply to CLUSTER SLOTS does not list its shards")
     }
 }

@@ -16,6 +16,7 @@ use rand::rngs::SmallRng;
 
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
 use pontoon_keyspace::{
@@ -147,6 +148,9 @@ impl Ctx<'_> {
         if self.turn.effects.weight() > EFFECTS_LEN_MAX {
             // The caller rolls back the command's earlier mutations.
             return Err(CommandError::TOO_MUCH);
+        }
+        if Ownership::of(&self.ks.system).is_some_and(|own| own.is_moving()) {
+            crate::shard::check_change(self, &mutation)?;
         }
         self.check_budget(&mutation)?;
 

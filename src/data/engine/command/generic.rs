@@ -1,7 +1,7 @@
 //! Commands that apply to keys of any type, and to whole databases.
 
 mod databases;
-mod dump;
+pub(crate) mod dump;
 pub(super) mod expire;
 mod keys;
 mod object;

@@ -176,6 +176,13 @@ impl Watches {
         });
     }
 
+    /// Triggers the watches on the keys that `is_lost` selects, whether or not those exist.
+    pub(crate) fn touch_lost(&mut self, is_lost: impl Fn(&[u8]) -> bool) {
+        self.retain(|_, key, watcher| {
+            !is_lost(key) || watcher.observe(State::Present, State::Present)
+        });
+    }
+
     fn retain(&mut self, mut keep: impl FnMut(u32, &[u8], &mut Watcher) -> bool) {
         self.keys = 0;
         self.dbs.retain(|&db, keys| {

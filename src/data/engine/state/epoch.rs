@@ -95,6 +95,7 @@ impl EngineState {
         self.era += 1;
         let committed = std::mem::take(&mut self.committed);
         self.gate.clear();
+        self.tap = None;
         self.update_indexes();
         self.indexes.begin_era();
         self.pending = PendingBatch::new(1);

@@ -312,11 +312,27 @@ impl CompactTable {
     pub(crate) fn visit_due<B>(
         &self,
         now_ms: u64,
+        visit: impl FnMut(Handle) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.visit_due_from(None, now_ms, visit)
+    }
+
+    /// Like [`Self::visit_due`]. With a random `start`, begins at any slab, and leaves out a random
+    /// part of each.
+    pub(crate) fn visit_due_from<B>(
+        &self,
+        start: Option<u32>,
+        now_ms: u64,
         mut visit: impl FnMut(Handle) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        for (number, slab) in self.slabs.iter().enumerate() {
+        let start = start.map(|start| start as usize);
+        for step in 0..self.slabs.len() {
+            let number = (start.unwrap_or(0) + step) % self.slabs.len();
+            let slab = &self.slabs[number];
+            let end = start.map_or(usize::MAX, |start| 1 + start % slab.len().max(1));
+
             let mut visit_slot = |index| visit(Handle::new(number, index));
-            slab.times.visit_due(now_ms, &mut visit_slot)?;
+            slab.times.visit_due_below(end, now_ms, &mut visit_slot)?;
         }
         ControlFlow::Continue(())
     }

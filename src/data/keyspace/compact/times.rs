@@ -92,22 +92,23 @@ impl Times {
         self.levels.last()?.iter().next().copied()
     }
 
-    /// Visits the index of each time that is at or before `now_ms`, in descending order of index.
-    pub(crate) fn visit_due<B>(
+    /// Visits each index below `end` whose time is at or before `now_ms`, in descending order.
+    pub(crate) fn visit_due_below<B>(
         &self,
+        end: usize,
         now_ms: u64,
         visit: &mut impl FnMut(usize) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         match self.earliest() {
-            Some(_) => self.visit_group(self.levels.len() - 1, 0, now_ms, visit),
+            Some(_) => self.visit_group((self.levels.len() - 1, 0), end, now_ms, visit),
             None => ControlFlow::Continue(()),
         }
     }
 
     fn visit_group<B>(
         &self,
-        level: usize,
-        group: usize,
+        (level, group): (usize, usize),
+        end: usize,
         now_ms: u64,
         visit: &mut impl FnMut(usize) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
@@ -115,8 +116,9 @@ impl Times {
         for offset in (0..times.len()).rev().filter(|&i| times[i] <= now_ms) {
             let index = group * GROUP + offset;
             match level {
+                _ if index * GROUP.pow(level as u32) >= end => {}
                 0 => visit(index)?,
-                _ => self.visit_group(level - 1, index, now_ms, visit)?,
+                _ => self.visit_group((level - 1, index), end, now_ms, visit)?,
             }
         }
         ControlFlow::Continue(())
@@ -158,7 +160,7 @@ mod tests {
 
             let now = rng.random_range(0..500);
             let mut due = Vec::new();
-            let _ = times.visit_due::<()>(now, &mut |index| {
+            let _ = times.visit_due_below::<()>(usize::MAX, now, &mut |index| {
                 due.push(index);
                 ControlFlow::Continue(())
             });

@@ -40,6 +40,9 @@ pub const CLOCK_OFFSET: u32 = 4;
 pub const INDEX_OPTIONS: u32 = 4;
 /// From this version, a service can be tiered. An older node could not load its rows.
 pub const TIERING: u32 = 4;
+/// From this version, a service can have shards. An older node would serve every slot.
+pub const SHARDS: u32 = 4;
+
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
 /// The failpoint with which tests simulate a future cluster version. While it is enabled, the

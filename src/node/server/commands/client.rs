@@ -207,6 +207,9 @@ fn capa(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     if args[2..].iter().any(|arg| is(arg, "redirect")) {
         exec.session.client.capa_redirect.store(true, Relaxed);
     }
+    if args[2..].iter().any(|arg| is(arg, "shards")) {
+        exec.session.client.capa_shards.store(true, Relaxed);
+    }
     out.ok();
     Ok(())
 }

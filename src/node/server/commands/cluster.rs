@@ -3,10 +3,13 @@
 
 mod topology;
 
+use std::ops::RangeInclusive;
+
 use pontoon_engine::command::args::int;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_keyspace::Keys;
+use pontoon_keyspace::shard::is_hidden;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::slot;
 
@@ -113,7 +116,7 @@ fn if_enabled(
     out: &mut ReplyBuffer,
     run: Handler,
 ) -> Result<(), CommandError> {
-    if exec.server.live.redirects() {
+    if crate::shards::speaks_cluster(exec.server, exec.session) {
         run(exec, args, out)
     } else {
         Err(DISABLED)
@@ -151,7 +154,10 @@ fn info(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         "fail"
     };
     let available = shards.iter().filter(|shard| shard.is_available);
-    let ok = available.map(|shard| shard.slots.len() as i64).sum::<i64>();
+    let ok = available
+        .flat_map(|shard| &shard.slots)
+        .map(|range| range.len() as i64)
+        .sum::<i64>();
 
     let text = format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\n\
@@ -160,7 +166,10 @@ fn info(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
          cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",
         SLOTS - ok,
         topology.nodes().count(),
-        shards.len(),
+        shards
+            .iter()
+            .filter(|shard| !shard.slots.is_empty())
+            .count(),
         epoch = topology.epoch,
     );
     out.verbatim(*b"txt", text.as_bytes());
@@ -173,13 +182,19 @@ fn slots(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         return Err(NO_MASTER);
     }
 
-    out.array(topology.shards.len());
-    for shard in &topology.shards {
+    let shards = topology.shards.iter();
+    let mut ranges: Vec<_> = shards
+        .flat_map(|shard| shard.slots.iter().map(move |range| (range, shard)))
+        .collect();
+    ranges.sort_by_key(|(range, _)| range.start());
+
+    out.array(ranges.len());
+    for (range, shard) in ranges {
         // Leave out unreachable nodes: drivers read from every listed node, and some wait until
         // they are connected to all of them.
         let reachable = || shard.nodes.iter().filter(|node| !node.is_unreachable);
         out.array(2 + reachable().count());
-        write_slots(shard, out);
+        write_range(range, out);
 
         for node in reachable() {
             let (host, port) = split(&node.address);
@@ -193,9 +208,9 @@ fn slots(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-fn write_slots(shard: &Shard, out: &mut ReplyBuffer) {
-    out.int((*shard.slots.start()).into());
-    out.int((*shard.slots.end()).into());
+fn write_range(range: &RangeInclusive<u16>, out: &mut ReplyBuffer) {
+    out.int((*range.start()).into());
+    out.int((*range.end()).into());
 }
 
 fn shards(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -204,8 +219,8 @@ fn shards(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     for shard in &topology.shards {
         out.map(2);
         out.bulk(b"slots");
-        out.array(2);
-        write_slots(shard, out);
+        out.array(2 * shard.slots.len());
+        shard.slots.iter().for_each(|range| write_range(range, out));
 
         out.bulk(b"nodes");
         out.array(shard.nodes.len());
@@ -254,7 +269,11 @@ fn node_line(topology: &Topology, shard: &Shard, node: &Node) -> String {
         (
             "master",
             "-",
-            format!(" {}-{}", shard.slots.start(), shard.slots.end()),
+            shard
+                .slots
+                .iter()
+                .map(|range| format!(" {}-{}", range.start(), range.end()))
+                .collect(),
         )
     } else {
         let primary_name = shard.primary().map_or("-", |primary| &primary.name);
@@ -331,7 +350,7 @@ fn keys_in_slot(exec: &mut Exec<'_>, slot: u16, max: usize) -> Vec<Vec<u8>> {
     let keys = ctx
         .ks
         .keys(0)
-        .filter(|e| !e.expired(now) && slot::of(e.name()) == slot)
+        .filter(|e| !e.expired(now) && slot::of(e.name()) == slot && !is_hidden(ctx.ks, e.name()))
         .map(|e| e.name().to_vec())
         .take(max)
         .collect();

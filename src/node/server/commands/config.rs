@@ -243,9 +243,6 @@ fn parse_set(
         if parameter.name == "databases" {
             check_databases_empty(exec, &value).map_err(|reason| set_error(name, &reason))?;
         }
-        if parameter.name == "redirect" && value == "no" && exec.server.live.shards().is_some() {
-            return Err(set_error(name, "a service with shards always redirects"));
-        }
         if parameter.name == "durability" && value == "async" && exec.leading() {
             exec.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
         }

@@ -13,6 +13,7 @@ use crate::acllog::Reason;
 use crate::authorize;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::ACL_LOG_OBJECT_LEN_MAX;
+use crate::shards;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("auth", auth),
@@ -172,7 +173,7 @@ fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     out.bulk(b"id");
     out.int(exec.session.client.id as i64);
     out.bulk(b"mode");
-    out.bulk(if exec.server.live.redirects() {
+    out.bulk(if shards::speaks_cluster(exec.server, exec.session) {
         b"cluster"
     } else {
         b"standalone"
@@ -215,7 +216,7 @@ fn echo(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
 
 fn select(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let db = int_between(args[1], i32::MIN.into(), i32::MAX.into())?;
-    if exec.server.live.redirects() && db != 0 {
+    if shards::has_slots(exec.server, exec.core) && db != 0 {
         return Err(CommandError::new(
             "ERR SELECT is not allowed in cluster mode",
         ));

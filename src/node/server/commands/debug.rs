@@ -21,6 +21,7 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::durability;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{EntryRef, SystemTables, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
@@ -129,7 +130,9 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
                 out.simple(&digest.unwrap_or_else(|| "0".repeat(40)));
             }
         }
-        ("populate", _) if exec.server.live.shards().is_some() => return Err(shards::UNSUPPORTED),
+        ("populate", _) if Ownership::of(&exec.core.ks.system).is_some() => {
+            return Err(shards::UNSUPPORTED);
+        }
         ("populate", 3..=5) => return populate(exec, &args[2..], out),
         ("protocol", 3) => return protocol(args[2], out),
         ("set-disable-deny-scripts", 3) => {

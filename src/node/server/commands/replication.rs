@@ -7,6 +7,7 @@ use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::tiering;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
@@ -54,6 +55,14 @@ fn sync(
     }
     if is_psync {
         args::int(args[2])?;
+    }
+    // The copy would contain hidden keys.
+    if Ownership::of(&exec.core.ks.system)
+        .is_some_and(|own| own.is_moving() || !own.map.is_settled())
+    {
+        return Err(CommandError::new(
+            "TRYAGAIN slots are being moved between the shards",
+        ));
     }
 
     let replicas = &exec.server.replicas;
@@ -203,7 +212,7 @@ fn replicaof(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    if exec.server.live.redirects() {
+    if crate::shards::has_slots(exec.server, exec.core) {
         return Err(CommandError::new(
             "ERR REPLICAOF not allowed in cluster mode.",
         ));

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 
 use pontoon_engine::budget::transactions;
@@ -14,11 +13,11 @@ use pontoon_engine::command::table;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
-use pontoon_resp::slot;
 
 use crate::authorize;
 use crate::dispatch::{self, DispatchResult, Exec, Handler};
 use crate::session::Watch;
+use crate::shards;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("multi", multi),
@@ -51,7 +50,8 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         return Err(CommandError::new("ERR EXEC without MULTI"));
     };
     let mut watch = std::mem::take(&mut exec.session.watch);
-    if exec.server.live.redirects() && crosses_slots(&multi.queue) {
+    if shards::has_slots(exec.server, exec.core) && dispatch::slots::of_queue(&multi.queue).is_err()
+    {
         return Err(dispatch::CROSS_SLOT);
     }
     if multi.aborted {
@@ -153,21 +153,6 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         ));
     }
     Ok(())
-}
-
-/// Whether the keys of a transaction's commands are in several slots.
-fn crosses_slots(queue: &[Vec<Bytes>]) -> bool {
-    let mut first = None;
-    queue.iter().any(|command| {
-        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|a| &a[..]).collect();
-        let Ok(spec) = table::resolve(&args) else {
-            return false;
-        };
-        table::routed_keys(spec, &args).iter().any(|key| {
-            let slot = slot::of(args[key.at]);
-            *first.get_or_insert(slot) != slot
-        })
-    })
 }
 
 /// Returns the number of the last batch that changed a watched key, whose commit EXEC's reply must

@@ -34,7 +34,8 @@ impl<S> Conn<S> {
             self.replies.len().max(self.replies.retained_capacity()) + self.replies.withheld_len();
         let encrypted = if self.flushing { TLS_BACKLOG_BYTES } else { 0 };
 
-        let bytes = self.input.capacity() + queued + replies + encrypted;
+        let routed = self.router.as_ref().map_or(0, |router| router.bytes());
+        let bytes = self.input.capacity() + queued + replies + encrypted + routed;
         self.session.client.footprint.buffers.set(bytes);
     }
 

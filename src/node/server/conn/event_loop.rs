@@ -30,7 +30,7 @@ const CLOSED: Poll<Event> = Poll::Ready(Event::Closed);
 /// The reasons for which a connection that is not blocked may run no requests.
 #[derive(Clone, Copy)]
 struct Backpressure {
-    /// The session needs another node, or a reply waits for pushed messages.
+    /// The session needs another node, or waits for pushed messages or for other shards.
     is_held: bool,
     /// The client has too many unread replies.
     has_unread_replies: bool,
@@ -64,6 +64,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let lacks_memory = pressure::is_paused(cx.waker());
         let mut progress = !lacks_memory && self.push_messages(cx);
         progress |= self.collect_finished_requests(cx);
+        if !self.session.shards.is_empty() {
+            progress |= self.end_moved_subscriptions(cx);
+        }
         progress |= self.send_committed_replies(cx)?;
         if self.replies.has_unknown_outcome() {
             // The next round closes the connection.
@@ -148,6 +151,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if self.saw_undone_writes() {
             return Break(CLOSED);
         }
+        let has_routed = self.router.is_some() && self.collect_routed_replies(cx);
         if self.replies.has_unknown_outcome() {
             return Continue(false);
         }
@@ -157,7 +161,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return Break(CLOSED);
         }
         let has_room = was_full && self.replies.len() < REPLY_BACKLOG_MAX;
-        Continue(has_room || was_postponed && !self.replies.is_release_postponed())
+        Continue(has_routed || has_room || was_postponed && !self.replies.is_release_postponed())
     }
 
     /// Closes the connection once a client that has quit or left has nothing more to receive.
@@ -169,7 +173,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let is_copying = self.session.copy_alone && self.blocked.is_some();
         let has_quit = self.session.closing && !is_copying;
 
-        let left_while_blocked = self.eof && self.blocked.is_some();
+        let is_blocked = self.blocked.is_some()
+            || self
+                .router
+                .as_ref()
+                .is_some_and(|router| router.is_blocked());
+        let left_while_blocked = self.eof && is_blocked;
         if (has_quit || has_left) && self.has_sent_all() || left_while_blocked {
             return Break(CLOSED);
         }
@@ -197,7 +206,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     fn backpressure(&self, cx: &Context<'_>) -> Backpressure {
         Backpressure {
-            is_held: self.need.is_some() || self.replies.is_withholding(),
+            is_held: self.need.is_some()
+                || self.replies.is_withholding()
+                || self
+                    .router
+                    .as_ref()
+                    .is_some_and(|router| router.is_draining()),
             has_unread_replies: self.replies.len() >= self.backlog_max(),
             log_is_behind: !self.input.is_empty() && self.server.engine.is_log_behind(cx.waker()),
         }

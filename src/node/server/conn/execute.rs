@@ -42,6 +42,7 @@ use pontoon_engine::lock_times::{self, Cause};
 use pontoon_resp::ProtocolError;
 
 use super::prefetch::Prefetcher;
+use super::routing;
 use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
 use crate::dispatch::{self, Blocked, DispatchResult, LastCommand, Tally};
 use crate::limits::COMMANDS_PER_TURN_MAX;
@@ -234,6 +235,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return Break(());
             }
 
+            if self
+                .router
+                .as_mut()
+                .is_some_and(|router| router.must_drain(core, &args))
+            {
+                self.input_unexamined = true;
+                return Break(());
+            }
+
             let (covered_len, index) = self.read_index;
             self.session.read_index = (turn.consumed < covered_len).then_some(index);
             let out = &mut self.replies.out;
@@ -242,6 +252,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 dispatch::run_after(last, &self.server, core, &mut self.session, &args, out);
             if matches!(result, DispatchResult::Long) {
                 turn.slow_request = Some((blocking::own(&args), requests.len()));
+            } else if matches!(result, DispatchResult::NeedsPrimary)
+                && routing::route(
+                    &mut self.router,
+                    &self.server,
+                    core,
+                    &mut self.session,
+                    &mut self.replies,
+                    &args,
+                )
+            {
+                return Continue(());
             }
             result
         };

@@ -23,7 +23,9 @@ impl<S> Conn<S> {
     /// Becomes ready when the connection has waited too long for the log and must be closed.
     pub(super) fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let has_left = self.eof || self.session.closing;
-        if !(self.session.operator || has_left) || !self.waits_for_log() {
+        // Another shard may have lost its majority, which this node's lease does not show.
+        let waits_for_shard = self.replies.awaits_routed();
+        if !(self.session.operator || has_left) || !(waits_for_shard || self.waits_for_log()) {
             self.stall = None;
             return Poll::Pending;
         }
@@ -32,7 +34,7 @@ impl<S> Conn<S> {
             .stall
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_TIMEOUT)));
         while timer.as_mut().poll(cx).is_ready() {
-            if !self.server.engine.lease_valid() {
+            if waits_for_shard || !self.server.engine.lease_valid() {
                 return Poll::Ready(());
             }
             timer.set(tokio::time::sleep(STALL_TIMEOUT));

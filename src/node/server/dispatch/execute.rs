@@ -372,7 +372,7 @@ fn call_handler(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> HandlerOutcome {
-    if let Some(error) = slots::check_reach(server, session, spec, args) {
+    if let Some(error) = slots::check_reach(server, core, session, spec, args) {
         return HandlerOutcome::new(0, Err(error));
     }
 
@@ -432,7 +432,7 @@ fn call_handler(
             acks: None,
         };
 
-        let handler = shards::handler_of(server, spec).unwrap_or(handler);
+        let handler = shards::handler_of(server, exec.core, spec).unwrap_or(handler);
         let result = handler(&mut exec, args, out);
         let standbys = exec.acks.map(Pending::Standbys);
         return HandlerOutcome {

@@ -1,21 +1,39 @@
-//! The rules of Redis Cluster, which apply in redirect mode and with shards: a request stays within
-//! one hash slot and in database 0, and is redirected to the shard that owns the slot.
+//! Decides whether a request belongs to this shard. It also has the rules of Redis Cluster, which
+//! apply in redirect mode and with shards: a request stays within one hash slot and in database 0.
 //!
-//! Invariant: a node runs no data command unless its data belongs to the shard that it is
-//! configured for. Keys are thus never stored where clients would not look for them.
+//! A request for another shard is redirected if the client speaks the cluster protocol. Otherwise it
+//! is left to the connection's router.
+//!
+//! Invariant: a node runs a data command only for slots that its confirmed map gives to it. Keys are
+//! thus never stored where clients would not look for them.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use pontoon_common::fault_injection;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table::{self, Properties, Spec};
+use pontoon_engine::command::table::{self, Flags, Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::indexes;
-use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::shard::{self, Shard};
-use pontoon_keyspace::system::Table;
+use pontoon_engine::shard::MOVING;
+use pontoon_engine::{EngineState, indexes};
+use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
-use super::{Exec, Request, Stop};
+use super::{DispatchResult, Request, Stop};
+use crate::shards::{self, Shards, router, survey};
 use crate::{Server, Session};
+
+/// How long a request waits for its slot, and how often it is tried meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// The request is left to the router or, in a routed session, to the shard that has sent it.
+const ELSEWHERE: Stop = Stop::Retry(DispatchResult::NeedsPrimary);
 
 pub const CROSS_SLOT: CommandError =
     CommandError::new("CROSSSLOT Keys in request don't hash to the same slot");
@@ -29,75 +47,286 @@ const SORT_GET: CommandError = CommandError::new(
     "ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.",
 );
 
-impl Request<'_> {
-    /// Refuses a request whose keys are in several slots, or in a slot of another shard.
-    #[inline]
-    pub(super) fn check_slots(&mut self) -> Result<(), Stop> {
-        let live = &self.server.live;
-        let configured = live.shards().map(|shards| shards.own);
-        if Shard::of(&self.core.ks.system) != configured {
-            self.claim_data(configured)?;
-        }
-        if !live.redirects() {
-            return Ok(());
-        }
+const NO_MAP: CommandError =
+    CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");
+const OTHER_DATABASE: CommandError =
+    CommandError::new("ERR a service with shards has only database 0; run SELECT 0");
+const NO_TRACKING: CommandError = CommandError::new(
+    "ERR CLIENT TRACKING with BCAST or REDIRECT needs a cluster client on a service with shards",
+);
 
-        let keys = table::routed_keys(self.spec, self.args);
-        let mut slots = keys.iter().map(|key| slot::of(self.args[key.at]));
-        let Some(first) = slots.next() else {
-            return Ok(());
-        };
-        if slots.any(|slot| slot != first) {
-            return Err(CROSS_SLOT.into());
-        }
-        match live.shards() {
-            Some(shards) if !shards.own.owns(first) => Err(shards.moved(first).into()),
-            _ => Ok(()),
-        }
-    }
+/// The slots that a request needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    None,
+    One(u16),
+    /// Several slots, by a command that the router can split.
+    Several,
+    /// All slots, by a command that the router sends to every shard.
+    All,
+}
 
-    /// Marks empty data as the `configured` shard's. Fails if the data belongs elsewhere.
-    #[cold]
-    fn claim_data(&mut self, configured: Option<Shard>) -> Result<(), CommandError> {
-        if self.spec.has_property(Properties::LOCAL) {
-            return Ok(());
-        }
-
-        let stored = Shard::of(&self.core.ks.system);
-        let is_new = stored.is_none() && self.core.ks.is_empty();
-        let Some(shard) = configured.filter(|_| is_new) else {
-            return Err(wrong_shard(stored, configured));
-        };
-        if !self.core.is_primary() {
-            return Ok(());
-        }
-
-        let mut exec = Exec {
-            server: self.server,
-            core: self.core,
-            session: self.session,
-            wait: 0,
-            parcel: None,
-            acks: None,
-        };
-        exec.mutate_system(Mutation::SystemPut {
-            table: Table::Shard as u8,
-            name: shard::NAME,
-            value: shard.entry().as_bytes(),
-        })
+/// Returns the slot that all `slots` are equal to, if there is any.
+fn single(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
+    let first = slots.next();
+    if slots.all(|slot| Some(slot) == first) {
+        Ok(first)
+    } else {
+        Err(CROSS_SLOT)
     }
 }
 
-fn wrong_shard(stored: Option<Shard>, configured: Option<Shard>) -> CommandError {
-    let describe = |shard: Option<Shard>| {
-        shard.map_or("a service without shards".into(), |shard| shard.to_string())
+pub(crate) fn of_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = u16> + use<'a> {
+    let keys = table::routed_keys(spec, args).into_iter();
+    keys.map(|key| slot::of(args[key.at]))
+}
+
+/// Returns the slot of a transaction's commands, if they have keys.
+pub(crate) fn of_queue(queue: &[Vec<Bytes>]) -> Result<Option<u16>, CommandError> {
+    single(queue.iter().flat_map(|command| {
+        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
+        let spec = table::resolve(&args).into_iter();
+        spec.flat_map(|spec| of_keys(spec, &args))
+            .collect::<SmallVec<[u16; 8]>>()
+    }))
+}
+
+/// Returns what a plain client's request needs, or the error of one that no router could serve.
+pub(crate) fn reach_of_plain(
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<Reach, CommandError> {
+    // A transaction has the slot of the keys that it watches.
+    let watched = || session.watch.keys.first().map(|(_, key)| slot::of(key));
+    let is_in_multi = session.multi.is_some();
+    let slot = match (spec.full_name, &session.multi) {
+        ("exec", Some(multi)) if multi.aborted || session.watch.dirty() => None,
+        ("exec", Some(multi)) => single(of_queue(&multi.queue)?.into_iter().chain(watched()))?,
+        ("watch", None) => single(of_keys(spec, args).chain(watched()))?,
+        ("watch", Some(_)) => None,
+        ("client|tracking", _)
+            if args
+                .iter()
+                .any(|arg| is(arg, "bcast") || is(arg, "redirect")) =>
+        {
+            return Err(NO_TRACKING);
+        }
+        // Every shard gets every message.
+        _ if spec.has(Flags::PUBSUB) => None,
+        _ => match single(of_keys(spec, args)) {
+            Err(_) if router::can_split(spec) && !is_in_multi => return Ok(Reach::Several),
+            Ok(None) if router::spans_all(spec) && is_in_multi => return Err(CROSS_SLOT),
+            Ok(None) if router::spans_all(spec) => return Ok(Reach::All),
+            slot => slot?,
+        },
     };
-    CommandError::text(format!(
-        "CLUSTERDOWN the data belongs to {}, but this node runs as {}; start or restore all \
-         shards together",
-        describe(stored),
-        describe(configured)
-    ))
+    Ok(slot.map_or(Reach::None, Reach::One))
+}
+
+impl Request<'_> {
+    /// Stops a request whose keys are in several slots, in a slot of another shard, or in one that is
+    /// being handed over.
+    #[inline]
+    pub(super) fn check_slots(&mut self) -> Result<(), Stop> {
+        let live = &self.server.live;
+        if let Some(own) = Ownership::of(&self.core.ks.system) {
+            let result = self.check_ownership(own);
+            return self.limit_wait(result);
+        }
+
+        if live.shards().is_some_and(|shards| shards.needs_map()) {
+            let result = self.await_map();
+            return self.limit_wait(result);
+        }
+        if live.redirects() {
+            single(of_keys(self.spec, self.args))?;
+        } else if let Some(survey) = survey::running(self.server) {
+            self.count_in_survey(survey);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn count_in_survey(&self, survey: &survey::State) {
+        if self.session.operator || !self.core.is_primary() {
+            return;
+        }
+
+        let Request { spec, args, .. } = *self;
+        let leaves_database = spec.full_name == "select" && args[1] != b"0"
+            || self.session.db != 0 && self.reads_or_writes();
+        let error = reach_of_plain(self.session, spec, args).err();
+        let error = error.or_else(|| refusal(spec, args, true));
+        let error = error.or(leaves_database.then_some(OTHER_DATABASE));
+
+        survey.count_request();
+        if let Some(error) = error {
+            survey.count_refusal(spec.full_name, error.as_str());
+        }
+    }
+
+    fn reads_or_writes(&self) -> bool {
+        let flags = Flags::READONLY
+            .union(Flags::WRITE)
+            .union(Flags::NO_MANDATORY_KEYS);
+        self.spec.flags.intersects(flags) || matches!(self.spec.full_name, "exec" | "watch")
+    }
+
+    /// Turns a wait that has lasted too long into its error.
+    #[inline]
+    fn limit_wait(&mut self, result: Result<(), Obstacle>) -> Result<(), Stop> {
+        let error = match result {
+            Ok(()) => return Ok(()),
+            Err(Obstacle::Stop(stop)) => return Err(stop),
+            Err(Obstacle::Wait(error)) => error,
+        };
+
+        // The runtime's clock is the one that the simulation controls.
+        let now = Instant::now().into_std();
+        if now - *self.session.progress.slot_wait.get_or_insert(now) > WAIT_MAX {
+            return Err(error.into());
+        }
+        Err(Stop::Retry(DispatchResult::Held {
+            until: now + RETRY_INTERVAL,
+        }))
+    }
+
+    /// Handles a request at a node that has no confirmed map.
+    #[cold]
+    fn await_map(&self) -> Result<(), Obstacle> {
+        if self.spec.has_property(Properties::LOCAL) && self.spec.full_name != "cluster|slots" {
+            return Ok(());
+        }
+
+        let stored = Ownership::of(&self.core.ks.system);
+        let shards = self.server.live.shards.get();
+        shards
+            .ok_or_else(|| shards::wrong_shard(stored, 0, 1))?
+            .check_placement(self.core)?;
+        let needs_map = self.reads_or_writes() || self.spec.full_name == "cluster|slots";
+        if needs_map {
+            Err(Obstacle::Wait(NO_MAP))
+        } else {
+            Ok(())
+        }
+    }
+
+    #[inline]
+    fn check_ownership(&self, own: &Arc<Ownership>) -> Result<(), Obstacle> {
+        let Request {
+            server, spec, args, ..
+        } = *self;
+        let session = &*self.session;
+        let Some(shards) = server
+            .live
+            .shards
+            .get()
+            .filter(|shards| shards.is_confirmed(own))
+        else {
+            return self.await_map();
+        };
+        // A standby's map may be outdated, so the primary decides about a forwarded request.
+        if !self.core.is_primary() && !session.readonly {
+            return Ok(());
+        }
+        if session.db != 0 && self.reads_or_writes() {
+            return Err(OTHER_DATABASE.into());
+        }
+
+        let routed_by = session.client.routed_by.load(Relaxed);
+        let is_plain = routed_by == 0 && !shards::speaks_cluster(server, session);
+        if routed_by != 0 && !fault_injection::is("router-ignores-map-version") {
+            // All parts of a request must run under one map, so that they cover each slot once.
+            match routed_by.cmp(&own.map.version) {
+                std::cmp::Ordering::Less => return Err(ELSEWHERE.into()),
+                std::cmp::Ordering::Equal => {}
+                std::cmp::Ordering::Greater => return Err(Obstacle::Wait(MOVING)),
+            }
+        }
+
+        let reach = match &session.multi {
+            _ if is_plain || routed_by != 0 => reach_of_plain(session, spec, args)?,
+            // EXEC reports the error of a queue with several slots itself.
+            Some(multi) if spec.full_name == "exec" => of_queue(&multi.queue)
+                .ok()
+                .flatten()
+                .map_or(Reach::None, Reach::One),
+            _ => single(of_keys(spec, args))?.map_or(Reach::None, Reach::One),
+        };
+        if own.is_moving() || shards.moves.slows_writes() {
+            self.await_handover(shards, own, reach)?;
+        }
+
+        let is_queued = session.multi.is_some() && spec.full_name != "exec";
+        match reach {
+            Reach::None => Ok(()),
+            Reach::One(slot) if own.owns(slot) || is_plain && is_queued => Ok(()),
+            Reach::One(slot) if !is_plain && routed_by == 0 => {
+                Err(shards.moved(slot, own.map.owner(slot)).into())
+            }
+            Reach::Several if of_keys(spec, args).all(|slot| own.owns(slot)) => Ok(()),
+            Reach::All if !is_plain => Ok(()),
+            _ => {
+                self.check_subscriber()?;
+                self.check_stream_client(spec.flags)?;
+                Err(ELSEWHERE.into())
+            }
+        }
+    }
+
+    /// Makes a write wait while its slot is frozen or its target is behind, and any request while its
+    /// slot is about to arrive.
+    #[cold]
+    fn await_handover(
+        &self,
+        shards: &Shards,
+        own: &Ownership,
+        reach: Reach,
+    ) -> Result<(), Obstacle> {
+        let Request { spec, args, .. } = *self;
+        let is_moving = match reach {
+            Reach::One(slot) => own.map.is_moving(slot),
+            Reach::Several => of_keys(spec, args).any(|slot| own.map.is_moving(slot)),
+            Reach::None | Reach::All => false,
+        };
+        let writes = self.reads_or_writes() && !spec.has(Flags::READONLY);
+        // A script can reach keys that it has not declared, and a flush deletes all.
+        let is_unbounded = spec.has(Flags::NO_MANDATORY_KEYS) || spec.full_name == "exec";
+        let is_flush = matches!(spec.full_name, "flushall" | "flushdb");
+
+        let must_wait = match own.phase {
+            Phase::Frozen => {
+                writes
+                    && (is_moving
+                        || is_unbounded
+                        || !matches!(reach, Reach::One(_) | Reach::Several))
+            }
+            // A router that still has the old map sends the request to the source.
+            Phase::Prepared => {
+                is_flush || is_moving && shards::speaks_cluster(self.server, self.session)
+            }
+            _ => writes && is_moving && shards.moves.slows_writes(),
+        };
+        if must_wait {
+            Err(Obstacle::Wait(MOVING))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Why a request cannot run at this shard now.
+enum Obstacle {
+    Stop(Stop),
+    /// The request waits, and gets this error if that takes too long.
+    Wait(CommandError),
+}
+
+impl<T: Into<Stop>> From<T> for Obstacle {
+    fn from(stop: T) -> Obstacle {
+        Obstacle::Stop(stop.into())
+    }
 }
 
 /// Returns an error for a command that would reach beyond database 0, or beyond this shard. It also
@@ -105,20 +334,23 @@ fn wrong_shard(stored: Option<Shard>, configured: Option<Shard>) -> CommandError
 #[inline]
 pub(super) fn check_reach(
     server: &Server,
+    core: &EngineState,
     session: &Session,
     spec: &Spec,
     args: Args<'_>,
 ) -> Option<CommandError> {
     // The replication source may use any database.
-    if !server.live.redirects() || session.source {
+    if !shards::has_slots(server, core) || session.source {
         return None;
     }
+    refusal(spec, args, Ownership::of(&core.ks.system).is_some())
+}
 
+fn refusal(spec: &Spec, args: Args<'_>, has_shards: bool) -> Option<CommandError> {
     let to_other = || {
         let mut pairs = args[3..].windows(2);
         pairs.any(|pair| is(pair[0], "db") && pair[1] != b"0")
     };
-    let has_shards = server.live.shards().is_some();
     let text = match spec.full_name {
         "move" => "ERR MOVE is not allowed in cluster mode",
         "swapdb" => "ERR SWAPDB is not allowed in cluster mode",

@@ -154,8 +154,15 @@ async fn connect(direct: &dyn Dial, node: u64) -> io::Result<Option<Stream>> {
     Ok(matches!(answer, Ok(WELCOME)).then_some(stream))
 }
 
-/// Serves a link whose greeting has been read. Each of its sessions runs in a task of this thread.
+/// Serves a link whose greeting has been read.
 pub(super) async fn serve(server: Arc<Server>, mut stream: Stream) {
+    if stream.write_u8(WELCOME).await.is_ok() {
+        serve_channels(server, stream).await;
+    }
+}
+
+/// Runs each session of a link in a task of this thread.
+pub(super) async fn serve_channels(server: Arc<Server>, stream: Stream) {
     Account::mark_current_as_shared();
     let accept = |channel: link::Channel| {
         pressure::note_growth(CONNECTION_BYTES);
@@ -170,11 +177,7 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream) {
         });
     };
 
-    let served = async {
-        stream.write_u8(WELCOME).await?;
-        link::serve(stream, accept).await
-    };
-    if let Err(error) = served.await {
+    if let Err(error) = link::serve(stream, accept).await {
         tracing::debug!(%error, "link for forwarded sessions closed");
     }
 }

@@ -44,7 +44,7 @@ const ERROR_DELAY: Duration = Duration::from_secs(1);
 const COPY_MEMORY: usize = 24 << 20;
 
 /// The state that all full syncs of a node share: its checkpoints, scratch directory and counters.
-pub(super) struct CopySource {
+pub(crate) struct CopySource {
     pub checkpoints: Box<dyn Checkpoints>,
     /// The parent of the copies' scratch directories.
     pub dir: PathBuf,

@@ -9,14 +9,14 @@ use pontoon_keyspace::owners::Spill;
 
 use super::scratch::Scratch;
 
-pub(super) struct KeyFile<'a> {
+pub(crate) struct KeyFile<'a> {
     scratch: &'a Scratch,
     /// `None` until the first sorted run of keys is written.
     file: Option<File>,
 }
 
 impl KeyFile<'_> {
-    pub(super) fn new(scratch: &Scratch) -> KeyFile<'_> {
+    pub(crate) fn new(scratch: &Scratch) -> KeyFile<'_> {
         KeyFile {
             scratch,
             file: None,

@@ -1,4 +1,4 @@
-//! The temporary directory of one full sync, which holds its checkpoint and its other files.
+//! The temporary directory of one full sync or move of slots, for its checkpoint and other files.
 //!
 //! Invariants: the directory is removed when the sync ends or, after a crash, when the node
 //! restarts. A sync fails rather than use up the disk space that clients' writes need.
@@ -22,7 +22,7 @@ const MARGIN: u64 = 32 * 1024 * 1024;
 const CHECKPOINT: &str = "checkpoint";
 
 /// The scratch directory of one full copy. It is deleted on drop.
-pub(super) struct Scratch {
+pub(crate) struct Scratch {
     dir: PathBuf,
     disk: Arc<DiskSpace>,
     /// The disk's state when the copy started. A disk that was already nearly full does not prevent
@@ -32,7 +32,7 @@ pub(super) struct Scratch {
 
 impl Scratch {
     /// Creates a new directory below `parent`.
-    pub(super) fn create(parent: &Path, disk: Arc<DiskSpace>) -> io::Result<Scratch> {
+    pub(crate) fn create(parent: &Path, disk: Arc<DiskSpace>) -> io::Result<Scratch> {
         let dir = parent.join(format!("{:016x}", rand::random::<u64>()));
         fs::create_dir_all(&dir).map_err(|e| write_error(&dir, &e))?;
         Ok(Scratch {
@@ -43,18 +43,18 @@ impl Scratch {
     }
 
     /// Returns the path of the checkpoint.
-    pub(super) fn checkpoint(&self) -> PathBuf {
+    pub(crate) fn checkpoint(&self) -> PathBuf {
         self.dir.join(CHECKPOINT)
     }
 
     /// Removes the checkpoint. Its hard links use disk space for files that the store no longer
     /// needs.
-    pub(super) fn remove_checkpoint(&self) {
+    pub(crate) fn remove_checkpoint(&self) {
         remove(&self.checkpoint());
     }
 
     /// Fails if the disk has filled up since the copy started.
-    pub(super) fn check_space(&self) -> io::Result<()> {
+    pub(crate) fn check_space(&self) -> io::Result<()> {
         if self.disk.get() > self.space_at_start {
             return Err(nearly_full());
         }
@@ -62,7 +62,7 @@ impl Scratch {
     }
 
     /// Appends to the temporary file `name`, which is created if necessary, and returns its path.
-    pub(super) fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
+    pub(crate) fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
         if self.space_at_start == Space::Ok && self.disk.room() < bytes.len() as u64 + MARGIN {
             return Err(nearly_full());
         }
@@ -86,7 +86,7 @@ impl Drop for Scratch {
 }
 
 /// Removes the directories that were left below `parent` when the node was killed.
-pub(super) fn clear(parent: &Path) {
+pub(crate) fn clear(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         remove(&entry.path().join(CHECKPOINT));
         remove(&entry.path());

@@ -11,12 +11,14 @@ use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, ScriptFlags};
 
 use crate::dispatch::{self, DispatchResult, Exec, wall_us};
 use crate::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX};
+use crate::shards::{self, survey};
 use crate::{authorize, replicaof};
 
 const OOM_FLAG: CommandError = CommandError::new(
@@ -140,7 +142,7 @@ fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
         return Ok(());
     };
 
-    if flags.no_cluster() && exec.server.live.redirects() {
+    if flags.no_cluster() && shards::has_slots(exec.server, exec.core) {
         return Err(NO_CLUSTER);
     }
     if plan.read_only && !flags.no_writes() {
@@ -276,6 +278,12 @@ struct Caller<'a, 'b> {
 impl<'a, 'b> Caller<'a, 'b> {
     fn new(exec: &'a mut Exec<'b>, plan: &Plan<'_>, savepoint: Savepoint) -> Self {
         let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
+        let has_slots = shards::has_slots(exec.server, exec.core);
+        let declared = plan
+            .command
+            .get(3)
+            .filter(|_| plan.keys > 0)
+            .map(|key| slot::of(key));
         Caller {
             read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
             full: exec.session.full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
@@ -284,10 +292,11 @@ impl<'a, 'b> Caller<'a, 'b> {
             popped_bytes: 0,
             exempt: None,
             out: None,
-            slot: (exec.server.live.redirects() && !cross_slot).then(|| {
-                let first = plan.command.get(3).filter(|_| plan.keys > 0);
-                first.map(|key| slot::of(key))
-            }),
+            slot: match survey::running(exec.server) {
+                // With shards, the declared keys decide where a script runs.
+                Some(_) if !has_slots => Some(declared.or(Some(slot::COUNT))),
+                _ => (has_slots && !cross_slot).then_some(declared),
+            },
             exec,
         }
     }
@@ -372,8 +381,15 @@ impl<'a, 'b> Caller<'a, 'b> {
             }
             self.wrote = true;
         }
-        if server.live.redirects() && !self.exec.session.source {
+        if self.exec.session.source {
+            return Ok(());
+        }
+        if shards::has_slots(server, self.exec.core) {
             self.check_slot(spec, args)?;
+        } else if let Some(survey) = survey::running(server)
+            && let Err(error) = self.check_slot(spec, args)
+        {
+            survey.count_refusal(spec.full_name, error.as_str());
         }
         Ok(())
     }
@@ -386,8 +402,7 @@ impl<'a, 'b> Caller<'a, 'b> {
         let Some(first) = slots.next() else {
             return Ok(());
         };
-        let shards = self.exec.server.live.shards();
-        let is_local = shards.is_none_or(|shards| shards.own.owns(first));
+        let is_local = Ownership::of(&self.exec.core.ks.system).is_none_or(|own| own.owns(first));
         if !is_local || slots.any(|slot| slot != first) {
             return Err(CommandError::new(
                 "ERR Script attempted to access a non local key in a cluster node",

@@ -19,6 +19,7 @@ use pontoon_engine::command::batch::Event;
 
 use super::Shards;
 use super::link::{Link, RETRY_INTERVAL};
+use crate::Server;
 
 /// How often an idle link is checked.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +29,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const REQUEST_BYTES: usize = 128 * 1024;
 /// The bytes that a waiting message counts beyond its contents.
 const MESSAGE_OVERHEAD: usize = 256;
+/// The kind of a message for a shard channel. That of any other is empty.
+pub(super) const SHARDED: &[u8] = b"s";
 
 /// The bytes that can wait for one shard: 1/32 of the plan's memory, from 4 to 128 MiB. All
 /// outboxes share a message's contents.
@@ -44,6 +47,7 @@ fn outbox_bytes_max() -> usize {
 struct Message {
     channel: Bytes,
     payload: Bytes,
+    is_sharded: bool,
     published: Instant,
 }
 
@@ -98,14 +102,15 @@ impl Outbox {
         self.queue.lock().messages.is_empty()
     }
 
-    /// Removes the messages for one request, and returns their channels and payloads in turns.
+    /// Removes the messages for one request, and returns the kind, channel and payload of each.
     fn take(&self) -> Vec<Bytes> {
         let mut queue = self.queue.lock();
         let mut words = Vec::new();
         let mut bytes = 0;
         while let Some(message) = queue.pop_if(|_| bytes < REQUEST_BYTES) {
             bytes += message.bytes();
-            words.extend([message.channel, message.payload]);
+            let kind = if message.is_sharded { SHARDED } else { b"" };
+            words.extend([Bytes::from_static(kind), message.channel, message.payload]);
         }
         words
     }
@@ -126,7 +131,7 @@ impl Outbox {
             let words = self.take();
             if let Err(error) = link.require("PUBLISH", &words).await {
                 // The messages may have arrived, so they are not sent again.
-                self.dropped.fetch_add(words.len() as u64 / 2, Relaxed);
+                self.dropped.fetch_add(words.len() as u64 / 3, Relaxed);
                 return Err(error);
             }
         }
@@ -135,23 +140,36 @@ impl Outbox {
 }
 
 impl Shards {
-    /// If `event` is a PUBLISH, queues it for the other shards. It must be committed.
-    pub(crate) fn relay(&self, event: &Event) {
-        let Event::Publish {
-            channel,
-            payload,
-            sharded: false,
-        } = event
-        else {
-            return;
-        };
+    /// Queues a committed `event` for the other shards, if their subscribers expect it. Plain
+    /// clients see one server, so they also expect its shard channels and keyspace notifications.
+    pub(crate) fn relay(&self, server: &Server, event: &Event) {
+        let is_plain = !server.live.redirects();
+        match event {
+            Event::Publish {
+                channel,
+                payload,
+                sharded,
+            } if is_plain || !sharded => {
+                self.queue_message(channel.clone(), payload.clone(), *sharded);
+            }
+            Event::Keyspace { .. } if is_plain => {
+                server.hub.each_notification(event, |channel, payload| {
+                    let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
+                    self.queue_message(channel, payload, false);
+                });
+            }
+            _ => {}
+        }
+    }
 
+    fn queue_message(&self, channel: Bytes, payload: Bytes, is_sharded: bool) {
         let published = Instant::now();
         let bytes_max = outbox_bytes_max();
         for number in self.others() {
             let message = Message {
                 channel: channel.clone(),
                 payload: payload.clone(),
+                is_sharded,
                 published,
             };
             self.outbox(number).push(message, bytes_max);
@@ -180,7 +198,10 @@ impl Shards {
         let outbox = self.outbox(number);
         let mut link = None;
         while let Some(is_primary) = self.is_primary() {
-            if is_primary || !outbox.is_empty() {
+            if number >= self.listed() {
+                *outbox.queue.lock() = Queue::default();
+                link = None;
+            } else if is_primary || !outbox.is_empty() {
                 link = self.send_once(number, link).await;
             } else {
                 link = None;
@@ -200,7 +221,7 @@ impl Shards {
     async fn send_once(&self, number: u16, known: Option<Link>) -> Option<Link> {
         let outbox = self.outbox(number);
         // Check the link first. A message that is sent to a former primary would be lost.
-        let opened = Link::reuse_or_open(known, self.entry(number)).await;
+        let opened = self.reuse_link(known, number).await;
         match (&opened, outbox.is_down.swap(opened.is_err(), Relaxed)) {
             (Err(error), false) => tracing::warn!(shard = number, "shard unavailable: {error:#}"),
             (Ok(_), true) => tracing::info!(shard = number, "shard available"),
@@ -208,6 +229,7 @@ impl Shards {
         }
 
         let mut link = opened.ok()?;
+        self.note_primary(number, link.term);
         outbox.send(&mut link).await.ok()?;
         Some(link)
     }
@@ -221,6 +243,7 @@ mod tests {
         Message {
             channel: "news".into(),
             payload: payload.into(),
+            is_sharded: false,
             published: Instant::now() - age,
         }
     }
@@ -238,7 +261,7 @@ mod tests {
 
         for number in 0..3 {
             let words = outbox.take();
-            assert_eq!((words.len(), words[1][0]), (2, number));
+            assert_eq!((words.len(), words[2][0]), (3, number));
         }
         assert_eq!(outbox.queue.lock().bytes, 0);
     }
@@ -250,7 +273,7 @@ mod tests {
         outbox.push(message(b"new".into(), Duration::ZERO), usize::MAX);
 
         outbox.drop_overdue();
-        assert_eq!(outbox.take(), ["news", "new"]);
+        assert_eq!(outbox.take(), ["", "news", "new"]);
         assert_eq!(outbox.dropped.load(Relaxed), 1);
     }
 }

@@ -23,6 +23,7 @@ use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, durability, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::{ReplyBuffer, Value};
 
@@ -36,8 +37,6 @@ use crate::dispatch::Exec;
 pub(super) const HOLDER: u16 = 0;
 const TABLES: [Table; 2] = [Table::Users, Table::Settings];
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a change waits for a shard that has no primary.
-const PRIMARY_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct State {
@@ -174,15 +173,23 @@ fn unavailable(number: u16) -> CommandError {
 }
 
 impl Shards {
-    async fn link_to(&self, number: u16) -> anyhow::Result<Link> {
-        Link::open_within(self.entry(number), PRIMARY_WAIT).await
+    /// The number of shards that serve clients, or soon may. Any others are being added or removed.
+    async fn involved(&self) -> u16 {
+        let Ok(server) = self.server() else {
+            return self.listed();
+        };
+        let core = server.engine.locked().await;
+        let own = Ownership::of(&core.ks.system);
+        own.map_or(self.listed(), |own| {
+            self.listed().min(own.map.slot_counts().len() as u16)
+        })
     }
 
     /// Fails unless every shard would accept the CONFIG SET in `command`.
     async fn check_everywhere(&self, command: &[Bytes]) -> Result<(), CommandError> {
         let check = async |number| {
             let mut link = self
-                .link_to(number)
+                .await_link(number)
                 .await
                 .map_err(|_| unavailable(number))?;
             match link.ask("CHECK", command).await {
@@ -193,20 +200,20 @@ impl Shards {
                 Err(_) => Err(unavailable(number)),
             }
         };
-        join_all((0..self.own.count).map(check))
+        join_all((0..self.involved().await).map(check))
             .await
             .into_iter()
             .collect()
     }
 
-    async fn run_at_holder(&self, command: &[Bytes]) -> Result<Option<i64>, CommandError> {
+    async fn run_at_holder(&self, command: &[Bytes]) -> Result<Value, CommandError> {
         let mut link = self
-            .link_to(HOLDER)
+            .await_link(HOLDER)
             .await
             .map_err(|_| unavailable(HOLDER))?;
         match link.ask("RUN", command).await {
             Ok(Value::Error(error)) => Err(CommandError::text(error)),
-            Ok(reply) => Ok(reply.as_int()),
+            Ok(reply) => Ok(reply),
             Err(_) => Err(CommandError::text(format!(
                 "ERR shard {HOLDER} did not confirm the change, which may or may not apply; repeat \
                  the command"
@@ -217,7 +224,12 @@ impl Shards {
     /// Has every shard copy the rules. The error names those that did not confirm it.
     async fn sync_everywhere(&self) -> Result<(), CommandError> {
         let sync = async |number: u16| {
-            let synced = async { self.link_to(number).await?.require("SYNC", &[""; 0]).await };
+            let synced = async {
+                self.await_link(number)
+                    .await?
+                    .require("SYNC", &[""; 0])
+                    .await
+            };
             let error = synced.await.err()?;
             tracing::warn!(
                 shard = number,
@@ -226,7 +238,7 @@ impl Shards {
             Some(format!("shard {number}"))
         };
 
-        let late = join_all((HOLDER + 1..self.own.count).map(sync)).await;
+        let late = join_all((HOLDER + 1..self.involved().await).map(sync)).await;
         let late: Vec<String> = late.into_iter().flatten().collect();
         if late.is_empty() {
             return Ok(());
@@ -257,7 +269,7 @@ impl Shards {
 
     /// Copies the current rules from their holder, and waits until the copy is committed.
     pub(super) async fn copy_rules(&self) -> anyhow::Result<()> {
-        let server = self.server.upgrade().context("the node is stopping")?;
+        let server = self.server()?;
         let engine = &server.engine;
         let mut copier = self.rules.copier.lock().await;
 
@@ -269,7 +281,7 @@ impl Shards {
             }
             core.era()
         };
-        let mut link = Link::reuse_or_open(copier.link.take(), self.entry(HOLDER)).await?;
+        let mut link = self.reuse_link(copier.link.take(), HOLDER).await?;
         let reply = link.require("RULES", &[&copier.version]).await?;
         copier.link = Some(link);
 

@@ -2,19 +2,16 @@
 
 use std::sync::Arc;
 
-use pontoon_engine::command::ctx::DataAccess;
-use pontoon_keyspace::SystemTables;
-use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::shard;
-use pontoon_keyspace::system::Table;
+use pontoon_engine::shard::set_ownership;
+use pontoon_keyspace::shard::{Ownership, Phase, SlotMap, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry};
 use pontoon_resp::Value;
 
-use super::rules;
+use super::{File, TlsConnector, rules};
 use crate::Server;
 use crate::testing::{Shell, server};
 
-/// Makes `server` a member of shard `own` among three. The key `b` belongs to shard 0, `c` to
+/// Makes `server` a member of shard `own` among three. The key `b` belongs to shard 0, `d` to
 /// shard 1, and `a` to shard 2.
 fn join(server: &Arc<Server>, own: u16) -> anyhow::Result<()> {
     let entry = |number: u16| Entry {
@@ -25,26 +22,45 @@ fn join(server: &Arc<Server>, own: u16) -> anyhow::Result<()> {
     };
     let directory = Directory {
         shards: (0..3).map(entry).collect(),
+        is_converted: false,
     };
 
     let file = tempfile::NamedTempFile::new()?;
     serde_json::to_writer(&file, &directory)?;
-    super::join(server, file.path())
+    super::join(
+        server,
+        File::Required(file.path().into()),
+        Arc::new(TlsConnector),
+    )
 }
 
 fn shard(number: u16) -> Shell {
-    let server = server(|_| {});
+    let server = with_slots(number);
     join(&server, number).unwrap();
     Shell::of(&server)
+}
+
+/// A server in redirect mode whose data is that of shard `number`.
+fn with_slots(number: u16) -> Arc<Server> {
+    let server = server(|options| options.redirect = true);
+    let own = Ownership {
+        number,
+        cluster: cluster_hash("test"),
+        map: SlotMap::even(3, 1),
+        phase: Phase::Idle,
+        has_leftovers: false,
+    };
+    set_ownership(&mut server.engine.lock(), &own).unwrap();
+    server
 }
 
 #[test]
 fn keys_of_other_shards_are_redirected() {
     let mut shell = shard(1);
-    assert_eq!(shell.run("set c 1"), "OK");
+    assert_eq!(shell.run("set d 1"), "OK");
     assert_eq!(shell.run("set a 1"), "-MOVED 15495 cache.test:7002");
     assert_eq!(shell.run("ssubscribe b"), "-MOVED 3300 cache.test:7000");
-    assert!(shell.run("mget c a").starts_with("-CROSSSLOT"));
+    assert!(shell.run("mget d a").starts_with("-CROSSSLOT"));
 
     shell.run("multi");
     assert!(shell.run("set a 1").starts_with("-MOVED"));
@@ -58,12 +74,12 @@ fn keys_of_other_shards_are_redirected() {
 #[test]
 fn commands_that_would_need_other_shards_are_refused() {
     let mut shell = shard(1);
-    shell.run("rpush c 1");
+    shell.run("rpush d 1");
     for (command, error) in [
-        ("sort c by weight*", "-ERR BY option"),
-        ("sort c by {a}*", "-ERR BY option"),
-        ("sort c by {c*}", "-ERR BY option"),
-        ("sort_ro c limit 0 1 get *{c}", "-ERR GET option"),
+        ("sort d by weight*", "-ERR BY option"),
+        ("sort d by {a}*", "-ERR BY option"),
+        ("sort d by {d*}", "-ERR BY option"),
+        ("sort_ro d limit 0 1 get *{d}", "-ERR GET option"),
         (
             "ft.create index schema title text",
             "-ERR search is not supported",
@@ -75,9 +91,9 @@ fn commands_that_would_need_other_shards_are_refused() {
         assert!(reply.starts_with(error), "{command}: {reply}");
     }
 
-    let sorted = shell.run("sort c by {c}weight* get # get {c}*->field");
+    let sorted = shell.run("sort d by {d}weight* get # get {d}*->field");
     assert!(!sorted.starts_with('-'), "{sorted}");
-    assert!(!shell.run("sort c by nosort").starts_with('-'));
+    assert!(!shell.run("sort d by nosort").starts_with('-'));
 }
 
 #[test]
@@ -88,7 +104,7 @@ fn every_shard_reports_the_same_complete_map() {
     let nodes = shard(1).text("cluster nodes");
     let lines: Vec<&str> = nodes.lines().collect();
     assert_eq!(lines.len(), 6);
-    let own = "cache.test:7001@7001 myself,master - 0 0 1 connected 5461-10921";
+    let own = "cache.test:7001@7001 myself,master - 0 0 1 connected 8192-13652";
     assert!(lines[2].ends_with(own), "{nodes}");
     assert!(
         lines[3].contains(&format!(" slave {}", &lines[2][..40])),
@@ -98,27 +114,8 @@ fn every_shard_reports_the_same_complete_map() {
 
 #[test]
 fn data_is_served_only_by_its_own_shard() {
-    let mut new = shard(1);
-    new.run("get c");
-    let core = new.server.engine.lock();
-    assert_eq!(
-        core.ks.system.table(Table::Shard).get(shard::NAME).unwrap(),
-        "1/3"
-    );
-    drop(core);
-
-    let of_shard_1 = || {
-        let server = server(|_| {});
-        let put = Mutation::SystemPut {
-            table: Table::Shard as u8,
-            name: shard::NAME,
-            value: b"1/3",
-        };
-        server.engine.lock().ctx(0).mutate(put).unwrap();
-        server
-    };
-    let unconfigured = of_shard_1();
-    let mistaken = of_shard_1();
+    let unconfigured = with_slots(1);
+    let mistaken = with_slots(1);
     join(&mistaken, 2).unwrap();
     assert!(
         Shell::of(&mistaken)
@@ -155,11 +152,6 @@ fn only_admin_sessions_can_act_as_a_shard() {
     shell.session.operator = true;
     assert_eq!(shell.run(request), "OK");
     assert_eq!(shell.run("debug shard RUN flushall"), "-ERR syntax error");
-    assert!(
-        shell
-            .run("debug shard RUN config set redirect no")
-            .contains("always redirects")
-    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::shard;
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
@@ -27,7 +28,7 @@ pub(super) fn dbsize(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     ctx.look_at_all();
-    out.len_int(ctx.ks.db_size(ctx.db).keys);
+    out.len_int(shard::visible_keys(ctx.ks, ctx.db));
     Ok(())
 }
 
@@ -42,6 +43,7 @@ fn check_flush_mode(args: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
+    crate::shard::before_flush(ctx)?;
     if ctx.ks.db_size(db).keys == 0 {
         return Ok(());
     }

@@ -329,7 +329,7 @@ pub fn build<E>(
 /// Calls `apply` with each of the mutations that create a stream and its consumer groups.
 /// `StreamSet`, which sets the last ID and the counters, follows the entries because adding entries
 /// changes those values. It also creates the stream if there are no entries.
-fn build_stream<E>(
+pub fn build_stream<E>(
     (db, key): (u32, &[u8]),
     stream: &Stream,
     apply: &mut impl FnMut(Mutation<'_>) -> Result<(), E>,

@@ -1,6 +1,8 @@
 //! KEYS, SCAN and RANDOMKEY: commands that search a whole database.
 
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::Keys;
+use pontoon_keyspace::shard::is_hidden;
 use pontoon_keyspace::types::Small;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
@@ -8,6 +10,7 @@ use pontoon_resp::glob;
 use crate::command::scan::{self, ScanArgs};
 use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
+use crate::shard::SERVICE_CURSORS;
 
 pub(super) const KEYS: Command = command! {
     name: "keys",
@@ -36,14 +39,14 @@ pub(super) fn keys(
     let header = out.deferred();
     let mut found = 0;
     if glob::is_literal(pattern) {
-        if ctx.peek_key(db, pattern).is_some() {
+        if ctx.peek_key(db, pattern).is_some() && !is_hidden(ctx.ks, pattern) {
             out.bulk(pattern);
             found = 1;
         }
     } else {
         for entry in ctx.ks.keys(db) {
             let key = entry.name();
-            if !ctx.has_expired(entry) && (all || glob::matches(pattern, key)) {
+            if is_live(ctx, entry) && (all || glob::matches(pattern, key)) {
                 out.bulk(key);
                 found += 1;
             }
@@ -51,6 +54,10 @@ pub(super) fn keys(
     }
     out.end_array(header, found);
     Ok(())
+}
+
+fn is_live(ctx: &Ctx<'_>, key: KeyRef<'_>) -> bool {
+    !ctx.has_expired(key) && !is_hidden(ctx.ks, key.name())
 }
 
 pub(super) const SCAN: Command = command! {
@@ -71,7 +78,9 @@ pub(super) fn scan(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let cursor = scan::cursor(args[1])?;
+    // A scan across shards starts again if only one shard remains.
+    let cursor = Some(scan::cursor(args[1])?).filter(|cursor| !SERVICE_CURSORS.contains(cursor));
+    let cursor = cursor.unwrap_or(0);
     let options = ScanArgs::parse(Cursor::from(args, 2), true)?;
 
     ctx.look_at_all();
@@ -81,7 +90,7 @@ pub(super) fn scan(
     let mut live = 0;
     let next = ctx.ks.scan(db, cursor, options.count, |entry| {
         let key = entry.name();
-        if !options.matches(key) {
+        if !options.matches(key) || is_hidden(ctx.ks, key) {
             return;
         }
         if ctx.has_expired(entry) {
@@ -146,12 +155,17 @@ pub(super) fn randomkey(
         };
         let key = Small::new(entry.name());
         let expired = ctx.has_expired(entry);
-        // The key is a hash whose fields have all expired. After `DRAWS_MAX` attempts, leave such
-        // hashes to background expiry and return the first live key instead.
-        if expired && draw >= DRAWS_MAX && !ctx.is_past(entry.expire_at()) {
-            let live = ctx.ks.keys(db).find(|e| !ctx.has_expired(*e));
+        let hidden = is_hidden(ctx.ks, &key);
+
+        // The key is hidden, or a hash whose fields have all expired. After `DRAWS_MAX` attempts,
+        // leave such keys to background work and return the first live key instead.
+        if draw >= DRAWS_MAX && (hidden || expired && !ctx.is_past(entry.expire_at())) {
+            let live = ctx.ks.keys(db).find(|e| is_live(ctx, *e));
             out.bulk_or_null(live.map(|e| e.name()));
             return Ok(());
+        }
+        if hidden {
+            continue;
         }
 
         if expired {

@@ -3,13 +3,14 @@
 //! A service without shards lists its members, whose roles change in a failover. A service with
 //! shards lists each shard's two stable endpoints instead.
 //!
-//! Invariant: with shards, the map is complete and the same on every node, whatever has failed.
+//! Invariant: with shards, the map is complete on every node, whatever has failed.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
 
 use sha2::{Digest, Sha256};
 
+use pontoon_keyspace::shard::Ownership;
 use pontoon_net::shard_directory::Entry;
 use pontoon_resp::slot;
 
@@ -27,7 +28,7 @@ pub(super) struct Topology {
 
 pub(super) struct Shard {
     pub name: String,
-    pub slots: RangeInclusive<u16>,
+    pub slots: Vec<RangeInclusive<u16>>,
     /// The primary comes first, if one is known.
     pub nodes: Vec<Node>,
     pub is_available: bool,
@@ -97,7 +98,7 @@ impl Topology {
 
         let shard = Shard {
             name: derive_name(&view.cluster_id, "shard"),
-            slots: slot::range_of_shard(0, 1),
+            slots: vec![0..=slot::COUNT - 1],
             nodes: members.iter().map(node).collect(),
             is_available: view.leader.is_some(),
         };
@@ -111,6 +112,15 @@ impl Topology {
 
     fn of_endpoints(exec: &Exec<'_>, all: &Shards) -> Topology {
         let has_primary = exec.server.view.borrow().leader.is_some();
+        let directory = all.directory();
+        let map = Ownership::of(&exec.core.ks.system).map(|own| &own.map);
+        let first_count = if directory.is_converted {
+            1
+        } else {
+            all.listed()
+        };
+        let owners = map.map_or(slot::layout(first_count), |map| map.owners());
+
         let node = |address: &String, is_primary| Node {
             name: derive_name(address, "node"),
             address: address.clone(),
@@ -129,18 +139,25 @@ impl Topology {
             );
             Shard {
                 name: derive_name(&entry.endpoint, "shard"),
-                slots: slot::range_of_shard(number, all.own.count),
+                slots: slot::ranges_of(owners, number),
                 nodes,
-                is_available: if number == all.own.number {
-                    has_primary && !all.is_misplaced(exec.core)
+                is_available: if number == all.number {
+                    has_primary && all.check_placement(exec.core).is_ok()
                 } else {
                     !all.is_down(number)
                 },
             }
         };
-        let shards: Vec<Shard> = (0..).zip(&all.directory().shards).map(shard).collect();
-
-        let own_number = usize::from(all.own.number);
+        // Drivers connect to every listed node, so a shard that is being added or removed is left out.
+        let is_shown = |(number, _): &(u16, &Entry)| {
+            *number == all.number || owners.contains(&(*number as u8))
+        };
+        let shown: Vec<_> = (0..).zip(&directory.shards).filter(is_shown).collect();
+        let own_number = shown
+            .iter()
+            .position(|(number, _)| *number == all.number)
+            .unwrap_or(0);
+        let shards: Vec<Shard> = shown.into_iter().map(shard).collect();
         let own_nodes = &shards[own_number].nodes;
         let is_replica = exec.session.client.uses_replica_endpoint.load(Relaxed);
         let own_node = own_nodes
@@ -150,7 +167,7 @@ impl Topology {
             own_name: own_node.name.clone(),
             shards,
             own_number,
-            epoch: 1,
+            epoch: map.map_or(1, |map| map.version),
         }
     }
 }

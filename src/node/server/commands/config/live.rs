@@ -357,11 +357,7 @@ pub(super) static ROWS: &[Row] = &[
     row(
         "redirect",
         |ctx| yes_no(ctx.server.live.redirects()),
-        |ctx, value| {
-            let live = &ctx.server.live;
-            let is_on = value == "yes" || live.shards().is_some();
-            live.redirect.store(is_on, Relaxed);
-        },
+        |ctx, value| ctx.server.live.redirect.store(value == "yes", Relaxed),
     ),
     row(
         "restricted-commands",

@@ -11,6 +11,7 @@ use pontoon_engine::command::table;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::evict;
+use pontoon_keyspace::shard::{self, Ownership};
 
 use super::field;
 use crate::commands::cluster::split;
@@ -18,6 +19,7 @@ use crate::commands::config;
 use crate::dispatch::Exec;
 use crate::replicaof::State;
 use crate::replicas::Position;
+use crate::shards;
 
 fn load(counter: &AtomicU64) -> u64 {
     counter.load(Relaxed)
@@ -60,7 +62,7 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
     field(text, "redis_git_sha1", "00000000");
     field(text, "redis_git_dirty", 0);
     field(text, "redis_build_id", "0000000000000000");
-    let mode = if exec.server.live.redirects() {
+    let mode = if shards::speaks_cluster(exec.server, exec.session) {
         "cluster"
     } else {
         "standalone"
@@ -585,11 +587,18 @@ pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
     field(
         text,
         "cluster_enabled",
-        u8::from(exec.server.live.redirects()),
+        u8::from(shards::speaks_cluster(exec.server, exec.session)),
     );
     if let Some(shards) = exec.server.live.shards() {
-        field(text, "cluster_shard", shards.own.number);
-        field(text, "cluster_shards", shards.own.count);
+        let map = Ownership::of(&exec.core.ks.system).map(|own| &own.map);
+        let is_resharding = map.map_or(!shards.needs_map(), |map| !map.is_settled());
+        field(text, "cluster_shard", shards.number);
+        field(
+            text,
+            "cluster_shards",
+            map.map_or(shards.listed(), |map| map.goal),
+        );
+        field(text, "cluster_resharding", u8::from(is_resharding));
         field(text, "cluster_messages_dropped", shards.dropped_messages());
     }
 }
@@ -601,14 +610,18 @@ pub(super) fn keyspace(exec: &Exec<'_>, text: &mut String) {
     let now = exec.core.now_ms();
     for i in 0..exec.core.ks.databases() {
         let db = exec.core.ks.db_size(i);
-        if db.keys == 0 {
+        let keys = shard::visible_keys(&exec.core.ks, i);
+        if keys == 0 {
             continue;
         }
 
         let times = exec.core.ks.sample_expiries(i, TTL_SAMPLES);
         let ttls = times.iter().map(|at| u128::from(at.saturating_sub(now)));
         let average = ttls.sum::<u128>() / times.len().max(1) as u128;
-        let mut line = format!("keys={},expires={},avg_ttl={average}", db.keys, db.expiring);
+        let mut line = format!(
+            "keys={keys},expires={},avg_ttl={average}",
+            db.expiring.min(keys)
+        );
         // Add this item only if the database has hashes with expiring fields, because some parsers
         // expect exactly Redis 7.2's three items.
         let hashes = exec.core.ks.expiring_hashes(i);

@@ -1,0 +1,84 @@
+//! What a shard's primary reports to a controller that changes the number of shards, as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The reply to `DEBUG SHARD STATUS`. A service without shards answers as shard 0 without a map.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// The number of shards in the node's directory.
+    pub listed: u16,
+    /// `None` until the shard has a map that it may serve by.
+    pub map: Option<MapSummary>,
+    /// Hidden keys wait to be deleted.
+    pub has_leftovers: bool,
+    pub keys: u64,
+    /// The bytes that count toward `maxmemory`.
+    pub used_bytes: u64,
+    /// 0 means no limit.
+    pub maxmemory: u64,
+    /// The eviction policy can evict any key.
+    pub evicts_all_keys: bool,
+    /// The move for which this shard is the source.
+    pub moving: Option<Moving>,
+    /// Why this shard's last attempt at a move failed, until one succeeds.
+    pub error: Option<String>,
+    /// The longest time for which this primary has frozen slots, in milliseconds.
+    pub longest_freeze_ms: u64,
+    /// What keeps a service without shards from being converted.
+    pub obstacles: Vec<String>,
+}
+
+/// A shard's copy of the slot map.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapSummary {
+    pub epoch: u64,
+    /// The number of shards that the service has, or is being changed to.
+    pub goal: u16,
+    /// The shard that accepts another goal.
+    pub holder: u16,
+    /// The owners of all slots in order, each as a number of slots and a shard.
+    pub runs: Vec<(u16, u16)>,
+}
+
+/// The progress of a move.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moving {
+    pub epoch: u64,
+    pub target: u16,
+    pub slots: u16,
+    pub stage: Stage,
+    pub keys_copied: u64,
+    /// An estimate from the shard's keys and the share of its slots.
+    pub keys_expected: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    Copying,
+    Verifying,
+    /// The source waits for `DEBUG SHARD ARCHIVED`, with which a controller confirms that the
+    /// target's archive has the keys.
+    AwaitingArchive,
+    CatchingUp,
+}
+
+/// The reply to `DEBUG SHARD SURVEY`: the requests since the survey began that a service with shards
+/// would refuse.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survey {
+    pub requests: u64,
+    /// The refused requests, by command and reason.
+    pub refused: BTreeMap<String, u64>,
+}
+
+impl MapSummary {
+    /// The owner of each slot.
+    pub fn owners(&self) -> Vec<u8> {
+        let expand = |(len, owner): &(u16, u16)| std::iter::repeat_n(*owner as u8, (*len).into());
+        self.runs.iter().flat_map(expand).collect()
+    }
+}

@@ -1,0 +1,186 @@
+//! The changes to a shard's data with which slots move. `server/shards/moves.rs` has the protocol.
+//!
+//! Invariants: only this module changes a hidden key, and it raises no notification. The count of
+//! hidden keys changes in the same batch as the keys.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Keys, Mutate, SystemTables, evict};
+
+use crate::EngineState;
+pub use crate::command::generic::dump::build_stream;
+use crate::command::{CommandError, Ctx};
+
+/// The cursors of a SCAN that spans shards. They are exact in a JavaScript number, and above all
+/// cursors of one shard.
+pub const SERVICE_CURSORS: Range<u64> = 1 << 52..1 << 53;
+/// The bytes of log entries that can wait in a [`Tap`], besides the newest batch.
+const TAP_BYTES_MAX: usize = 64 << 20;
+/// The keys that one search for leftovers looks at.
+const SWEEP_SLICE: usize = 512;
+
+pub const MOVING: CommandError =
+    CommandError::new("TRYAGAIN the slot is being moved to another shard");
+
+/// The log entries that this primary has committed since a move of slots last asked.
+#[derive(Default)]
+pub(crate) struct Tap {
+    entries: Vec<Bytes>,
+    bytes: usize,
+    has_overflowed: bool,
+}
+
+impl Tap {
+    pub(crate) fn push<'a>(&mut self, batch: impl Iterator<Item = &'a Bytes>) {
+        self.has_overflowed |= self.bytes > TAP_BYTES_MAX;
+        if self.has_overflowed {
+            self.entries = Vec::new();
+            return;
+        }
+
+        for entry in batch {
+            self.bytes += entry.len();
+            self.entries.push(entry.clone());
+        }
+    }
+}
+
+/// Starts or stops collecting committed entries. It also stops when the epoch ends.
+pub fn set_tap(state: &mut EngineState, is_on: bool) {
+    state.tap = is_on.then(Tap::default);
+}
+
+/// Returns the entries of whole batches that were committed since the last call, or `None` if some
+/// are missing.
+pub fn take_tapped(state: &mut EngineState) -> Option<Vec<Bytes>> {
+    let tap = state.tap.as_mut().filter(|tap| !tap.has_overflowed)?;
+    Some(std::mem::take(tap).entries)
+}
+
+/// Fails if a command, expiry or eviction is about to change a key that is hidden or frozen.
+#[cold]
+pub(crate) fn check_change(ctx: &Ctx<'_>, mutation: &Mutation<'_>) -> Result<(), CommandError> {
+    match mutation.key() {
+        Some((_, key)) if shard::is_protected(ctx.ks, key) => Err(MOVING),
+        _ => Ok(()),
+    }
+}
+
+/// Aborts an import, whose keys a flush is about to delete. Fails if it is too late for that.
+pub(crate) fn before_flush(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
+    let Some(own) = Ownership::of(&ctx.ks.system).filter(|own| own.is_moving()) else {
+        return Ok(());
+    };
+    if own.is_deciding() {
+        return Err(MOVING);
+    }
+
+    let emptied = Ownership {
+        phase: Phase::Idle,
+        has_leftovers: false,
+        ..Ownership::clone(own)
+    };
+    put(ctx, Table::Shard, shard::NAME, &emptied.encode())?;
+    put_hidden(ctx, Hidden::default())
+}
+
+fn put(ctx: &mut Ctx<'_>, table: Table, name: &[u8], value: &[u8]) -> Result<(), CommandError> {
+    let table = table as u8;
+    ctx.mutate(Mutation::SystemPut { table, name, value })
+}
+
+fn put_hidden(ctx: &mut Ctx<'_>, hidden: Hidden) -> Result<(), CommandError> {
+    if hidden == Hidden::of(&ctx.ks.system) {
+        return Ok(());
+    }
+    if hidden != Hidden::default() {
+        return put(
+            ctx,
+            Table::Source,
+            shard::HIDDEN,
+            hidden.encode().as_bytes(),
+        );
+    }
+
+    let table = Table::Source as u8;
+    ctx.mutate(Mutation::SystemDel {
+        table,
+        name: shard::HIDDEN,
+    })
+}
+
+/// Stores the count of hidden keys.
+pub fn set_hidden(state: &mut EngineState, hidden: Hidden) -> Result<(), CommandError> {
+    put_hidden(&mut state.ctx(0), hidden)
+}
+
+/// Stores a shard's slots, and releases the clients that depend on a slot which it has lost.
+pub fn set_ownership(state: &mut EngineState, new: &Ownership) -> Result<(), CommandError> {
+    let old_version = Ownership::of(&state.ks.system).map(|old| old.map.version);
+    put(&mut state.ctx(0), Table::Shard, shard::NAME, &new.encode())?;
+    state.end_deferral();
+    state.force_proposal();
+    if old_version.is_none_or(|old| old == new.map.version) {
+        return Ok(());
+    }
+
+    let is_lost = |key: &[u8]| !new.owns(pontoon_resp::slot::of(key));
+    state.watches.touch_lost(is_lost);
+    state.release_blocked_on(is_lost);
+    state.tracking.touch_all();
+    Ok(())
+}
+
+/// Makes the data that of a service without shards. It must own all slots.
+pub fn remove_ownership(state: &mut EngineState) -> Result<(), CommandError> {
+    let table = Table::Shard as u8;
+    state.ctx(0).mutate(Mutation::SystemDel {
+        table,
+        name: shard::NAME,
+    })
+}
+
+/// Applies a mutation of a hidden key. The caller updates their count.
+pub fn mutate_hidden(state: &mut EngineState, mutation: &Mutation<'_>) -> Result<(), CommandError> {
+    if mutation.min_version() > state.ks.system.cluster_version() {
+        return Err(CommandError::vocabulary(
+            mutation.min_version(),
+            &state.settings.known,
+        ));
+    }
+
+    let now_ms = state.now_ms();
+    let batch = &mut state.pending;
+    batch.effects.access = evict::initial_access(now_ms, &state.settings.eviction);
+    let applied = state.ks.mutate(mutation, &mut batch.effects);
+    // The error would show a key's name.
+    applied.map_err(|_| CommandError::new("ERR a change does not apply to the copied keys"))?;
+
+    mutation.append_to(&mut batch.mutations);
+    batch.count += 1;
+    Ok(())
+}
+
+/// Deletes the hidden keys among the next few from the scan position `cursor`. Returns the next
+/// position, or 0 at the end.
+pub fn delete_leftovers(state: &mut EngineState, cursor: u64) -> Result<u64, CommandError> {
+    let mut leftovers = Vec::new();
+    let next = state.ks.scan(0, cursor, SWEEP_SLICE, |key| {
+        if shard::is_hidden(&state.ks, key.name()) {
+            leftovers.push(key.name().to_vec());
+        }
+    });
+
+    for key in &leftovers {
+        mutate_hidden(state, &Mutation::Del { db: 0, key })?;
+    }
+    let keys = Hidden::of(&state.ks.system).keys;
+    let keys = keys.saturating_sub(leftovers.len() as u64);
+    set_hidden(state, Hidden { keys, chunks: 0 })?;
+    Ok(next)
+}

@@ -1,0 +1,137 @@
+//! A connection's part in a service with shards: it passes a plain client's requests to its router,
+//! ends a routed session, and ends the subscriptions of slots that have moved.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+
+use pontoon_engine::EngineState;
+use pontoon_engine::command::Args;
+use pontoon_engine::ext::EngineStateExt;
+use pontoon_keyspace::shard::Ownership;
+use pontoon_resp::{ReplyBuffer, slot};
+
+use super::{Conn, lock_or_retry};
+use crate::forward::CLOSE_TIMEOUT;
+use crate::limits::REPLY_BACKLOG_MAX;
+use crate::pending_replies::PendingReplies;
+use crate::pubsub::Kind;
+use crate::shards::router::{Declined, Router};
+use crate::{Server, Session, shards};
+
+/// Sends a request that dispatch has left to other shards. Returns false if it needs the primary of
+/// this shard instead, or if this session is itself routed.
+#[cold]
+pub(super) fn route(
+    router: &mut Option<Box<Router>>,
+    server: &Arc<Server>,
+    core: &EngineState,
+    session: &mut Session,
+    replies: &mut PendingReplies,
+    args: Args<'_>,
+) -> bool {
+    let shards = server.live.shards.get();
+    let Some((shards, own)) = shards.zip(Ownership::of(&core.ks.system)) else {
+        return false;
+    };
+    if !core.is_primary() || session.client.is_routed() {
+        return false;
+    }
+
+    let router = router.get_or_insert_with(|| Box::new(Router::new(server, shards, &own.map)));
+    router.route(core, session, replies.out.proto(), args);
+    replies.mark_routed();
+    true
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
+    /// Exchanges data with other shards, and makes the replies that are next in order ready. Returns
+    /// whether there were any.
+    pub(super) fn collect_routed_replies(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(router) = &mut self.router else {
+            return false;
+        };
+        let engine = &self.server.engine;
+
+        let mut has_replies = false;
+        while self.replies.awaits_routed()
+            && self.replies.ready.len() < REPLY_BACKLOG_MAX
+            && let Poll::Ready(reply) = router.poll_reply(&self.session, cx)
+        {
+            let Some(reply) = reply else {
+                // A write may have run. Drivers expect a closed connection then, and no error.
+                self.replies.give_up();
+                return true;
+            };
+            self.replies.complete_routed(reply);
+            self.replies
+                .release(|era, batch| engine.outcome(era, batch));
+            has_replies = true;
+        }
+
+        router.poll_upstreams(&self.session, cx);
+        has_replies
+    }
+
+    /// Ends a routed session, and reports to its router that no unanswered request has run.
+    pub(super) async fn decline_routed_requests(&mut self) {
+        let is_intact = !self.session.client.killed() && !self.replies.has_unknown_outcome();
+        if !is_intact || !self.commit_early_replies().await {
+            return;
+        }
+
+        self.eof = false;
+        let reason = if self.server.engine.leading() {
+            Declined::OtherMap
+        } else {
+            Declined::NotPrimary
+        };
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.stream.write_u8(reason as u8)).await;
+    }
+
+    /// Unsubscribes a cluster client from the shard channels that another shard has now, as Redis
+    /// does. Returns whether there were any.
+    pub(super) fn end_moved_subscriptions(&mut self, cx: &mut Context<'_>) -> bool {
+        let version = self
+            .server
+            .live
+            .shards()
+            .map(|shards| shards.moves.committed_version());
+        let Some(version) = version.filter(|version| *version != self.channels_checked) else {
+            return false;
+        };
+        let Some(core) = lock_or_retry(&self.server, cx) else {
+            return false;
+        };
+        let own = Ownership::of(&core.ks.system).cloned();
+        drop(core);
+
+        self.channels_checked = version;
+        let Some(own) = own.filter(|_| shards::speaks_cluster(&self.server, &self.session)) else {
+            return false;
+        };
+        let moved = self
+            .session
+            .shards
+            .iter()
+            .filter(|channel| !own.owns(slot::of(channel)));
+        let moved: Vec<_> = moved.cloned().collect();
+
+        for channel in &moved {
+            self.session.subscriptions_mut(Kind::Shard).remove(channel);
+            self.server
+                .hub
+                .unsubscribe(Kind::Shard, channel, self.session.client.id);
+
+            let mut message = ReplyBuffer::new(self.replies.out.proto());
+            message.push(3);
+            message.bulk(b"sunsubscribe");
+            message.bulk(channel);
+            message.len_int(self.session.shards.len());
+            self.session.client.send(message.take().freeze());
+        }
+        self.session.publish_info();
+        !moved.is_empty()
+    }
+}

@@ -1,0 +1,291 @@
+//! Moves slots between shards until the map has reached its goal. One move runs at a time, and its
+//! source drives it, so no controller is needed.
+//!
+//! 1. The source commits a map that names the move. The target adopts it, and commits `Importing`.
+//! 2. The source sends the keys of a checkpoint (`snapshot`), and then their committed changes
+//!    (`backlog`). The target keeps them hidden (`import`).
+//! 3. The source sends a fingerprint of each key in its memory. The target compares them, and
+//!    commits `Copied`. A controller can now archive the target.
+//! 4. When few changes are left, the source commits `Frozen`, and sends the rest.
+//! 5. The target commits `Prepared`. It can no longer abort by itself.
+//! 6. The source commits a map in which the target owns the slots. **This is the only decision.**
+//! 7. The target serves as soon as it has that map, and the source deletes its leftovers.
+//!
+//! After any failure before step 6, the source commits a map without the move, and starts again.
+//!
+//! Invariant: steps 1 to 6 happen within one epoch of the source's primary. A later primary finds
+//! either the decision in its log, or a move that it must abort.
+
+mod attempt;
+mod backlog;
+pub(super) mod import;
+mod snapshot;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use pontoon_common::backoff;
+use pontoon_engine::command::CommandError;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::{durability, shard};
+use pontoon_keyspace::shard::{Hidden, Ownership, Phase, SlotMap};
+use pontoon_net::shard_status::Moving;
+
+use super::maps::{self, lock_primary, refusal};
+use super::{Shards, status};
+use crate::Server;
+use crate::dispatch::Exec;
+
+/// The first and the longest delay after a failed step.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// The number of failures in a row after which they are logged. Shards start at different times.
+const QUIET_FAILURES: u32 = 5;
+/// The changes in the pending batch after which the deletion of leftovers waits for a commit.
+const DELETIONS_PER_BATCH: u64 = 2048;
+
+/// What this node, as a primary, knows about its moves beyond the replicated state.
+#[derive(Default)]
+pub(crate) struct State {
+    pub(super) moving: Mutex<Option<Moving>>,
+    pub(super) error: Mutex<Option<String>>,
+    pub(super) longest_freeze_ms: AtomicU64,
+    /// The bytes of changes that clients may still make to the moving slots. Sending earns more.
+    credit: AtomicI64,
+    /// The epoch of the last move whose keys the target has archived.
+    archived: AtomicU64,
+    /// The version of the last map that this primary has seen committed.
+    version: AtomicU64,
+    /// The number of imports that this node has started.
+    imports: AtomicU64,
+}
+
+impl State {
+    /// Whether writes to the moving slots must wait, so that the target catches up.
+    #[inline]
+    pub(crate) fn slows_writes(&self) -> bool {
+        self.credit.load(Relaxed) < 0
+    }
+
+    #[inline]
+    pub(crate) fn committed_version(&self) -> u64 {
+        self.version.load(Relaxed)
+    }
+
+    pub(super) fn confirm_archive(&self, epoch: u64) {
+        self.archived.store(epoch, Relaxed);
+    }
+}
+
+/// Whether a step has left more to do.
+enum Step {
+    Again,
+    Idle,
+}
+
+impl Shards {
+    /// Does whatever this shard's state asks of its primary, until the server stops.
+    pub(super) async fn run_moves(self: Arc<Self>) {
+        let Ok(mut role) = self.server().map(|server| server.engine.watch_role()) else {
+            return;
+        };
+        let mut changed = self.changed.subscribe();
+        let mut failures = 0;
+
+        while let Ok(server) = self.server() {
+            changed.mark_unchanged();
+            role.mark_unchanged();
+            let step = if server.engine.leading() {
+                self.step(&server).await
+            } else {
+                Ok(Step::Idle)
+            };
+            drop(server);
+
+            match step {
+                Ok(Step::Again) => {}
+                Ok(Step::Idle) => {
+                    failures = 0;
+                    *self.moves.error.lock() = None;
+                    tokio::select! {
+                        biased;
+                        _ = changed.changed() => {}
+                        _ = role.changed() => {}
+                    }
+                }
+                Err(error) => {
+                    let text = Some(format!("{error:#}"));
+                    let known = std::mem::replace(&mut *self.moves.error.lock(), text.clone());
+                    if failures == QUIET_FAILURES || failures > QUIET_FAILURES && known != text {
+                        tracing::warn!("cannot update the slots (will retry): {error:#}");
+                    }
+
+                    let delay = backoff::doubling(RETRY_DELAY, RETRY_DELAY_MAX, failures.min(16));
+                    let _ = tokio::time::timeout(delay, role.changed()).await;
+                    failures += 1;
+                }
+            }
+        }
+    }
+
+    async fn step(&self, server: &Arc<Server>) -> anyhow::Result<Step> {
+        let has_map = Ownership::of(&server.engine.locked().await.ks.system).is_some();
+        if !has_map && !self.needs_map() {
+            return Ok(Step::Idle);
+        }
+
+        let state = maps::committed(&server.engine).await?;
+        let era = state.era;
+        let own = state.own.as_ref().filter(|own| own.number == self.number);
+        if let Some(own) = own
+            && self.moves.version.swap(own.map.version, Relaxed) != own.map.version
+        {
+            // Subscribers of a shard channel may have to leave.
+            server.clients.wake_all();
+        }
+
+        match own {
+            Some(own) if own.has_leftovers => self.delete_leftovers(server, era).await?,
+            Some(own) if self.is_confirmed(own) => return self.advance(server, era, own).await,
+            _ => self.confirm(&state).await?,
+        }
+        Ok(Step::Again)
+    }
+
+    /// Creates the next map, if this shard is the holder and the goal is not reached.
+    async fn advance(
+        &self,
+        server: &Arc<Server>,
+        era: u64,
+        own: &Ownership,
+    ) -> anyhow::Result<Step> {
+        if own.map.holder() != self.number {
+            return Ok(Step::Idle);
+        }
+
+        if own.map.moving.is_some() {
+            self.abort(server, era).await?;
+        } else if let Some(next) = own.map.next_move() {
+            let moved = attempt::run(self, server, era, own, next).await;
+            *self.moves.moving.lock() = None;
+            self.moves.credit.store(0, Relaxed);
+            if let Err(error) = moved {
+                self.abort(server, era).await?;
+                return Err(error.context(format!("the move to shard {}", next.target)));
+            }
+            *self.moves.error.lock() = None;
+        } else if own.map.goal == 1 && self.listed() == 1 {
+            let mut core = lock_primary(&server.engine, era).await?;
+            if Ownership::of(&core.ks.system).is_some_and(|now| **now == *own) {
+                shard::remove_ownership(&mut core).map_err(refusal)?;
+                tracing::info!("the service no longer has shards");
+            }
+        } else {
+            return Ok(Step::Idle);
+        }
+        Ok(Step::Again)
+    }
+
+    /// Ends the move that this shard is the source of, if there is one.
+    async fn abort(&self, server: &Server, era: u64) -> anyhow::Result<()> {
+        let mut core = lock_primary(&server.engine, era).await?;
+        shard::set_tap(&mut core, false);
+
+        let is_source =
+            |own: &&Arc<Ownership>| own.map.moving.is_some_and(|m| m.source == self.number);
+        let Some(own) = Ownership::of(&core.ks.system).filter(is_source) else {
+            return Ok(());
+        };
+        let aborted = self.ownership(own.map.attempting(None));
+        self.install(server, &mut core, &aborted).map_err(refusal)
+    }
+
+    /// Deletes all hidden keys, a few at a time. No import starts meanwhile.
+    async fn delete_leftovers(&self, server: &Server, era: u64) -> anyhow::Result<()> {
+        let engine = &server.engine;
+        let mut first_seen = None;
+        let mut cursor = 0;
+        loop {
+            let full_batch = {
+                let mut core = lock_primary(engine, era).await?;
+                let own = Ownership::of(&core.ks.system).filter(|own| own.has_leftovers);
+                let Some(own) = own.cloned() else {
+                    return Ok(());
+                };
+                // Further hidden keys may lie before the cursor, so the search must start again.
+                let seen = (own.map.version, self.moves.imports.load(Relaxed));
+                if *first_seen.get_or_insert(seen) != seen {
+                    return Ok(());
+                }
+
+                lock_times::attribute(&mut core, Cause::Eviction);
+                cursor = shard::delete_leftovers(&mut core, cursor).map_err(refusal)?;
+                if cursor == 0 {
+                    let clean = Ownership {
+                        has_leftovers: false,
+                        ..Ownership::clone(&own)
+                    };
+                    shard::set_hidden(&mut core, Hidden::default()).map_err(refusal)?;
+                    return self.install(server, &mut core, &clean).map_err(refusal);
+                }
+                (core.pending_changes() >= DELETIONS_PER_BATCH).then(|| core.batch())
+            };
+
+            match full_batch {
+                Some(batch) => drop(durability::committed(engine, era, batch).await),
+                None => tokio::task::yield_now().await,
+            }
+        }
+    }
+
+    /// Sets the number of shards that the slots are to be divided among. On a service without
+    /// shards, this is the conversion.
+    pub(super) fn set_goal(
+        &self,
+        exec: &mut Exec<'_>,
+        goal: u64,
+        awaits_archive: bool,
+    ) -> Result<(), CommandError> {
+        let listed = self.listed();
+        let goal = u16::try_from(goal)
+            .ok()
+            .filter(|goal| (1..=listed).contains(goal));
+        let unlisted =
+            || CommandError::text(format!("TRYAGAIN this node knows only {listed} shards"));
+        let goal = goal.ok_or_else(unlisted)?;
+
+        let own = match Ownership::of(&exec.core.ks.system) {
+            Some(own) if self.is_confirmed(own) => Ownership::clone(own),
+            None if !self.needs_map() && goal == 1 => return Ok(()),
+            None if !self.needs_map() => {
+                if let Some(obstacle) = status::obstacles(exec).first() {
+                    return Err(CommandError::text(format!("ERR {obstacle}")));
+                }
+                // No map of an earlier conversion can have a higher epoch.
+                self.ownership(SlotMap::even(1, maps::now_ms(exec.core)))
+            }
+            _ => return Err(CommandError::new("TRYAGAIN this shard has no slot map yet")),
+        };
+        if own.map.goal == goal {
+            return Ok(());
+        }
+        let holder = own.map.holder();
+        if holder != self.number {
+            return Err(CommandError::text(format!(
+                "TRYAGAIN shard {holder} holds the slot map"
+            )));
+        }
+
+        let new = Ownership {
+            map: own.map.with_goal(goal, awaits_archive),
+            phase: Phase::Idle,
+            ..own
+        };
+        tracing::info!(shards = goal, "resharding started");
+        self.install(exec.server, exec.core, &new)
+    }
+}

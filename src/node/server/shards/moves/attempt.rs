@@ -1,0 +1,468 @@
+//! The source's side of one attempt at a move. `moves` lists the steps.
+//!
+//! Invariants: the target receives every committed change of the slots exactly once and in order, or
+//! the attempt fails. While clients write faster than half the rate of sending, they are slowed
+//! down, so the attempt ends.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use tokio::time::{Instant, sleep, timeout};
+
+use pontoon_common::{background, fault_injection};
+use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::{EngineState, Guard, clock, durability, shard, tiering};
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::mutation::codec::{put_bytes, put_u64};
+use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap, fingerprint};
+use pontoon_net::shard_status::{Moving, Stage};
+use pontoon_resp::{Value, slot};
+
+use super::backlog::{Backlog, CHUNK_LEN, Chunk, Filter, Kind};
+use super::import::BUSY;
+use super::snapshot::Snapshot;
+use crate::Server;
+use crate::shards::link::Link;
+use crate::shards::maps::{self, lock_primary, refusal};
+use crate::shards::{Shards, rules};
+
+/// The chunks that may wait for the target's commit.
+const WINDOW: usize = 16;
+/// The bytes of changes that may pile up while the keys are copied, unless `maxmemory` is larger.
+const COPY_CREDIT: i64 = 256 << 20;
+/// The same, once the keys are copied. It also limits how far one large write delays the next.
+const CATCH_UP_CREDIT: i64 = 4 << 20;
+/// The slots are frozen once a round of catching up has sent no more than this many bytes.
+const FREEZE_BYTES: usize = 2 * CHUNK_LEN;
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the target may take to delete the leftovers of an earlier move.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a move waits for the target to be archived. It then goes on, as moves need no controller.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The largest difference between the two shards' clocks.
+const SKEW_MAX_MS: u64 = 250;
+/// The keys that one step of the verification looks at.
+const VERIFY_SLICE: usize = 1024;
+/// The bytes of committed entries above which they are filtered on another thread.
+const INLINE_FILTER_MAX: usize = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+struct Attempt<'a> {
+    shards: &'a Shards,
+    server: &'a Arc<Server>,
+    era: u64,
+    filter: Filter,
+    link: Link,
+    backlog: Backlog,
+    sent: u64,
+    /// When each unacknowledged chunk was sent, and its length.
+    unacknowledged: VecDeque<(Instant, usize)>,
+    /// The number of keys that the target has.
+    target_keys: u64,
+    /// A time on the target's clock that is not before its last commit.
+    target_time_ms: u64,
+}
+
+/// Makes the move `next`, or a part of it. After a failure, the caller must abort.
+pub(super) async fn run(
+    shards: &Shards,
+    server: &Arc<Server>,
+    era: u64,
+    own: &Ownership,
+    next: Move,
+) -> anyhow::Result<()> {
+    let mut link = shards.open_link(next.target).await?;
+    if next.target != rules::HOLDER {
+        link.require("SYNC", &[""; 0]).await?;
+    }
+
+    let map = announce(shards, server, era, own, next).await?;
+    let shift = begin(server, era, &map, &mut link).await?;
+    let mut attempt = Attempt {
+        shards,
+        server,
+        era,
+        filter: Filter { map, shift },
+        link,
+        backlog: Backlog::new(server.clone()),
+        sent: 0,
+        unacknowledged: VecDeque::new(),
+        target_keys: 0,
+        target_time_ms: 0,
+    };
+
+    attempt.copy().await?;
+    attempt.verify().await?;
+    attempt.await_archive().await?;
+    attempt.catch_up().await?;
+
+    let frozen_at = Instant::now();
+    let handed_over = timeout(FREEZE_TIMEOUT, attempt.hand_over()).await;
+    let freeze_ms = frozen_at.elapsed().as_millis() as u64;
+    shards.moves.longest_freeze_ms.fetch_max(freeze_ms, Relaxed);
+    handed_over.context("the handover took too long")??;
+
+    tracing::info!(
+        shard = next.target,
+        keys = attempt.target_keys,
+        freeze_ms,
+        "slots moved"
+    );
+    Ok(())
+}
+
+/// Installs the map that names the move, and returns it.
+async fn announce(
+    shards: &Shards,
+    server: &Server,
+    era: u64,
+    own: &Ownership,
+    next: Move,
+) -> anyhow::Result<SlotMap> {
+    let mut core = lock_primary(&server.engine, era).await?;
+    let is_current = Ownership::of(&core.ks.system).is_some_and(|now| **now == *own);
+    ensure!(is_current, "the slot map has changed");
+
+    let owned = u64::from(own.map.slot_counts()[usize::from(own.number)]);
+    let slots = own.map.slots_of(next).take(slots_max(&core, owned));
+    let (count, last) = slots.fold((0, 0), |(count, _), slot| (count + 1, slot));
+    let map = own.map.attempting(Some(Move { last, ..next }));
+    *shards.moves.moving.lock() = Some(Moving {
+        epoch: map.epoch,
+        target: next.target,
+        slots: count,
+        stage: Stage::Copying,
+        keys_copied: 0,
+        keys_expected: core.ks.db_size(0).keys as u64 * u64::from(count) / owned,
+    });
+
+    shards
+        .install(server, &mut core, &shards.ownership(map.clone()))
+        .map_err(refusal)?;
+    Ok(map)
+}
+
+/// The most slots for one move. A full cache cannot evict the keys of a move, so they may take only
+/// about half of its memory.
+fn slots_max(core: &EngineState, owned: u64) -> usize {
+    let maxmemory = core.settings.maxmemory;
+    if maxmemory == 0 || core.settings.eviction.policy == Policy::NoEviction {
+        return usize::MAX;
+    }
+
+    let used = tiering::charged_bytes(core).clamp(1, maxmemory);
+    (owned * maxmemory / used).div_ceil(2) as usize
+}
+
+/// Has the target start an import. Returns what turns this shard's stored times into the target's.
+async fn begin(
+    server: &Server,
+    era: u64,
+    map: &SlotMap,
+    link: &mut Link,
+) -> anyhow::Result<ClockOffset> {
+    let engine = &server.engine;
+    let deadline = Instant::now() + BEGIN_TIMEOUT;
+    maps::send(link, engine).await?;
+
+    loop {
+        let before_ms = clock::cluster_ms(&*lock_primary(engine, era).await?);
+        let reply = link.ask("BEGIN", &[map.epoch.to_string()]).await?;
+        if matches!(&reply, Value::Error(error) if error == BUSY.as_str())
+            && Instant::now() < deadline
+        {
+            sleep(10 * POLL_INTERVAL).await;
+            continue;
+        }
+
+        let (offset, time_ms) = two_numbers(reply)?;
+        let core = lock_primary(engine, era).await?;
+        let skew_ms =
+            time_ms.abs_diff(time_ms.clamp(before_ms, clock::cluster_ms(&core).max(before_ms)));
+        ensure!(
+            skew_ms <= SKEW_MAX_MS,
+            "the clocks of the two shards differ by more than {SKEW_MAX_MS} ms; see pontoon admin clock"
+        );
+        return Ok(ClockOffset(ClockOffset::of(&core.ks).0 - offset));
+    }
+}
+
+fn two_numbers(reply: Value) -> anyhow::Result<(i64, u64)> {
+    match (&reply, reply.as_slice()) {
+        (Value::Error(error), _) => bail!("{error}"),
+        (_, Some([Value::Int(first), Value::Int(time_ms)])) => Ok((*first, *time_ms as u64)),
+        _ => bail!("malformed reply"),
+    }
+}
+
+impl<'a> Attempt<'a> {
+    /// Locks the engine, unless this attempt has been overtaken by a failover or another map.
+    fn lock(&self) -> impl Future<Output = anyhow::Result<Guard<'a>>> + Send + use<'a> {
+        let engine = &self.server.engine;
+        let epoch = self.filter.map.epoch;
+        let era = self.era;
+        async move {
+            let mut core = lock_primary(engine, era).await?;
+            let is_current =
+                Ownership::of(&core.ks.system).is_some_and(|own| own.map.epoch == epoch);
+            ensure!(is_current, "the slot map has changed");
+            lock_times::attribute(&mut core, Cause::Eviction);
+            Ok(core)
+        }
+    }
+
+    fn set_stage(&self, stage: Stage) {
+        self.shards
+            .moves
+            .moving
+            .lock()
+            .iter_mut()
+            .for_each(|moving| moving.stage = stage);
+    }
+
+    fn set_credit(&self, bytes: i64) {
+        self.shards.moves.credit.store(bytes, Relaxed);
+    }
+
+    fn add_credit(&self, bytes: i64) {
+        let credit = self.shards.moves.credit.load(Relaxed);
+        self.set_credit((credit + bytes).max(-CATCH_UP_CREDIT));
+    }
+
+    /// Sends the keys of a checkpoint, and collects the changes after it.
+    async fn copy(&mut self) -> anyhow::Result<()> {
+        let scratch = self.backlog.scratch().await?;
+        let mut snapshot = {
+            let mut core = self.lock().await?;
+            self.set_credit(COPY_CREDIT.max(core.settings.maxmemory as i64));
+            shard::set_tap(&mut core, true);
+            Snapshot::begin(self.server, &core, scratch, self.filter.clone())?
+        };
+
+        loop {
+            self.collect().await?;
+            match timeout(POLL_INTERVAL, snapshot.next()).await {
+                Ok(Ok(Some(chunk))) => self.send(chunk).await?,
+                Ok(ended) => return ended.map(drop),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Adds the changes that were committed since the last call to the backlog.
+    async fn collect(&mut self) -> anyhow::Result<()> {
+        let entries = shard::take_tapped(&mut *self.lock().await?);
+        self.add_changes(entries).await
+    }
+
+    async fn add_changes(&mut self, entries: Option<Vec<bytes::Bytes>>) -> anyhow::Result<()> {
+        let entries = entries.context("too many changes have piled up")?;
+        let chunks = if entries.iter().map(|entry| entry.len()).sum::<usize>() > INLINE_FILTER_MAX {
+            let filter = self.filter.clone();
+            background::blocking(move || filter.changes(&entries)).await??
+        } else {
+            self.filter.changes(&entries)?
+        };
+
+        for chunk in chunks {
+            self.add_credit(-(chunk.payload.len() as i64));
+            self.backlog.push(chunk).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a fingerprint of each key, among the changes, until the target has committed `Copied`.
+    async fn verify(&mut self) -> anyhow::Result<()> {
+        self.set_stage(Stage::Verifying);
+        self.set_credit(CATCH_UP_CREDIT);
+
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let mut payload = Vec::new();
+            let entries = {
+                let mut core = self.lock().await?;
+                cursor =
+                    Some(self.fingerprints(&core, from, &mut payload)).filter(|next| *next != 0);
+                shard::take_tapped(&mut core)
+            };
+            self.add_changes(entries).await?;
+            self.backlog
+                .push(Chunk {
+                    kind: Kind::Fingerprints,
+                    payload,
+                })
+                .await?;
+
+            self.send_backlog(4).await?;
+            self.refill_credit();
+            tokio::task::yield_now().await;
+        }
+
+        self.backlog.push(Chunk::marker(Kind::Copied)).await?;
+        self.send_round().await.map(drop)
+    }
+
+    /// Appends the names and fingerprints of the moving keys from the scan position `cursor`, and
+    /// returns the next position. A key with an uncommitted change is left out.
+    fn fingerprints(&self, core: &EngineState, cursor: u64, payload: &mut Vec<u8>) -> u64 {
+        let shift = Some(self.filter.shift).filter(|shift| shift.0 != 0);
+        put_u64(payload, shift.is_some().into());
+        core.ks.scan(0, cursor, VERIFY_SLICE, |key| {
+            let name = key.name();
+            if self.filter.map.is_moving(slot::of(name))
+                && core.gate.key(0, core.ks.seed.hash(name)) == 0
+            {
+                put_bytes(payload, name);
+                put_u64(payload, fingerprint(key, shift));
+            }
+        })
+    }
+
+    /// Lets clients write freely while the target keeps up with them.
+    fn refill_credit(&self) {
+        if self.backlog.is_empty() {
+            self.set_credit(CATCH_UP_CREDIT);
+        }
+    }
+
+    /// Keeps the target current until its archive has the keys. It can then be restored alone.
+    async fn await_archive(&mut self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + ARCHIVE_TIMEOUT;
+        let epoch = self.filter.map.epoch;
+        while self.filter.map.awaits_archive && self.shards.moves.archived.load(Relaxed) != epoch {
+            if Instant::now() >= deadline {
+                tracing::warn!("moving slots whose keys the target has not archived");
+                break;
+            }
+
+            self.set_stage(Stage::AwaitingArchive);
+            self.send_round().await?;
+            self.refill_credit();
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.set_stage(Stage::CatchingUp);
+        while self.send_round().await? > FREEZE_BYTES {}
+        Ok(())
+    }
+
+    /// Freezes the slots, sends their last changes, and commits the decision.
+    async fn hand_over(&mut self) -> anyhow::Result<()> {
+        let shards = self.shards;
+        let engine = &self.server.engine;
+        let frozen = Ownership {
+            phase: Phase::Frozen,
+            ..shards.ownership(self.filter.map.clone())
+        };
+        let batch = {
+            let mut core = self.lock().await?;
+            shards
+                .install(self.server, &mut core, &frozen)
+                .map_err(refusal)?;
+            core.batch()
+        };
+        // Every write that was acknowledged early is in this batch, or in one before it.
+        if !fault_injection::is("freeze-ignores-pending-batch") {
+            durability::committed(engine, self.era, batch).await;
+        }
+
+        self.collect().await?;
+        self.backlog.push(Chunk::marker(Kind::Prepare)).await?;
+        self.send_backlog(usize::MAX).await?;
+        self.await_acknowledgements().await?;
+        maps::await_time(engine, self.target_time_ms).await;
+
+        let released = Ownership {
+            has_leftovers: true,
+            ..shards.ownership(self.filter.map.released())
+        };
+        let batch = {
+            let mut core = self.lock().await?;
+            shard::set_tap(&mut core, false);
+            shards
+                .install(self.server, &mut core, &released)
+                .map_err(refusal)?;
+            let hidden = Hidden {
+                keys: self.target_keys,
+                chunks: 0,
+            };
+            shard::set_hidden(&mut core, hidden).map_err(refusal)?;
+            core.batch()
+        };
+        let is_committed = durability::committed(engine, self.era, batch).await;
+        ensure!(is_committed, "this node is no longer the primary");
+        Ok(())
+    }
+
+    /// Sends the changes that are committed by now, and waits for the target. Returns their bytes.
+    async fn send_round(&mut self) -> anyhow::Result<usize> {
+        self.collect().await?;
+        let bytes = self.backlog.bytes();
+        for _ in 0..self.backlog.len() {
+            self.send_backlog(1).await?;
+            self.collect().await?;
+        }
+        self.await_acknowledgements().await?;
+        Ok(bytes)
+    }
+
+    async fn send_backlog(&mut self, chunks_max: usize) -> anyhow::Result<()> {
+        for _ in 0..chunks_max {
+            let Some(chunk) = self.backlog.pop().await? else {
+                break;
+            };
+            self.send(chunk).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, chunk: Chunk) -> anyhow::Result<()> {
+        if self.unacknowledged.len() >= WINDOW {
+            self.await_acknowledgement().await?;
+        }
+
+        self.sent += 1;
+        let [epoch, number] = [self.filter.map.epoch, self.sent].map(|n| n.to_string());
+        let args = [
+            epoch.as_bytes(),
+            number.as_bytes(),
+            &[chunk.kind as u8],
+            &chunk.payload,
+        ];
+        self.unacknowledged
+            .push_back((Instant::now(), chunk.payload.len()));
+        self.link.send("IMPORT", &args).await
+    }
+
+    async fn await_acknowledgements(&mut self) -> anyhow::Result<()> {
+        while !self.unacknowledged.is_empty() {
+            self.await_acknowledgement().await?;
+        }
+        Ok(())
+    }
+
+    async fn await_acknowledgement(&mut self) -> anyhow::Result<()> {
+        let (keys, executed_ms) = two_numbers(self.link.receive().await?)?;
+        let (sent_at, len) = self
+            .unacknowledged
+            .pop_front()
+            .context("unexpected reply")?;
+        self.target_keys = keys.try_into()?;
+        self.target_time_ms = executed_ms + sent_at.elapsed().as_millis() as u64 + 1;
+        self.add_credit(len as i64 / 2);
+
+        let mut moving = self.shards.moves.moving.lock();
+        moving
+            .iter_mut()
+            .for_each(|moving| moving.keys_copied = self.target_keys);
+        Ok(())
+    }
+}

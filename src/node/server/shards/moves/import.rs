@@ -1,0 +1,212 @@
+//! The target's side of a move. `moves` lists the steps.
+//!
+//! Invariants: a chunk is applied only if all earlier ones of the same attempt were, and is
+//! acknowledged only after its commit. It can change no key outside the moving slots.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use pontoon_common::fault_injection;
+use pontoon_engine::command::CommandError;
+use pontoon_engine::command::ctx::DataAccess;
+use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::{EngineState, clock, durability, shard};
+use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::codec::{Reader, get_bytes, get_u64};
+use pontoon_keyspace::shard::{Hidden, Ownership, Phase, fingerprint};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Keys, SystemTables};
+use pontoon_resp::{ReplyBuffer, slot};
+
+use super::backlog::{CODE_TABLES, Kind};
+use crate::dispatch::Exec;
+use crate::shards::Shards;
+
+pub(super) const BUSY: CommandError =
+    CommandError::new("TRYAGAIN the target is still deleting the keys of an earlier move");
+const NOT_IMPORTING: CommandError =
+    CommandError::new("ERR the target has aborted the move, or has not started it");
+const MALFORMED: CommandError = CommandError::new("ERR malformed chunk");
+
+/// Returns this shard's state, if it is the target of the move with this `epoch`.
+fn as_target(
+    shards: &Shards,
+    core: &EngineState,
+    epoch: u64,
+) -> Result<Arc<Ownership>, CommandError> {
+    let is_target = |own: &&Arc<Ownership>| {
+        let is_named = own
+            .map
+            .moving
+            .is_some_and(|moving| moving.target == own.number);
+        shards.is_confirmed(own) && own.map.epoch == epoch && is_named
+    };
+    Ownership::of(&core.ks.system)
+        .filter(is_target)
+        .cloned()
+        .ok_or(NOT_IMPORTING)
+}
+
+fn set_phase(
+    shards: &Shards,
+    exec: &mut Exec<'_>,
+    own: &Ownership,
+    phase: Phase,
+) -> Result<(), CommandError> {
+    let new = Ownership {
+        phase,
+        ..own.clone()
+    };
+    shards.install(exec.server, exec.core, &new)
+}
+
+/// Replies with `number` and the cluster time.
+fn reply(exec: &Exec<'_>, number: i64, out: &mut ReplyBuffer) {
+    out.array(2);
+    out.int(number);
+    out.int(clock::cluster_ms(exec.core) as i64);
+}
+
+/// Starts an import, and replies with this shard's clock offset.
+pub(in crate::shards) fn begin(
+    shards: &Shards,
+    exec: &mut Exec<'_>,
+    epoch: u64,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let own = as_target(shards, exec.core, epoch)?;
+    if own.is_moving() {
+        return Err(BUSY);
+    }
+
+    if !serves_clients(&own) {
+        let libraries = exec.core.ks.system.table(Table::Libraries);
+        let stale: Vec<Vec<u8>> = libraries.iter().map(|(name, _)| name.into()).collect();
+        for name in &stale {
+            exec.mutate_system(Mutation::SystemDel {
+                table: Table::Libraries as u8,
+                name,
+            })?;
+        }
+    }
+
+    shards.moves.imports.fetch_add(1, Relaxed);
+    shard::set_hidden(exec.core, Hidden::default())?;
+    set_phase(shards, exec, &own, Phase::Importing)?;
+    durability::require_commit(exec.core);
+    reply(exec, ClockOffset::of(&exec.core.ks).0, out);
+    Ok(())
+}
+
+fn serves_clients(own: &Ownership) -> bool {
+    own.map.owners().contains(&(own.number as u8))
+}
+
+/// Applies the chunk with this `number`, and replies with the number of imported keys.
+pub(in crate::shards) fn receive(
+    shards: &Shards,
+    exec: &mut Exec<'_>,
+    (epoch, number): (u64, u64),
+    (kind, payload): (u8, &[u8]),
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let own = as_target(shards, exec.core, epoch)?;
+    let before = Hidden::of(&exec.core.ks.system);
+    if !matches!(own.phase, Phase::Importing | Phase::Copied) || number != before.chunks + 1 {
+        return Err(NOT_IMPORTING);
+    }
+
+    let visible = exec.core.ks.db_size(0).keys as u64 - before.keys;
+    let result = match Kind::from_repr(kind).ok_or(MALFORMED)? {
+        Kind::Mutations => apply(exec.core, &own, payload),
+        Kind::Fingerprints => compare(exec.core, payload),
+        Kind::Copied => set_phase(shards, exec, &own, Phase::Copied),
+        Kind::Prepare => set_phase(shards, exec, &own, Phase::Prepared),
+    };
+
+    // A chunk that has failed halfway has created keys too.
+    let after = Hidden {
+        keys: exec.core.ks.db_size(0).keys as u64 - visible,
+        chunks: if result.is_ok() {
+            number
+        } else {
+            before.chunks
+        },
+    };
+    shard::set_hidden(exec.core, after)?;
+    result?;
+
+    exec.wait = exec.core.batch();
+    exec.core.force_proposal();
+    durability::require_commit(exec.core);
+    if fault_injection::is("chunk-acknowledged-early") {
+        exec.wait = 0;
+        exec.core.gate.clear();
+    }
+    reply(exec, after.keys as i64, out);
+    Ok(())
+}
+
+fn apply(core: &mut EngineState, own: &Ownership, payload: &[u8]) -> Result<(), CommandError> {
+    let is_moving = |db: u32, key: &[u8]| db == 0 && own.map.is_moving(slot::of(key));
+    for mutation in Reader::new(payload) {
+        let mutation = mutation.map_err(|_| MALFORMED)?;
+        match (mutation, mutation.key()) {
+            (Mutation::Rename { to_db, to, .. } | Mutation::Copy { to_db, to, .. }, _)
+                if !is_moving(to_db, to) =>
+            {
+                return Err(MALFORMED);
+            }
+            (_, Some((db, key))) if is_moving(db, key) => shard::mutate_hidden(core, &mutation)?,
+            (Mutation::SystemPut { table, name, .. } | Mutation::SystemDel { table, name }, _)
+                if CODE_TABLES.contains(&table) =>
+            {
+                if needs_code_change(core, own, &mutation, name) {
+                    core.ctx(0).mutate(mutation)?;
+                }
+            }
+            _ => return Err(MALFORMED),
+        }
+    }
+    Ok(())
+}
+
+/// A new shard follows the source's scripts and functions. One that serves clients keeps its own,
+/// and only adds those that it lacks.
+fn needs_code_change(
+    core: &EngineState,
+    own: &Ownership,
+    mutation: &Mutation<'_>,
+    name: &[u8],
+) -> bool {
+    let exists = |table: u8| {
+        let table = if table == Table::Scripts as u8 {
+            Table::Scripts
+        } else {
+            Table::Libraries
+        };
+        core.ks.system.table(table).get(name).is_some()
+    };
+    match *mutation {
+        Mutation::SystemPut { table, .. } => !exists(table) || !serves_clients(own),
+        Mutation::SystemDel { table, .. } => exists(table) && !serves_clients(own),
+        _ => false,
+    }
+}
+
+fn compare(core: &EngineState, mut payload: &[u8]) -> Result<(), CommandError> {
+    let rest = &mut payload;
+    let shift = (get_u64(rest).map_err(|_| MALFORMED)? != 0).then(ClockOffset::default);
+    while !rest.is_empty() {
+        let name = get_bytes(rest).map_err(|_| MALFORMED)?;
+        let expected = get_u64(rest).map_err(|_| MALFORMED)?;
+        if core.ks.key(0, name).map(|key| fingerprint(key, shift)) != Some(expected) {
+            let slot = slot::of(name);
+            return Err(CommandError::text(format!(
+                "ERR the copy of a key in slot {slot} differs from the original"
+            )));
+        }
+    }
+    Ok(())
+}

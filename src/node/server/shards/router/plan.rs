@@ -1,0 +1,383 @@
+//! Divides a plain client's request into the parts that single shards run.
+
+use bytes::{Bytes, BytesMut};
+use smallvec::{SmallVec, smallvec};
+
+use pontoon_engine::command::table::{Flags, Spec};
+use pontoon_engine::command::{Args, blocking, scan};
+use pontoon_engine::shard::SERVICE_CURSORS;
+use pontoon_keyspace::shard::SlotMap;
+use pontoon_resp::{Proto, put_request, slot};
+
+use super::merge::{self, Merge};
+use crate::Session;
+use crate::dispatch::slots::{self, Reach};
+
+/// A cursor of [`SERVICE_CURSORS`] holds, from its lowest bits: the cursor of one shard, that shard's
+/// number, and the end of the map's version.
+const SHARD_SHIFT: u32 = 31;
+const VERSION_SHIFT: u32 = SHARD_SHIFT + 4;
+const VERSION_MASK: u64 = (SERVICE_CURSORS.start >> VERSION_SHIFT) - 1;
+
+pub(super) type Parts = SmallVec<[Part; 1]>;
+
+/// What one shard runs of a request.
+pub(super) struct Part {
+    pub shard: u16,
+    /// The encoded commands.
+    pub request: Bytes,
+    /// The replies that are still to be discarded. Only that of the last command counts.
+    pub skips: usize,
+    /// The numbers of the request's keys that this part has, if the request was split.
+    pub keys: Vec<usize>,
+    /// The upstream that owes the reply. Without that and a reply, the part was declined.
+    pub upstream: Option<u64>,
+    pub reply: Option<BytesMut>,
+}
+
+/// What a request has to do with watched keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Watch {
+    None,
+    Starts,
+    Continues,
+    Decides,
+}
+
+pub(super) enum Plan {
+    Slot {
+        slot: u16,
+        request: Bytes,
+        skips: usize,
+        watch: Watch,
+        is_repeatable: bool,
+    },
+    /// A command whose keys are divided among their owners.
+    Split {
+        args: Vec<Bytes>,
+        split: Split,
+        /// CLIENT CACHING, or nothing.
+        prefix: Vec<u8>,
+        is_repeatable: bool,
+    },
+    All {
+        request: Bytes,
+        merge: Merge,
+        is_repeatable: bool,
+        /// Running the command twice on one shard gives the same reply.
+        is_idempotent: bool,
+    },
+    /// A scan visits the shards in turn, and starts again if slots have moved meanwhile.
+    Scan { args: Vec<Bytes> },
+}
+
+/// Where a command has its keys: after its name, with `step` words each, and before `trailing` words.
+#[derive(Clone, Copy)]
+pub(super) struct Split {
+    step: usize,
+    trailing: usize,
+    merge: Merge,
+}
+
+fn split_of(spec: &Spec) -> Option<Split> {
+    let (step, trailing, merge) = match spec.full_name {
+        "mget" => (1, 0, Merge::ByKey),
+        "json.mget" => (1, 1, Merge::ByKey),
+        "mset" => (2, 0, Merge::First),
+        "del" | "unlink" | "exists" | "touch" => (1, 0, Merge::Sum),
+        _ => return None,
+    };
+    Some(Split {
+        step,
+        trailing,
+        merge,
+    })
+}
+
+fn merge_of_all(spec: &Spec) -> Option<Merge> {
+    Some(match spec.full_name {
+        "dbsize" => Merge::Sum,
+        "keys" => Merge::Join,
+        "randomkey" => Merge::Random,
+        "wait" | "waitaof" | "script|exists" => Merge::Minimum,
+        "scan" | "flushall" | "flushdb" | "script|load" | "script|flush" | "function|load"
+        | "function|delete" | "function|flush" | "function|restore" => Merge::First,
+        _ => return None,
+    })
+}
+
+/// Whether the router can divide the keys of a command among shards.
+pub(crate) fn can_split(spec: &Spec) -> bool {
+    split_of(spec).is_some()
+}
+
+/// Whether a command concerns all shards.
+pub(crate) fn spans_all(spec: &Spec) -> bool {
+    merge_of_all(spec).is_some()
+}
+
+impl Part {
+    fn new(shard: u16, request: impl Into<Bytes>, skips: usize) -> Part {
+        Part {
+            shard,
+            request: request.into(),
+            skips,
+            keys: Vec::new(),
+            upstream: None,
+            reply: None,
+        }
+    }
+}
+
+impl Plan {
+    /// Plans a request, and takes a transaction or the keys to watch from the `session` or gives them
+    /// to it, as the command would.
+    pub(super) fn of(session: &mut Session, spec: &Spec, args: Args<'_>) -> Plan {
+        let is_repeatable = spec.has(Flags::READONLY) && !spec.has(Flags::BLOCKING);
+        let mut request =
+            Vec::with_capacity(16 + args.iter().map(|arg| 16 + arg.len()).sum::<usize>());
+        if session.tracking.caching {
+            let is_opt_in = session
+                .tracked
+                .as_ref()
+                .is_some_and(|options| options.opt_in);
+            put_request(
+                &mut request,
+                &["CLIENT", "CACHING", if is_opt_in { "YES" } else { "NO" }],
+            );
+        }
+
+        match (slots::reach_of_plain(session, spec, args), split_of(spec)) {
+            (Ok(Reach::One(slot)), _) => {
+                let caching = usize::from(!request.is_empty());
+                let (watch, skips) = put_commands(session, spec, args, &mut request);
+                Plan::Slot {
+                    slot,
+                    request: request.into(),
+                    skips: caching + skips,
+                    watch,
+                    is_repeatable: is_repeatable || spec.full_name == "watch",
+                }
+            }
+            (_, Some(split)) => Plan::Split {
+                args: blocking::own(args),
+                split,
+                prefix: request,
+                is_repeatable,
+            },
+            _ if spec.full_name == "scan" => Plan::Scan {
+                args: blocking::own(args),
+            },
+            _ => Plan::All {
+                request: encode(args).into(),
+                merge: merge_of_all(spec).unwrap_or(Merge::First),
+                is_repeatable: !spec.has(Flags::WRITE),
+                is_idempotent: !matches!(
+                    spec.full_name,
+                    "function|load" | "function|delete" | "function|restore"
+                ),
+            },
+        }
+    }
+
+    pub(super) fn watch(&self) -> Watch {
+        match self {
+            Plan::Slot { watch, .. } => *watch,
+            _ => Watch::None,
+        }
+    }
+
+    /// Whether the request may be sent again although it may have run.
+    pub(super) fn is_repeatable(&self) -> bool {
+        match self {
+            Plan::Slot { is_repeatable, .. }
+            | Plan::Split { is_repeatable, .. }
+            | Plan::All { is_repeatable, .. } => *is_repeatable,
+            Plan::Scan { .. } => true,
+        }
+    }
+
+    /// Whether later requests must wait for the reply, because they could be on any of its shards.
+    pub(super) fn is_barrier(&self) -> bool {
+        matches!(self, Plan::All { .. } | Plan::Scan { .. })
+    }
+
+    pub(super) fn parts(&self, map: &SlotMap) -> Parts {
+        match self {
+            Plan::Slot {
+                slot,
+                request,
+                skips,
+                ..
+            } => smallvec![Part::new(map.owner(*slot), request.clone(), *skips)],
+            Plan::Split { args, split, .. } => self.split(
+                0..(args.len() - 1 - split.trailing).div_ceil(split.step),
+                map,
+            ),
+            Plan::All { request, .. } => {
+                let members = map.members().into_iter();
+                members
+                    .map(|shard| Part::new(shard, request.clone(), 0))
+                    .collect()
+            }
+            Plan::Scan { args } => smallvec![scan_part(args, map)],
+        }
+    }
+
+    /// Replaces the declined ones among the `old` parts.
+    pub(super) fn parts_again(&self, mut old: Parts, map: &SlotMap) -> Parts {
+        match self {
+            Plan::Split { .. } => {
+                let declined = old.iter().filter(|part| part.reply.is_none());
+                let mut keys: Vec<usize> = declined.flat_map(|part| part.keys.clone()).collect();
+                // MSET may name a key twice, and the last value counts.
+                keys.sort_unstable();
+
+                old.retain(|part| part.reply.is_some());
+                old.extend(self.split(keys, map));
+                old
+            }
+            // A shard that has joined meanwhile got the functions from its source.
+            Plan::All {
+                is_idempotent: false,
+                ..
+            } if old.iter().any(|part| part.reply.is_some()) => {
+                let members = map.members();
+                old.retain(|part| part.reply.is_some() || members.contains(&part.shard));
+                old
+            }
+            _ => self.parts(map),
+        }
+    }
+
+    /// Makes one part for each shard that owns some of the `keys`, given by their numbers.
+    fn split(&self, keys: impl IntoIterator<Item = usize>, map: &SlotMap) -> Parts {
+        let Plan::Split {
+            args,
+            split,
+            prefix,
+            ..
+        } = self
+        else {
+            return Parts::new();
+        };
+        let (of_keys, trailing) = args[1..].split_at(args.len() - 1 - split.trailing);
+        let words_of = |key: usize| of_keys[key * split.step..].iter().take(split.step);
+
+        let mut by_shard: [Vec<usize>; slot::SHARDS_MAX as usize] = Default::default();
+        for key in keys {
+            by_shard[usize::from(map.owner(slot::of(&of_keys[key * split.step])))].push(key);
+        }
+
+        let part = |(shard, keys): (u16, Vec<usize>)| {
+            let words = keys.iter().flat_map(|key| words_of(*key));
+            let words: Vec<&Bytes> = args[..1].iter().chain(words).chain(trailing).collect();
+            let mut request = prefix.clone();
+            put_request(&mut request, &words);
+            Part {
+                keys,
+                ..Part::new(shard, request, usize::from(!prefix.is_empty()))
+            }
+        };
+        (0..)
+            .zip(by_shard)
+            .filter(|(_, keys)| !keys.is_empty())
+            .map(part)
+            .collect()
+    }
+
+    /// Combines the replies of all `parts`, which have run under `map`.
+    pub(super) fn merge(&self, mut parts: Parts, map: &SlotMap, proto: Proto) -> BytesMut {
+        match self {
+            Plan::Slot { .. } => parts[0].reply.take().unwrap_or_default(),
+            Plan::Split {
+                split: Split { merge, .. },
+                ..
+            }
+            | Plan::All { merge, .. } => merge.apply(parts, proto),
+            Plan::Scan { .. } => {
+                let shard = parts[0].shard;
+                let reply = parts[0].reply.take().unwrap_or_default();
+                merge::with_cursor(reply, |cursor| next_cursor(map, shard, cursor))
+            }
+        }
+    }
+}
+
+fn encode<W: AsRef<[u8]>>(args: &[W]) -> Vec<u8> {
+    let mut request = Vec::new();
+    put_request(&mut request, args);
+    request
+}
+
+/// Appends the commands of a request for one slot. Returns the number of those before the last.
+fn put_commands(
+    session: &mut Session,
+    spec: &Spec,
+    args: Args<'_>,
+    request: &mut Vec<u8>,
+) -> (Watch, usize) {
+    let is_watching = !session.watch.keys.is_empty();
+    let (watch, queue) = match (spec.full_name, is_watching) {
+        ("exec", true) => (Watch::Decides, session.multi.take()),
+        ("exec", false) => (Watch::None, session.multi.take()),
+        ("watch", true) => (Watch::Continues, None),
+        ("watch", false) => (Watch::Starts, None),
+        _ => {
+            put_request(request, args);
+            return (Watch::None, 0);
+        }
+    };
+
+    // The routed session still watches the keys of a transaction that ended elsewhere.
+    let mut skips = usize::from(!is_watching);
+    if !is_watching {
+        put_request(request, &["UNWATCH"]);
+    }
+    if let Some(multi) = queue {
+        put_request(request, &["MULTI"]);
+        multi
+            .queue
+            .iter()
+            .for_each(|command| put_request(request, command));
+        skips += 1 + multi.queue.len();
+        session.unwatch();
+    } else {
+        // One key stands for the slot. With this era, EXEC fails if the slot has come here.
+        session.watch.keys = vec![(0, session.client.names.charge(args[1]))];
+        session.watch.era = u64::MAX;
+    }
+    put_request(request, args);
+    (watch, skips)
+}
+
+fn scan_part(args: &[Bytes], map: &SlotMap) -> Part {
+    // The shard reports a malformed cursor.
+    let Ok(cursor) = scan::cursor(&args[1]) else {
+        return Part::new(0, encode(args), 0);
+    };
+    let is_current = SERVICE_CURSORS.contains(&cursor)
+        && (cursor >> VERSION_SHIFT) & VERSION_MASK == map.version & VERSION_MASK;
+    let shard = (cursor >> SHARD_SHIFT) as u16 % slot::SHARDS_MAX;
+    let (shard, cursor) = if is_current && map.members().contains(&shard) {
+        (shard, cursor & ((1 << SHARD_SHIFT) - 1))
+    } else {
+        (0, 0)
+    };
+
+    let mut args = args.to_vec();
+    args[1] = cursor.to_string().into();
+    Part::new(shard, encode(&args), 0)
+}
+
+/// The cursor for the client, after `shard` has returned `cursor`.
+fn next_cursor(map: &SlotMap, shard: u16, cursor: u64) -> u64 {
+    let shard = match cursor {
+        0 => map.members().into_iter().find(|member| *member > shard),
+        _ => Some(shard),
+    };
+    let version = (map.version & VERSION_MASK) << VERSION_SHIFT;
+    shard.map_or(0, |shard| {
+        SERVICE_CURSORS.start | version | u64::from(shard) << SHARD_SHIFT | cursor
+    })
+}

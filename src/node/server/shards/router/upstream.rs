@@ -1,0 +1,296 @@
+//! The router's end of one routed session.
+//!
+//! The session's shard sends ordinary replies. Before it closes the session in good order, it sends
+//! one [`Declined`] byte, with which no reply starts. That promises that no unanswered request has
+//! run, and that all answered writes are committed.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::JoinHandle;
+
+use pontoon_common::fault_injection;
+use pontoon_common::memory::pressure;
+use pontoon_net::transport::PeerStream;
+
+use super::links::Route;
+use super::replies::Scanner;
+use crate::clients::Client;
+use crate::conn::shrink_if_empty;
+use crate::shards::Shards;
+use crate::{Server, forward};
+
+/// The bytes of one read, and of the buffer of a session on this node.
+const READ_LEN: usize = 16 * 1024;
+/// The estimated memory of an idle session on this side.
+const IDLE_BYTES: usize = 1024;
+
+/// Why a shard has ended a routed session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Declined {
+    OtherMap = 0,
+    NotPrimary = 1,
+}
+
+pub(super) enum Answer {
+    Reply(BytesMut),
+    /// The request has not run, or may run again.
+    Declined,
+    /// The request was never sent.
+    Unreachable,
+    /// A write may have run, or an acknowledged one may be lost.
+    Unknown,
+}
+
+enum Transport {
+    Connecting(JoinHandle<anyhow::Result<(pontoon_net::link::Channel, Arc<Route>)>>),
+    Open(Box<dyn PeerStream + Sync>),
+    Closed,
+    Unreachable,
+}
+
+pub(super) struct Upstream {
+    pub id: u64,
+    pub shard: u16,
+    /// Further requests may be sent here.
+    pub is_current: bool,
+    /// The shard may have acknowledged writes before their commit.
+    pub is_exposed: bool,
+    shards: Arc<Shards>,
+    transport: Transport,
+    /// `None` for a session on this node.
+    route: Option<Arc<Route>>,
+    has_shut_down: bool,
+    output: BytesMut,
+    input: BytesMut,
+    scanner: Scanner,
+    /// The numbers of parts that were sent and answered, and that of the last write among them.
+    sent: u64,
+    answered: u64,
+    last_write: u64,
+}
+
+impl Upstream {
+    /// Starts to open a session, whose first message is `opening`.
+    pub(super) fn open(
+        server: &Arc<Server>,
+        shards: &Arc<Shards>,
+        shard: u16,
+        id: u64,
+        opening: &[u8],
+    ) -> Upstream {
+        let transport = if shard == shards.number && server.engine.leading() {
+            let (near, far) = tokio::io::duplex(READ_LEN);
+            tokio::task::spawn_local(forward::accept_session(server.clone(), Box::new(far)));
+            Transport::Open(Box::new(near))
+        } else {
+            Transport::Connecting(tokio::spawn(shards.clone().open_channel(shard)))
+        };
+
+        Upstream {
+            id,
+            shard,
+            is_current: true,
+            is_exposed: false,
+            shards: shards.clone(),
+            transport,
+            route: None,
+            has_shut_down: false,
+            output: BytesMut::from(opening),
+            input: BytesMut::new(),
+            scanner: Scanner::default(),
+            sent: 0,
+            answered: 0,
+            last_write: 0,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        IDLE_BYTES + self.input.capacity() + self.output.capacity()
+    }
+
+    /// Queues one part of a request.
+    pub(super) fn send(&mut self, request: &[u8], is_repeatable: bool) {
+        self.output.extend_from_slice(request);
+        self.sent += 1;
+        if !is_repeatable && !fault_injection::is("router-repeats-writes") {
+            self.last_write = self.sent;
+        }
+    }
+
+    /// Returns the answer to the oldest part, after discarding `skips` replies.
+    pub(super) fn poll_answer(
+        &mut self,
+        skips: &mut usize,
+        client: &Client,
+        cx: &mut Context<'_>,
+    ) -> Poll<Answer> {
+        loop {
+            ready!(self.poll_start(client, cx));
+            let answer = match self.take_reply() {
+                Some(_) if *skips > 0 => {
+                    *skips -= 1;
+                    continue;
+                }
+                Some(reply) => Answer::Reply(reply),
+                None => match self.ending() {
+                    Some(answer) => answer,
+                    None => {
+                        ready!(self.poll_read(cx));
+                        continue;
+                    }
+                },
+            };
+
+            self.answered += 1;
+            return Poll::Ready(answer);
+        }
+    }
+
+    /// Does the work that no request waits for. Becomes ready once the session has ended and owes no
+    /// answer.
+    pub(super) fn poll_end(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<Answer> {
+        ready!(self.poll_start(client, cx));
+        if self.answered < self.sent {
+            return Poll::Pending;
+        }
+        // A reply to no request is the shard's refusal of the session.
+        Poll::Ready(self.ending().unwrap_or(Answer::Declined))
+    }
+
+    /// Sends what is queued, and passes pushed messages to the `client`. Becomes ready once something
+    /// else has begun to arrive, or nothing more will.
+    fn poll_start(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.poll_connect(cx));
+        self.write(cx);
+
+        loop {
+            match self.input.first() {
+                Some(b'>') => match self.take_reply() {
+                    Some(message) => {
+                        client.send(message.freeze());
+                        continue;
+                    }
+                    None if self.is_open() => {}
+                    None => self.input.clear(),
+                },
+                Some(_) => return Poll::Ready(()),
+                None if !self.is_open() => return Poll::Ready(()),
+                None => {}
+            }
+            ready!(self.poll_read(cx));
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        matches!(self.transport, Transport::Open(_))
+    }
+
+    fn declined(&self) -> Option<Declined> {
+        let mut reasons = [Declined::OtherMap, Declined::NotPrimary].into_iter();
+        reasons.find(|reason| self.input.first() == Some(&(*reason as u8)))
+    }
+
+    fn take_reply(&mut self) -> Option<BytesMut> {
+        let len = self
+            .scanner
+            .scan(&self.input)
+            .filter(|_| self.declined().is_none())?;
+        let reply = self.input.split_to(len);
+        shrink_if_empty(&mut self.input);
+        Some(reply)
+    }
+
+    /// What has become of the unanswered parts, if the session has ended.
+    fn ending(&mut self) -> Option<Answer> {
+        let declined = self.declined();
+        if let (Some(Declined::NotPrimary), Some(route)) = (declined, &self.route) {
+            route.is_retired.store(true, Relaxed);
+        }
+
+        let answer = match self.transport {
+            _ if declined.is_some() => Answer::Declined,
+            Transport::Connecting(_) | Transport::Open(_) => return None,
+            Transport::Unreachable => Answer::Unreachable,
+            // Even a read is not repeated before a write, whose effect it could see.
+            Transport::Closed if self.last_write > self.answered || self.is_exposed => {
+                Answer::Unknown
+            }
+            Transport::Closed => Answer::Declined,
+        };
+        self.is_current = false;
+        Some(answer)
+    }
+
+    fn poll_connect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Transport::Connecting(connecting) = &mut self.transport {
+            self.transport = match ready!(Pin::new(connecting).poll(cx)) {
+                Ok(Ok((channel, route))) => {
+                    channel.charge_to_current_task();
+                    self.route = Some(route);
+                    Transport::Open(Box::new(channel))
+                }
+                _ => Transport::Unreachable,
+            };
+        }
+        Poll::Ready(())
+    }
+
+    /// Writes as much as the shard takes. A failure shows when its last replies have been read.
+    fn write(&mut self, cx: &mut Context<'_>) {
+        let Transport::Open(stream) = &mut self.transport else {
+            return;
+        };
+        while !self.output.is_empty() {
+            match Pin::new(&mut *stream).poll_write(cx, &self.output) {
+                Poll::Ready(Ok(len @ 1..)) => self.output.advance(len),
+                Poll::Ready(_) => self.output.clear(),
+                Poll::Pending => return,
+            }
+        }
+        shrink_if_empty(&mut self.output);
+
+        if !self.is_current && self.answered == self.sent && !self.has_shut_down {
+            self.has_shut_down = Pin::new(stream).poll_shutdown(cx).is_ready();
+        }
+    }
+
+    /// Becomes ready once more input has arrived, or the session has closed.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Transport::Open(stream) = &mut self.transport else {
+            return Poll::Ready(());
+        };
+
+        let mut space = [std::mem::MaybeUninit::uninit(); READ_LEN];
+        let mut buffer = ReadBuf::uninit(&mut space);
+        match Pin::new(stream).poll_read(cx, &mut buffer) {
+            Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
+                pressure::note_growth(buffer.filled().len());
+                self.input.extend_from_slice(buffer.filled());
+            }
+            // A former primary that hangs may never close its connection.
+            Poll::Pending
+                if !self
+                    .route
+                    .as_ref()
+                    .is_some_and(|route| self.shards.links.is_replaced(self.shard, route)) =>
+            {
+                return Poll::Pending;
+            }
+            _ => self.transport = Transport::Closed,
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Drop for Upstream {
+    fn drop(&mut self) {
+        if let Transport::Connecting(connecting) = &self.transport {
+            connecting.abort();
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Reports a shard's slots, load and moves to a controller.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use pontoon_engine::tiering;
+use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::shard::{self, Ownership, SlotMap};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Keys, SystemTables};
+use pontoon_net::shard_status::{MapSummary, Status};
+use pontoon_resp::slot;
+
+use super::Shards;
+use crate::dispatch::Exec;
+
+pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
+    let core = &*exec.core;
+    let own = Ownership::of(&core.ks.system);
+    let policy = core.settings.eviction.policy;
+    Status {
+        listed: shards.listed(),
+        map: own
+            .filter(|own| shards.is_confirmed(own))
+            .map(|own| summary(&own.map)),
+        has_leftovers: own.is_some_and(|own| own.has_leftovers),
+        keys: shard::visible_keys(&core.ks, 0) as u64,
+        used_bytes: tiering::charged_bytes(core),
+        maxmemory: core.settings.maxmemory,
+        evicts_all_keys: matches!(
+            policy,
+            Policy::AllKeysLru | Policy::AllKeysLfu | Policy::AllKeysRandom
+        ),
+        moving: shards.moves.moving.lock().clone(),
+        error: shards.moves.error.lock().clone(),
+        longest_freeze_ms: shards.moves.longest_freeze_ms.load(Relaxed),
+        obstacles: if own.is_some() {
+            Vec::new()
+        } else {
+            obstacles(exec)
+        },
+    }
+}
+
+fn summary(map: &SlotMap) -> MapSummary {
+    MapSummary {
+        epoch: map.epoch,
+        goal: map.goal,
+        holder: map.holder(),
+        runs: slot::runs(map.owners())
+            .map(|(range, owner)| (range.len() as u16, owner))
+            .collect(),
+    }
+}
+
+/// The reasons for which a service without shards cannot get any.
+pub(super) fn obstacles(exec: &Exec<'_>) -> Vec<String> {
+    let keyspace = &exec.core.ks;
+    let mut found = Vec::new();
+    if keyspace.system.cluster_version() < version::SHARDS {
+        found.push("a node runs a release without shards; upgrade all nodes".into());
+    }
+    if let Some(db) = (1..keyspace.databases()).find(|db| keyspace.db_size(*db).keys > 0) {
+        found.push(format!(
+            "database {db} has keys, but shards have only database 0; move or delete them"
+        ));
+    }
+    if keyspace.system.table(Table::Indexes).size().0 > 0 {
+        found.push("the service has search indexes, which shards do not support; drop them".into());
+    }
+    if exec.core.settings.follows || keyspace.is_expiry_suspended(exec.core.now_ms()) {
+        found.push("the service follows another server; finish that import first".into());
+    }
+    found
+}
