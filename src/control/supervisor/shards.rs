@@ -2,13 +2,14 @@
 //!
 //! The service's directory is the cluster directory of shard 0, and holds those of the others as
 //! `shard-1`, `shard-2` and so on. They link to its CA and password. `shards.json` records their
-//! number. Shard N listens on the service's port plus N. `pontoon dev` supervises all shards in one
+//! number. Shard N listens on the service's port plus N, if it can. `pontoon dev` supervises all shards in one
 //! process, and a console gives each shard a supervisor of its own.
 //!
 //! Invariants: `shards.json` is written before the first `cluster.json`, so no shard ever starts as
 //! a service without shards. Once the service has run, a missing shard is never created again.
 
 pub(crate) mod directory;
+pub mod resize;
 mod supervise;
 
 use std::io::ErrorKind;
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use pontoon_common::fs::sync_dir;
 pub use pontoon_net::shard_directory::SHARDS_MAX;
 
-pub use self::supervise::{run, run_one};
+pub use self::supervise::run;
 use crate::cluster_dir::{ClusterDir, held, refuse_console_dir};
 use crate::docker_host::DockerHosts;
 use crate::spec::{self, Spec, SpecOverrides, read_spec, replace};
@@ -33,7 +34,7 @@ const _: () = assert!(SHARDS_MAX == pontoon_control::shards::SHARDS_MAX);
 const FILE: &str = "shards.json";
 const VERSION: u32 = 1;
 /// The file from which the nodes learn the shards' addresses.
-pub(crate) const DIRECTORY: &str = "shard-directory.json";
+pub(crate) const DIRECTORY: &str = pontoon_net::shard_directory::FILE_NAME;
 /// A file that exists while some shards have switched to restored data, and others have not.
 const RESTORING: &str = "restoring";
 const SHARED_FILES: [&str; 4] = [
@@ -44,10 +45,51 @@ const SHARED_FILES: [&str; 4] = [
 ];
 
 /// The content of `shards.json`.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Layout {
     version: u32,
     count: u16,
+    /// The number of shards that an unfinished change leads to. Until that ends, there may be
+    /// directories beyond `count`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    goal: Option<u16>,
+    /// See [`pontoon_net::shard_directory::Directory::is_converted`].
+    #[serde(default)]
+    is_converted: bool,
+    /// A console runs a supervisor for each shard.
+    #[serde(default)]
+    is_managed: bool,
+}
+
+impl Layout {
+    fn of(count: u16) -> Layout {
+        Layout {
+            version: VERSION,
+            count,
+            goal: None,
+            is_converted: false,
+            is_managed: false,
+        }
+    }
+
+    /// Writes the file, or removes it for a service without shards.
+    fn write(&self, root: &Path) -> anyhow::Result<()> {
+        if self.count == 1 && self.goal.is_none() {
+            return remove_file(&root.join(FILE));
+        }
+        create_dir(root)?;
+        replace(&root.join(FILE), &serde_json::to_vec(self)?, true)
+    }
+}
+
+/// Whether the service in `root` has shards, or has had any.
+pub fn has_had_shards(root: &Path) -> bool {
+    root.join(DIRECTORY).exists()
+}
+
+/// Whether a console runs the shards of the service in `root`.
+pub fn is_managed(root: &Path) -> bool {
+    read_layout(root).is_ok_and(|layout| layout.is_managed)
 }
 
 /// The number of shards of the service in `root`. It is 1 for any other directory.
@@ -56,10 +98,10 @@ struct Layout {
 /// Fails if `shards.json` is unreadable or corrupt, or does not cover all shards in the directory.
 pub fn count(root: &Path) -> anyhow::Result<u16> {
     let path = root.join(FILE);
-    let count = read_count(&path)?;
+    let Layout { count, goal, .. } = read_layout(root)?;
 
     let has_cluster = |number| dir_of(root, number).join(spec::FILE).exists();
-    if has_cluster(0) && has_cluster(count) {
+    if goal.is_none() && has_cluster(0) && has_cluster(count) {
         let found = (0..SHARDS_MAX)
             .take_while(|number| has_cluster(*number))
             .count();
@@ -72,11 +114,12 @@ pub fn count(root: &Path) -> anyhow::Result<u16> {
     Ok(count)
 }
 
-fn read_count(path: &Path) -> anyhow::Result<u16> {
+fn read_layout(root: &Path) -> anyhow::Result<Layout> {
+    let path = &root.join(FILE);
     let shown = path.display();
     let text = match std::fs::read(path) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(1);
+            return Ok(Layout::of(1));
         }
         read => read.with_context(|| shown.to_string())?,
     };
@@ -89,10 +132,10 @@ fn read_count(path: &Path) -> anyhow::Result<u16> {
         layout.version
     );
     ensure!(
-        (2..=SHARDS_MAX).contains(&layout.count),
+        (1..=SHARDS_MAX).contains(&layout.count),
         "{shown} is corrupt"
     );
-    Ok(layout.count)
+    Ok(layout)
 }
 
 /// The cluster directories of all shards of the service in `root`, by number. For any other
@@ -167,12 +210,12 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
     if let Some(wanted) = wanted.filter(|wanted| *wanted != count) {
         bail!(
             "--shards {wanted} conflicts with the service in {}, which has --shards {count}; omit \
-             the flag, or use another --dir to create a new service",
+             the flag, and use `pontoon dev reshard` to change the number",
             root.display()
         );
     }
     if count == 1 {
-        return Ok(count);
+        return check_not_restoring(root).map(|()| count);
     }
 
     for (flag, is_given) in [
@@ -280,19 +323,33 @@ pub fn open(
 /// Fails as [`open`] does, or if `dir` is not the directory of a shard.
 pub fn open_one(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
     let root = root_of(dir).with_context(|| format!("{} is not a shard", dir.display()))?;
-    check_not_restoring(&root)?;
+    let shard = open_in(&root, dir, overrides)?;
+
+    let layout = read_layout(&root)?;
+    if !layout.is_managed {
+        Layout {
+            is_managed: true,
+            ..layout
+        }
+        .write(&root)?;
+    }
+    Ok(shard)
+}
+
+fn open_in(root: &Path, dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
+    check_not_restoring(root)?;
 
     if root != dir {
         ensure!(dir.join(spec::FILE).exists(), missing(dir));
         return ClusterDir::open(dir, overrides);
     }
 
-    let dirs = dirs(&root)?;
+    let dirs = dirs(root)?;
     let is_complete = dirs.iter().all(|dir| dir.join(spec::FILE).exists());
-    if is_complete || read_spec(&root)?.is_some_and(|first| first.formed) {
+    if is_complete || read_spec(root)?.is_some_and(|first| first.formed) {
         return ClusterDir::open(dir, overrides);
     }
-    Ok(open(&root, Some(dirs.len().try_into()?), overrides)?.swap_remove(0))
+    Ok(open(root, Some(dirs.len().try_into()?), overrides)?.swap_remove(0))
 }
 
 /// Sorts `hosts` for a new node of the cluster in `dir`. Those with the fewest nodes of its other
@@ -329,23 +386,13 @@ fn create_dir(dir: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if `root` holds the shards of another service, or a file cannot be written.
 pub fn record_count(root: &Path, count: u16) -> anyhow::Result<()> {
-    let path = root.join(FILE);
     ensure!(
         !dir_of(root, 1).join(spec::FILE).exists(),
         "{} has lost its {}, but still holds shards; restore the service into a new directory",
         root.display(),
         spec::FILE
     );
-    if count == 1 {
-        return remove_file(&path);
-    }
-
-    create_dir(root)?;
-    let layout = Layout {
-        version: VERSION,
-        count,
-    };
-    replace(&path, &serde_json::to_vec(&layout)?, true)
+    Layout::of(count).write(root)
 }
 
 fn remove_file(path: &Path) -> anyhow::Result<()> {
@@ -376,6 +423,8 @@ fn resumed(overrides: &SpecOverrides) -> SpecOverrides {
     SpecOverrides {
         port: None,
         replica_port: None,
+        console: None,
+        name: String::new(),
         ..overrides.clone()
     }
 }

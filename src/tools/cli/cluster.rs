@@ -1,6 +1,7 @@
 //! `pontoon cluster`: the command line of the supervisor library. This file only parses arguments
 //! and prints results.
 
+mod reshard;
 mod status;
 
 use std::net::IpAddr;
@@ -85,8 +86,8 @@ pub(super) struct Start {
     #[arg(long)]
     tiered: bool,
     /// Number of shards of a new service, 1 to 16. Each has the plan's nodes and memory, and shard
-    /// N listens on --port plus N. With several, clients need a cluster driver [default: the saved
-    /// value, or 1]
+    /// N listens on --port plus N. Cluster drivers also need --set redirect=true [default: the
+    /// saved value, or 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(shards::SHARDS_MAX)))]
     shards: Option<u16>,
     /// Supervise only the shard in --dir, as a console does
@@ -270,6 +271,7 @@ Example:
         #[arg(long, value_name = "PATH")]
         program: Option<PathBuf>,
     },
+    Reshard(reshard::Args),
     /// Delete the containers and volumes of a stopped cluster, with their data
     #[command(after_help = "Example:\n  pontoon cluster purge --dir ./cluster")]
     Purge(Target),
@@ -381,7 +383,7 @@ impl Start {
             return Ok(ExitStatus::Yes);
         }
 
-        let mut clusters = if self.single_shard {
+        let clusters = if self.single_shard {
             vec![shards::open_one(&dir, &self.overrides())?]
         } else {
             shards::open(&dir, self.shards, &self.overrides())?
@@ -393,27 +395,19 @@ impl Start {
 
         let dir = clusters[0].dir.clone();
         let output = self.output;
-        if clusters.len() > 1 {
-            let announce = |files: &[StatusFile]| status::announce_shards(output, &dir, files);
-            runtime(2)?.block_on(shards::run(clusters, announce))?;
-            return Ok(ExitStatus::Yes);
-        }
-
-        let cluster = clusters.remove(0);
-        if self.single_shard {
-            runtime(2)?.block_on(shards::run_one(cluster))?;
-            return Ok(ExitStatus::Yes);
-        }
-
-        let announce = move |primary: u64, file: &StatusFile| {
-            let text = format!(
-                "The cluster in {} is running; node {primary} is the primary. Ctrl-C stops it.\n{}",
-                dir.display(),
-                file.text()
-            );
-            print(output, || text, || json!(file));
+        let announce = |primary: u64, files: &[StatusFile]| match files {
+            _ if self.single_shard => {}
+            [file] => {
+                let text = format!(
+                    "The cluster in {} is running; node {primary} is the primary. Ctrl-C stops it.\n{}",
+                    dir.display(),
+                    file.text()
+                );
+                print(output, || text, || json!(file));
+            }
+            _ => status::announce_shards(output, &dir, files),
         };
-        runtime(2)?.block_on(pontoon_supervisor::run(cluster, announce))?;
+        runtime(2)?.block_on(shards::run(clusters, &self.overrides(), announce))?;
         Ok(ExitStatus::Yes)
     }
 }
@@ -485,6 +479,7 @@ impl Manage {
                 let text = format!("plan set to {} with {memory} MiB per node", plan.name());
                 target.print(text, json!({ "plan": plan.name(), "memory_mib": memory }));
             }
+            Manage::Reshard(args) => reshard::run(&args).await?,
             Manage::Purge(target) => {
                 target.cluster()?.purge().await?;
                 let text = "deleted the cluster's containers and volumes";

@@ -25,6 +25,7 @@ Examples:
       --set durability=async --set maxmemory-policy=allkeys-s3fifo
   pontoon dev --dir ./large --memory 1GB --tiered           hold 4 GiB of data
   pontoon dev --dir ./wide --port 7000 --shards 3           ports 7000 to 7002
+  pontoon dev reshard 3 --dir ./cluster                     add shards online
   pontoon dev status --dir ./cluster
   pontoon dev stop --dir ./cluster"
 )]

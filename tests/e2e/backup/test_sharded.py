@@ -13,11 +13,11 @@ pytestmark = pytest.mark.long_lease
 
 
 def write(service, value):
-    service.cluster_client().mset_nonatomic(dict.fromkeys(KEYS, value))
+    service.client().mset(dict.fromkeys(KEYS, value))
 
 
 def values(service):
-    return [value.decode() for value in service.cluster_client().mget_nonatomic(KEYS)]
+    return [value.decode() for value in service.client().mget(KEYS)]
 
 
 def next_second(service):
@@ -94,10 +94,35 @@ def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup
     assert values(service) == ["archived", "later", "later"]
 
 
+def test_a_service_is_restored_to_times_with_other_numbers_of_shards(launch, backup, tmp_path):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
+    archive = ["--service", service.status()["cluster_id"]]
+    moments = {}
+    for count in (1, 3, 2):
+        removed = service.reshard(count).get("removed", [])
+        for cluster_id in removed:
+            backup("archive", "--dir", service.dir, "--replaced", cluster_id)
+        backup("create", "--dir", service.dir)
+        write(service, f"{count} shards")
+        moments[count] = next_second(service)
+        write(service, "later")
+    backup("archive", "--dir", service.dir)
+
+    for count, moment in moments.items():
+        fork = tmp_path / f"fork-{count}"
+        backup(
+            "restore", *archive, "--to", fork, "--port", free_ports_in_a_row(3), "--time", moment
+        )
+        restored = launch(Sharded, "hobbyist", count, directory=fork)
+        assert values(restored) == [f"{count} shards"] * 3
+        assert restored.client().dbsize() == 3
+        restored.stop()
+
+
 def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_path):
     source = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
     data = {f"key:{number}": str(number).encode() for number in range(500)}
-    source.cluster_client().mset_nonatomic(data)
+    source.client().mset(data)
     library = "#!lua name=lib\nredis.register_function('get', function(k) return k[1] end)"
     source.client().function_load(library)
 
@@ -110,16 +135,16 @@ def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_
     target = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
     target.shards[2].client().set(KEYS[2], "old")
     refused = pontoon("import", *files, "--dir", target.dir, check=False)
-    assert "already holds data" in refused.stderr and target.client().dbsize() == 0
+    assert "already holds data" in refused.stderr and target.own_keys() == [0, 0, 1]
     refused = pontoon("import", source.status()["uri"], "--dir", target.dir, check=False)
     assert "imports only files" in refused.stderr
 
     copy = shutil.copytree(target.dir, tmp_path / "copy", True, shutil.ignore_patterns("data"))
     refused = pontoon("import", *files, "--dir", copy, "--flush", check=False)
-    assert "is a copy of" in refused.stderr and target.shards[2].client().dbsize() == 1
+    assert "is a copy of" in refused.stderr and target.own_keys() == [0, 0, 1]
 
     pontoon("import", *files, "--dir", target.dir, "--flush")
-    client = target.cluster_client()
-    assert client.mget_nonatomic(list(data)) == list(data.values())
-    assert sum(shard.client().dbsize() for shard in target.shards) == len(data)
+    client = target.client()
+    assert client.mget(list(data)) == list(data.values())
+    assert sum(target.own_keys()) == len(data)
     assert [client.fcall("get", 1, key).decode() for key in KEYS] == KEYS

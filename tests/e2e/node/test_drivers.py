@@ -20,7 +20,7 @@ from redis.sentinel import Sentinel
 
 from chromium import node_modules
 from harness import wait_for
-from shards import Sharded
+from shards import CLUSTER_PROTOCOL, Sharded
 
 pytestmark = [pytest.mark.downloads(install=node_modules), pytest.mark.quiet]
 
@@ -155,7 +155,7 @@ def test_drivers_follow_a_switchover_and_a_kill(new_cluster, is_cluster):
 
 
 def test_drivers_follow_the_primaries_of_shards_with_an_unchanged_map(launch):
-    service = launch(Sharded, "business", 2)
+    service = launch(Sharded, "business", 2, [CLUSTER_PROTOCOL])
     slots = service.client().execute_command("CLUSTER SLOTS")
     check_drivers(service, service.shards, True)
     assert service.shards[1].client().execute_command("CLUSTER SLOTS") == slots

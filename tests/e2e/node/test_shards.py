@@ -11,13 +11,13 @@ import pytest
 import redis
 
 from harness import pontoon, wait_for
-from shards import KEYS, Sharded
+from shards import CLUSTER_PROTOCOL, KEYS, Sharded
 
 
 @pytest.fixture(scope="module")
 def service(tmp_path_factory):
     directory = tmp_path_factory.mktemp("shards") / "service"
-    sharded = Sharded(directory, "hobbyist", 3, ["--unrestricted"])
+    sharded = Sharded(directory, "hobbyist", 3, ["--unrestricted", CLUSTER_PROTOCOL])
     try:
         sharded.start()
         yield sharded
@@ -53,12 +53,13 @@ def test_each_key_is_stored_by_the_shard_that_owns_its_slot(service):
     client.mset_nonatomic({f"key:{number}": number for number in range(300)})
 
     listed = service.manage("status")["shards"]
-    assert [shard["slots"] for shard in listed] == [[0, 5460], [5461, 10921], [10922, 16383]]
+    ranges = [shard["slots"] for shard in listed]
+    assert ranges == [[[0, 5461]], [[8192, 13652]], [[5462, 8191], [13653, 16383]]]
     stored = [shard.client().keys() for shard in service.shards]
     assert sum(map(len, stored)) == 300
-    for keys, shard in zip(stored, listed, strict=True):
-        first, last = shard["slots"]
-        assert keys and all(first <= client.keyslot(key) <= last for key in keys)
+    for keys, own in zip(stored, ranges, strict=True):
+        slots = {slot for first, last in own for slot in range(first, last + 1)}
+        assert keys and set(map(client.keyslot, keys)) <= slots
 
     with pytest.raises(redis.exceptions.MovedError, match=f"localhost:{listed[2]['port']}"):
         service.client().get(KEYS[2])
@@ -123,7 +124,7 @@ def test_an_unavailable_shard_fails_only_its_own_slots(service):
         assert receive(subscriber) == b"still here"
 
         info = functools.partial(first.client().execute_command, "CLUSTER INFO")
-        wait_for("the failure to be noticed", lambda: info()["cluster_slots_fail"] == "5462")
+        wait_for("the failure to be noticed", lambda: info()["cluster_slots_fail"] == "5461")
         assert info()["cluster_state"] == "ok"
         assert first.client().execute_command("CLUSTER SLOTS") == slots
 
@@ -139,7 +140,7 @@ def test_an_unavailable_shard_fails_only_its_own_slots(service):
 
 def test_a_restart_keeps_the_shards_and_stop_finds_those_of_a_killed_supervisor(launch):
     service = launch(Sharded, "hobbyist", 3, ["--tiered", "--set=durability=async"])
-    service.cluster_client().mset_nonatomic(dict.fromkeys(KEYS, "kept"))
+    service.client().mset(dict.fromkeys(KEYS, "kept"))
 
     service.process.kill()
     service.process.wait()
@@ -151,13 +152,13 @@ def test_a_restart_keeps_the_shards_and_stop_finds_those_of_a_killed_supervisor(
     assert refused.returncode == 1 and "which has --shards 3" in refused.stderr
 
     service.start()
-    assert service.cluster_client().mget_nonatomic(KEYS) == [b"kept"] * 3
+    assert service.client().mget(KEYS) == [b"kept"] * 3
     assert all(shard.client().info("everything")["tiered"] == 1 for shard in service.shards)
 
 
 @pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.long)])
 def test_no_acknowledged_write_is_lost_when_primaries_are_killed(launch, kills):
-    service = launch(Sharded, "business", 2)
+    service = launch(Sharded, "business", 2, [CLUSTER_PROTOCOL])
     acknowledged = []
     stop = threading.Event()
 

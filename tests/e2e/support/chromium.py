@@ -16,7 +16,7 @@ from selenium.webdriver.support.select import Select
 
 from harness import CACHE, wait_for
 
-NODE_PACKAGES = ["axe-core@4.14.1", "ioredis@5.9.2", "oidc-provider@8.8.1"]
+NODE_PACKAGES = ["axe-core@4.14.1", "ioredis@5.9.2", "oidc-provider@8.8.1", "redis@5.9.0"]
 DESKTOP, PHONE = 1200, 390
 SCREENSHOT_HEIGHT_MAX = 4000
 

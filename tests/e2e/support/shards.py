@@ -10,7 +10,8 @@ from harness import Cluster, Service, pontoon
 from ports import given
 
 # A key of each of three shards.
-KEYS = ["b", "c", "a"]
+KEYS = ["b", "d", "a"]
+CLUSTER_PROTOCOL = "--set=redirect=true"
 
 
 def free_ports_in_a_row(count):
@@ -36,9 +37,18 @@ class Sharded(Cluster):
     def __init__(self, directory, plan, count, flags=()):
         super().__init__(directory, plan, ["--shards", count, *flags])
         if "--port" in self.args:
-            self.args[self.args.index("--port") + 1] = free_ports_in_a_row(count)
+            self.args[self.args.index("--port") + 1] = free_ports_in_a_row(max(count, 3))
+        self.set_count(count)
+
+    def set_count(self, count):
+        self.args[self.args.index("--shards") + 1] = count
         others = [self.dir / f"shard-{number}" for number in range(1, count)]
         self.shards = [Service(directory) for directory in [self.dir, *others]]
+
+    def reshard(self, count, *flags):
+        result = self.manage("reshard", count, "--observe", 0, *flags, timeout=600)
+        self.set_count(count)
+        return result
 
     def wait_healthy(self):
         for shard in self.shards:
@@ -48,6 +58,10 @@ class Sharded(Cluster):
         """Runs `pontoon cluster VERB` on the service and returns its JSON output."""
         done = pontoon("cluster", verb, "--dir", self.dir, "--output", "json", *args, **options)
         return json.loads(done.stdout)
+
+    def own_keys(self):
+        """The number of keys in each shard."""
+        return [int(shard.command("DBSIZE")) for shard in self.shards]
 
     def cluster_client(self, **options):
         status = self.status()

@@ -5,31 +5,14 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context;
 
 use pontoon_net::shard_directory::{Directory, Entry};
 
-use super::{DIRECTORY, dirs, root_of};
+use super::{DIRECTORY, dirs, read_layout, root_of};
 use crate::cluster_dir::credentials;
 use crate::spec::{Spec, replace, require};
-
-/// How often the shards' definitions are checked for new nodes.
-const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Keeps the list of the service in `root` current. Never returns.
-pub(super) async fn keep_current(root: &Path) {
-    let mut has_failed = false;
-    loop {
-        tokio::time::sleep(UPDATE_INTERVAL).await;
-        let written = write(root);
-        if let (Err(error), false) = (&written, has_failed) {
-            tracing::error!("cannot update {DIRECTORY} (will retry): {error:#}");
-        }
-        has_failed = written.is_err();
-    }
-}
 
 /// Writes the list of shards, unless the file has that content already.
 pub(super) fn write(root: &Path) -> anyhow::Result<()> {
@@ -55,6 +38,15 @@ pub(super) fn write(root: &Path) -> anyhow::Result<()> {
 /// Returns the current list, if the file differs from it.
 fn changed(root: &Path) -> anyhow::Result<Option<Directory>> {
     let old = Directory::read(&root.join(DIRECTORY)).ok();
+    let layout = read_layout(root)?;
+    // One entry stands for no shards, whatever it contains.
+    if layout.count == 1
+        && layout.goal.is_none()
+        && old.as_ref().is_none_or(|old| old.shards.len() == 1)
+    {
+        return Ok(None);
+    }
+
     let entry = |(number, dir): (usize, PathBuf)| match require(&dir) {
         Ok(spec) => Ok(entry_of(&dir, &spec)),
         // A shard whose directory is lost must not keep the others from starting.
@@ -65,7 +57,10 @@ fn changed(root: &Path) -> anyhow::Result<Option<Directory>> {
     };
 
     let entries: anyhow::Result<_> = dirs(root)?.into_iter().enumerate().map(entry).collect();
-    let new = Some(Directory { shards: entries? });
+    let new = Some(Directory {
+        shards: entries?,
+        is_converted: layout.is_converted,
+    });
     Ok(new.filter(|new| old.as_ref() != Some(new)))
 }
 
@@ -89,9 +84,11 @@ fn entry_of(dir: &Path, spec: &Spec) -> Entry {
 /// If `dir` holds a shard, returns the names and contents of the list and of its certificates, for
 /// a container that has them in `config_dir`.
 pub(crate) fn files_for(dir: &Path, config_dir: &Path) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
-    let Some(root) = root_of(dir) else {
+    // A node that has had shards must learn that they are gone.
+    let root = root_of(dir).unwrap_or_else(|| dir.into());
+    if !root.join(DIRECTORY).exists() && root_of(dir).is_none() {
         return Ok(Vec::new());
-    };
+    }
 
     let mut directory = Directory::read(&root.join(DIRECTORY))?;
     let mut files = Vec::new();

@@ -1,81 +1,142 @@
-//! Supervises one shard of a service, or all of them in one process.
+//! Supervises a service with any number of shards, and follows changes of that number.
 //!
-//! Invariant: if one of the shards of a process cannot start, all of them stop.
+//! Invariant: if one of the shards that a process starts with cannot start, all of them stop. One
+//! that is added later is tried again instead, because the others are serving.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::future::join_all;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 use pontoon_term::shutdown_signal;
 
-use super::{directory, root_of};
-use crate::cluster_dir::ClusterDir;
+use super::{DIRECTORY, dir_of, directory, read_layout, resumed, root_of};
 use crate::run::run_until;
-use crate::status_file::StatusFile;
+use crate::{ClusterDir, SpecOverrides, StatusFile};
 
-/// Supervises the shard that [`super::open_one`] returned until this process receives a shutdown
-/// signal.
-///
-/// # Errors
-/// Fails if the shard cannot be started.
-pub async fn run_one(shard: ClusterDir) -> anyhow::Result<()> {
-    let signal = shutdown_signal();
-    let root = root_of(&shard.dir).context("the service has no shards")?;
-    directory::write(&root)?;
+/// How often the number of shards and their nodes are checked.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 
-    tokio::select! {
-        result = run_until(shard, |_, _| {}, signal) => result,
-        () = directory::keep_current(&root) => Ok(()),
-    }
-}
-
-/// Supervises the shards that [`super::open`] returned until this process receives a shutdown
-/// signal, and then stops them. `announce` is called once, when each has had a primary.
+/// Supervises the shards that [`super::open`] or [`super::open_one`] returned until this process
+/// receives a shutdown signal, and then stops them. `announce` is called once, when each has had a
+/// primary, with the ID of the last such primary.
 ///
 /// # Errors
 /// Fails if a shard cannot be started.
-pub async fn run(shards: Vec<ClusterDir>, announce: impl Fn(&[StatusFile])) -> anyhow::Result<()> {
+pub async fn run(
+    shards: Vec<ClusterDir>,
+    overrides: &SpecOverrides,
+    announce: impl Fn(u64, &[StatusFile]),
+) -> anyhow::Result<()> {
     let signal = shutdown_signal();
-    let root = shards[0].dir.clone();
+    tokio::pin!(signal);
+    let root = root_of(&shards[0].dir).unwrap_or_else(|| shards[0].dir.clone());
     directory::write(&root)?;
 
-    let count = shards.len();
+    let first_count = shards.len();
     let started = RefCell::new(BTreeMap::new());
-    let on_primary = |number: u16, file: &StatusFile| {
+    let on_primary = |number: u16, primary: u64, file: &StatusFile| {
         let mut started = started.borrow_mut();
-        started.insert(number, file.clone());
-        if started.len() == count {
-            announce(&started.values().cloned().collect::<Vec<_>>());
+        if started.len() < first_count {
+            started.insert(number, file.clone());
+            if started.len() == first_count {
+                announce(primary, &started.values().cloned().collect::<Vec<_>>());
+            }
         }
     };
 
-    let stop = watch::Sender::new(false);
+    // The shards below this number keep running.
+    let wanted = watch::Sender::new(u16::try_from(first_count)?);
     let supervise = async |number: u16, shard: ClusterDir| {
-        let mut stopping = stop.subscribe();
-        let shutdown = async move { Ok(stopping.wait_for(|stop| *stop).await.map(drop)?) };
-        let running = run_until(shard, |_, file| on_primary(number, file), shutdown);
+        let mut wanted = wanted.subscribe();
+        let shutdown =
+            async move { Ok(wanted.wait_for(|count| number >= *count).await.map(drop)?) };
+        let running = run_until(
+            shard,
+            |primary, file| on_primary(number, primary, file),
+            shutdown,
+        );
+        if first_count == 1 && number == 0 {
+            return (number, running.instrument(Span::none()).await);
+        }
+
         let result = running
             .instrument(tracing::info_span!("shard", number))
             .await;
-        stop.send_replace(true);
-        result.map_err(|error| error.context(format!("shard {number}")))
+        (number, result.with_context(|| format!("shard {number}")))
     };
-    let all = join_all(
-        (0..)
-            .zip(shards)
-            .map(|(number, shard)| supervise(number, shard)),
-    );
-    tokio::pin!(all);
 
-    tokio::select! {
-        results = &mut all => return results.into_iter().collect(),
-        received = signal => received?,
-        () = directory::keep_current(&root) => {}
+    let mut running: FuturesUnordered<_> = (0..)
+        .zip(shards)
+        .map(|(number, shard)| supervise(number, shard))
+        .collect();
+    let mut numbers: Vec<u16> = (0..*wanted.borrow()).collect();
+    let mut updates = tokio::time::interval(UPDATE_INTERVAL);
+    let mut last_error = None;
+
+    let mut result = loop {
+        tokio::select! {
+            received = &mut signal => break received,
+            Some((number, result)) = running.next() => {
+                numbers.retain(|other| *other != number);
+                match result {
+                    Err(error) if usize::from(number) < first_count => break Err(error),
+                    Err(error) => tracing::error!("cannot run a new shard (will retry): {error:#}"),
+                    Ok(()) => {}
+                }
+            }
+            _ = updates.tick() => {
+                let updated = update(&root, overrides, &wanted, &numbers);
+                let error = updated.as_ref().err().map(|error| format!("{error:#}"));
+                if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                    tracing::error!("cannot update the shards (will retry): {error}");
+                }
+                last_error = error;
+
+                for (number, shard) in updated.unwrap_or_default() {
+                    numbers.push(number);
+                    running.push(supervise(number, shard));
+                }
+            }
+        }
+    };
+
+    wanted.send_replace(0);
+    while let Some((_, stopped)) = running.next().await {
+        result = result.and(stopped);
     }
-    stop.send_replace(true);
-    all.await.into_iter().collect()
+    result
+}
+
+/// Keeps the nodes' list of shards current, and stops removed shards. Returns the added ones, which
+/// are not among the `running`.
+fn update(
+    root: &Path,
+    overrides: &SpecOverrides,
+    wanted: &watch::Sender<u16>,
+    running: &[u16],
+) -> anyhow::Result<Vec<(u16, ClusterDir)>> {
+    directory::write(root).context(DIRECTORY)?;
+    let layout = read_layout(root)?;
+    if layout.is_managed {
+        return Ok(Vec::new());
+    }
+
+    // Only a change that was asked for stops a shard, and not the loss of a file.
+    if layout.goal.is_some() || layout.count > *wanted.borrow() {
+        wanted.send_replace(layout.count);
+    }
+    let added = (1..layout.count).filter(|number| !running.contains(number));
+    let open = |number: u16| {
+        let dir = dir_of(root, number);
+        crate::spec::require(&dir)?;
+        Ok((number, ClusterDir::open(&dir, &resumed(overrides))?))
+    };
+    added.map(open).collect()
 }

@@ -17,6 +17,8 @@ use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_proto::{Empty, StatusReply};
 use pontoon_supervisor as supervisor;
 
+const TIMEOUT_MS: u64 = 10_000;
+
 /// The cluster's location and the admin credentials.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct TargetArgs {
@@ -46,12 +48,25 @@ pub(crate) struct TargetArgs {
     #[arg(long, value_name = "FILE", global = true, env = "PONTOON_ADMIN_KEY")]
     key: Option<PathBuf>,
     /// Timeout for each request, in milliseconds
-    #[arg(long, value_name = "MS", global = true, default_value_t = 10_000)]
+    #[arg(long, value_name = "MS", global = true, default_value_t = TIMEOUT_MS)]
     #[arg(value_parser = input::milliseconds)]
     timeout_ms: u64,
 }
 
 impl TargetArgs {
+    /// The default flags for the cluster in `dir`.
+    pub(crate) fn of_dir(dir: &Path) -> TargetArgs {
+        TargetArgs {
+            dir: Some(dir.into()),
+            addr: Vec::new(),
+            cluster_id: None,
+            ca: None,
+            cert: None,
+            key: None,
+            timeout_ms: TIMEOUT_MS,
+        }
+    }
+
     /// The value of --dir.
     pub(crate) fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()

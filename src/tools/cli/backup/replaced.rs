@@ -60,7 +60,14 @@ async fn archive_one(args: &SourceArgs, dir: &Path, cluster_id: &str) -> anyhow:
 
     let locked = lock(&cluster.dir).await;
     let _lock = locked.with_context(|| format!("cannot lock {}", cluster.dir.display()))?;
-    let repository = args.open_archive(cluster_id).await?;
+    // A shard that was removed wrote its archive from the directory that has moved there.
+    let repository = match args.open_archive(cluster_id).await {
+        Ok(repository) => repository,
+        Err(error) => {
+            let moved = args.with_dir(&cluster.dir);
+            moved.open_archive(cluster_id).await.map_err(|_| error)?
+        }
+    };
 
     let mut nodes = Vec::new();
     let mut failures = Vec::new();

@@ -5,6 +5,7 @@
 //! unchanged.
 
 mod service;
+mod slots;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use pontoon_config as config;
 use pontoon_control::plan::Plan;
 use pontoon_gateway::loading_responder::PROGRESS;
 use pontoon_keyspace::shard::Shard;
-use pontoon_node::restore::{Capacity, NewNode, Request, Restored, restore_node};
+use pontoon_node::restore::{Capacity, NewNode, Request, Restored, Slots, restore_shard};
 use pontoon_raft::types::Member;
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 
@@ -135,8 +136,8 @@ struct Job {
     source_memory_mib: Option<u64>,
 }
 
-/// The point that was reached, the rules in force, and the archive with its damage.
-type NodeRestored = (Restored, Installed, Inventory);
+/// The point that was reached, the rules in force, the archive with its damage, and the slots.
+type NodeRestored = ((Restored, Installed, Inventory), Slots);
 
 /// A restore that has finished.
 struct Outcome {
@@ -210,7 +211,10 @@ async fn selected_sources(
     args: &RestoreArgs,
     time_ms: Option<u64>,
 ) -> anyhow::Result<Vec<(Archive, Request)>> {
-    let archives = shards::open_archives(&args.place, &args.of).await?;
+    let mut archives = shards::open_archives(&args.place, &args.of).await?;
+    if let Some(ms) = time_ms.filter(|_| args.of.shard.is_none()) {
+        archives = shards::archives_at(&args.place, archives.swap_remove(0), ms).await?;
+    }
     ensure!(
         archives.len() == 1 || args.index.is_none() && !args.full_backup,
         "each shard has its own log and full backups; choose the restore point with --time"
@@ -242,7 +246,7 @@ async fn selected_sources(
 async fn given_sources(place: &ArchiveArgs, text: &str) -> anyhow::Result<Vec<(Archive, Request)>> {
     let listed: Vec<Source> = serde_json::from_str(text).context(SOURCES_FLAG)?;
     let count = u16::try_from(listed.len())?;
-    ensure!(count > 1, "{SOURCES_FLAG} must list all shards");
+    ensure!(count > 0, "{SOURCES_FLAG} must list all shards");
 
     let mut sources = Vec::new();
     for (number, source) in (0..).zip(listed) {
@@ -319,7 +323,7 @@ impl Job {
 
     async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<NodeRestored> {
         eprintln!("backup: reading the archive");
-        let restore = restore_node(&self.archive.repository, self.request, data, node);
+        let restore = restore_shard(&self.archive.repository, self.request, data, node);
         self.archive
             .explain(super::with_progress(&self.archive.repository, restore).await)
     }
@@ -408,7 +412,7 @@ impl Job {
         std::fs::rename(dir, &staging).with_context(unusable)?;
 
         let result = self.restore(&staging, &node).await;
-        let (restored, installed, inventory) = result.inspect_err(|_| discard(&staging))?;
+        let ((restored, installed, inventory), _) = result.inspect_err(|_| discard(&staging))?;
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {
             restored,

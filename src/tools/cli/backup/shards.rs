@@ -74,8 +74,9 @@ pub(super) async fn open_archives(
     };
     let repository = place.open_repository(&service, false).await?;
     let Some(names) = shards::read(&repository).await? else {
+        // A service that is being converted is shard 0 before its archive shows that.
         ensure!(
-            of.shard.is_none(),
+            of.shard.is_none_or(|number| number == 0),
             "service {service} has no shards; omit --shard"
         );
         return Ok(vec![Archive {
@@ -108,6 +109,34 @@ pub(super) async fn open_archives(
     Ok(archives)
 }
 
+/// Opens the archives of the shards that the service had at the time `ms`. `first` is that of shard
+/// 0.
+pub(super) async fn archives_at(
+    place: &ArchiveArgs,
+    first: Archive,
+    ms: u64,
+) -> anyhow::Result<Vec<Archive>> {
+    let open = |name: String| async move { place.open_repository(&name, false).await };
+    let names = shards::at_time(&first.repository, ms, open).await?;
+    let count = u16::try_from(names.len())?;
+    let shard = |number| (count > 1).then_some(Shard { number, count });
+
+    let mut archives = vec![Archive {
+        shard: shard(0),
+        ..first
+    }];
+    for (number, name) in (0..).zip(names).skip(1) {
+        let repository = open(name)
+            .await
+            .with_context(|| format!("shard {number}"))?;
+        archives.push(Archive {
+            repository,
+            shard: shard(number),
+        });
+    }
+    Ok(archives)
+}
+
 /// Returns an archive of the only service in the store.
 async fn only_service(place: &ArchiveArgs) -> anyhow::Result<String> {
     place.ensure_exists()?;
@@ -133,7 +162,9 @@ async fn only_service(place: &ArchiveArgs) -> anyhow::Result<String> {
 
 /// If `dir` holds a shard, stores the names of all shards' archives in its `repository`.
 pub(super) async fn record_archives(repository: &Repository, dir: &Path) -> anyhow::Result<()> {
-    let Some(root) = supervisor::shards::root_of(dir) else {
+    let root = supervisor::shards::root_of(dir);
+    let Some(root) = root.or_else(|| supervisor::shards::has_had_shards(dir).then(|| dir.into()))
+    else {
         return Ok(());
     };
     let specs = match supervisor::shards::specs(&root) {

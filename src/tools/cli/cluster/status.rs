@@ -30,7 +30,15 @@ pub(super) fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitSta
         lines.extend(node_lines(file));
     }
 
+    let goal = shards::resize::goal(dir);
+    lines.extend(goal.map(|goal| {
+        format!("a change to {goal} shards is unfinished; `pontoon dev reshard {goal}` shows its progress")
+    }));
+
     let mut document = document_of(&files);
+    if let Some(goal) = goal {
+        document["resharding_to"] = json!(goal);
+    }
     document["supervisor"] = json!(supervisor);
     print(output, || lines.join("\n"), || document);
 
@@ -67,16 +75,19 @@ fn connection_text(files: &[StatusFile]) -> String {
     }
 }
 
-fn slots_of(number: u16, files: &[StatusFile]) -> [u16; 2] {
-    slot::range_of_shard(number, files.len() as u16)
-        .into_inner()
-        .into()
+/// The first and last slot of each range that a shard has, unless slots are being moved.
+fn slots_of(number: u16, files: &[StatusFile]) -> Vec<[u16; 2]> {
+    let ranges = slot::ranges_of(slot::layout(files.len() as u16), number).into_iter();
+    ranges.map(|range| range.into_inner().into()).collect()
 }
 
 fn shard_line(number: u16, files: &[StatusFile]) -> String {
     let StatusFile { host, port, .. } = &files[usize::from(number)];
-    let [first, last] = slots_of(number, files);
-    format!("  shard {number:<5} {host}:{port}, slots {first} to {last}")
+    let slots: u16 = slots_of(number, files)
+        .iter()
+        .map(|[first, last]| last - first + 1)
+        .sum();
+    format!("  shard {number:<5} {host}:{port}, {slots} slots")
 }
 
 fn node_lines(file: &StatusFile) -> Vec<String> {

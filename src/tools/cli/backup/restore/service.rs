@@ -17,6 +17,7 @@ use pontoon_supervisor::{
 
 use super::super::shards::Printout;
 use super::super::{discard, rules};
+use super::slots;
 use super::{Job, NodeRestored, Outcome, RESTORE_GAP_MAX_MS, is_unused, remove_leftovers};
 
 /// The number of shards of the service that was backed up.
@@ -55,16 +56,21 @@ pub(super) async fn create(
         nodes.push(node);
     }
 
-    let mut outcomes = Vec::new();
-    for (number, own_dir) in shards::dirs(dir)?.iter().enumerate() {
-        let cluster = &clusters[number];
-        let id = &cluster.spec.cluster_id;
-        let result = jobs[number]
-            .restore_supervised(cluster, &nodes[number], id)
+    let mut all = Vec::new();
+    for ((job, cluster), node) in jobs.iter().zip(&clusters).zip(&nodes) {
+        let result = job
+            .restore_supervised(cluster, node, &cluster.spec.cluster_id)
             .await;
-        let restored = result.inspect_err(|_| discard(dir))?;
-        outcomes.push(finish(dir, own_dir, id, restored));
+        all.push(result.inspect_err(|_| discard(dir))?);
     }
+    let layout = slots::check(&Vec::from_iter(&all)).inspect_err(|_| discard(dir))?;
+
+    let mut outcomes = Vec::new();
+    for ((restored, cluster), own_dir) in all.into_iter().zip(clusters).zip(shards::dirs(dir)?) {
+        outcomes.push(finish(dir, &own_dir, &cluster.spec.cluster_id, restored));
+    }
+    outcomes.truncate(layout.count.into());
+    layout.apply(dir).await?;
     shards::end_restore(dir)?;
     Ok(outcomes)
 }
@@ -81,9 +87,21 @@ struct Prepared {
 
 /// Restores in place, replacing the nodes of each stopped cluster with one restored node.
 pub(super) async fn replace(jobs: &mut [Job], root: &Path) -> anyhow::Result<Vec<Outcome>> {
+    let is_whole = jobs.len() == usize::from(shard_count(jobs));
     let dirs = dirs_to_replace(jobs, root)?;
     let clusters = dirs.iter().map(|dir| supervisor::hold(dir));
     let clusters: Vec<ClusterDir> = clusters.collect::<anyhow::Result<_>>()?;
+    // Shards that the service did not have at that time must be stopped too.
+    let further = shards::dirs(root)?
+        .into_iter()
+        .skip(jobs.len())
+        .filter(|_| is_whole);
+    let further: Vec<ClusterDir> = further
+        .map(|dir| supervisor::hold(&dir))
+        .collect::<anyhow::Result<_>>()?;
+    let has_several = dirs.len() + further.len() > 1;
+    drop(further);
+
     for (job, cluster) in jobs.iter_mut().zip(&clusters) {
         if job.rules.is_none() {
             job.rules = current_rules(root, cluster, &clusters).await?;
@@ -99,6 +117,18 @@ pub(super) async fn replace(jobs: &mut [Job], root: &Path) -> anyhow::Result<Vec
         let prepared = prepare(job, cluster).await.inspect_err(|_| discard_all())?;
         all.push(prepared);
     }
+    let discard_from = |all: &mut Vec<Prepared>, count: usize| {
+        all.drain(count..)
+            .for_each(|p| discard(&p.cluster.node_dir(p.node.id)));
+    };
+    let restored: Vec<_> = all.iter().map(|prepared| &prepared.restored).collect();
+    let layout = is_whole.then(|| slots::check(&restored)).transpose();
+    let layout = layout.inspect_err(|_| discard_from(&mut all, 0))?;
+    match &layout {
+        Some(layout) => discard_from(&mut all, layout.count.into()),
+        None => slots::warn_if_outdated(&all[0].restored, shards::count(root)?),
+    }
+
     if all.iter().all(|prepared| prepared.is_unchanged) {
         eprintln!(
             "warning: this restore changes nothing, because the archive ends with the data that \
@@ -107,7 +137,6 @@ pub(super) async fn replace(jobs: &mut [Job], root: &Path) -> anyhow::Result<Vec
     }
 
     // The restore of one shard neither leaves nor repairs a mixture of old and restored shards.
-    let has_several = dirs.len() > 1;
     if has_several {
         shards::begin_restore(root)?;
     }
@@ -124,27 +153,34 @@ pub(super) async fn replace(jobs: &mut [Job], root: &Path) -> anyhow::Result<Vec
         });
     }
 
-    if has_several {
+    if let Some(layout) = layout.filter(|_| has_several) {
+        layout.apply(root).await?;
         shards::end_restore(root)?;
     }
     Ok(outcomes)
 }
 
-/// Returns the directory that each job restores into. Fails if the service has another number of
-/// shards than the one that was backed up.
+/// Returns the directory that each job restores into, and adds those of shards that the service has
+/// lost since the backup.
 fn dirs_to_replace(jobs: &[Job], root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     shards::refuse_shard(root, "--shard and --in-place")?;
+    let count = shard_count(jobs);
+    let current = shards::count(root)?;
+    let can_change = jobs.len() == usize::from(count)
+        && shards::has_had_shards(root)
+        && !shards::is_managed(root);
+    ensure!(
+        current == count || can_change,
+        "the backup has --shards {count}, but the service in {} has --shards {current}; restore into \
+         a new directory with --to",
+        root.display()
+    );
+    if current < count {
+        let _stopped = supervisor::hold(root)?;
+        shards::resize::begin(root, count, false, |_| None)?;
+    }
 
     let dirs = shards::dirs(root)?;
-    let count = shard_count(jobs);
-    ensure!(
-        dirs.len() == usize::from(count),
-        "the backup has --shards {count}, but the service in {} has --shards {}; restore into a \
-         new directory with --to",
-        root.display(),
-        dirs.len()
-    );
-
     Ok(jobs
         .iter()
         .map(|job| dirs[job.shard_number()].clone())
@@ -162,7 +198,7 @@ async fn current_rules(
 
     // A console keeps a current copy, and its other shards may be running.
     let saved = rules::saved(own);
-    let needs_copy = found.is_empty() && !is_run_by_console(root);
+    let needs_copy = found.is_empty() && !shards::is_managed(root);
     let dirs = shards::dirs(&root.canonicalize()?)?;
     for dir in dirs.iter().filter(|dir| needs_copy && **dir != own.dir) {
         let copies = match held.iter().find(|other| other.dir == *dir) {
@@ -176,11 +212,6 @@ async fn current_rules(
 
     found.splice(..0, saved);
     Ok(found.into_iter().max_by_key(SavedRules::position))
-}
-
-/// Whether `root` is in the directory `services` of a console.
-fn is_run_by_console(root: &Path) -> bool {
-    root.join("../../console.db").exists()
 }
 
 async fn prepare(job: &mut Job, mut cluster: ClusterDir) -> anyhow::Result<Prepared> {
@@ -225,7 +256,7 @@ fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
 /// Saves a restored cluster's users, allow-list and settings in its `dir`, and builds the result to
 /// print.
 fn finish(root: &Path, dir: &Path, cluster_id: &str, result: NodeRestored) -> Outcome {
-    let (restored, installed, inventory) = result;
+    let ((restored, installed, inventory), _) = result;
     let saved = SavedRules::installed(cluster_id, restored.term, restored.index, &installed);
     rules::save(dir, &saved);
 
@@ -243,7 +274,7 @@ fn finish(root: &Path, dir: &Path, cluster_id: &str, result: NodeRestored) -> Ou
 /// Describes the `outcomes` of the `jobs`.
 pub(super) fn describe(jobs: &[Job], outcomes: &[Outcome]) -> Printout {
     let first = &outcomes[0];
-    if jobs[0].archive.shard.is_none() {
+    if jobs[0].archive.shard.is_none_or(|shard| shard.count == 1) {
         return first.describe();
     }
 

@@ -1,0 +1,128 @@
+"""Clients without the cluster protocol use a service with shards as one server."""
+
+import concurrent.futures
+import os
+import signal
+
+import pytest
+import redis
+
+from harness import wait_for
+from shards import KEYS, Sharded
+
+
+@pytest.fixture(scope="module")
+def service(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("plain") / "service"
+    sharded = Sharded(directory, "hobbyist", 3, ["--unrestricted"])
+    try:
+        sharded.start()
+        yield sharded
+    finally:
+        sharded.stop()
+
+
+@pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
+def client(service, request):
+    client = service.client(protocol=request.param)
+    client.flushall()
+    return client
+
+
+def test_commands_with_many_keys_span_the_shards(service, client):
+    data = {b"key:%d" % number: b"%d" % number for number in range(600)}
+    assert client.mset(data)
+
+    assert all(service.own_keys()) and client.dbsize() == len(data)
+    assert client.mget([*data, "missing"]) == [*data.values(), None]
+    assert sorted(client.scan_iter(count=50)) == sorted(client.keys()) == sorted(data)
+    assert client.randomkey() in data
+    assert client.exists(*data, "key:0", "missing") == len(data) + 1
+    assert client.delete(*list(data)[:100]) == client.unlink(*list(data)[:200]) == 100
+
+    assert client.flushall() and service.own_keys() == [0, 0, 0]
+    assert client.info("cluster")["cluster_enabled"] == 0
+
+
+def test_a_pipeline_keeps_its_order(client):
+    pipeline, expected = client.pipeline(transaction=False), []
+    for number in range(1, 1001):
+        for key in KEYS:
+            pipeline.incr(key)
+        pipeline.mget(KEYS).echo(number)
+        expected += [number] * 3 + [[b"%d" % number] * 3, b"%d" % number]
+    assert pipeline.execute() == expected
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_transactions_and_scripts_run_on_the_shard_of_their_slot(service, client, key):
+    other = f"{{{key}}}other"
+    assert client.pipeline().set(key, 1).incr(key).rename(key, other).execute() == [True, 2, True]
+    script = client.register_script("return redis.call('INCR', KEYS[1])")
+    assert script([other]) == 3
+
+    with client.pipeline() as watching:
+        watching.watch(key)
+        service.shards[1].client().set(key, "changed")
+        watching.multi()
+        with pytest.raises(redis.WatchError):
+            watching.set(key, "lost").execute()
+    assert client.get(key) == b"changed"
+
+
+def test_requests_that_need_several_slots_are_refused(client):
+    for refused in [
+        lambda: client.pipeline().set(KEYS[0], 1).set(KEYS[1], 1).execute(),
+        lambda: client.eval("return 1", 2, *KEYS[:2]),
+        lambda: client.blpop(KEYS, 1),
+        lambda: client.msetnx(dict.fromkeys(KEYS, 1)),
+        lambda: client.sunion(KEYS),
+    ]:
+        with pytest.raises(redis.ResponseError, match="hash to the same slot"):
+            refused()
+    assert client.dbsize() == 0
+
+
+def test_a_blocked_client_is_served_by_another_shard(service, client):
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        popped = pool.submit(client.blpop, KEYS[2], 60)
+        owner = service.shards[2].client()
+        wait_for("a blocked client", lambda: owner.info("clients")["blocked_clients"])
+        service.shards[1].client().rpush(KEYS[2], "job")
+        assert list(popped.result()) == [KEYS[2].encode(), b"job"]
+
+
+def test_a_user_has_the_same_permissions_on_every_shard(service, client):
+    client.execute_command("ACL SETUSER", "reader", "on", ">secret", "~*", "+@read")
+    reader = service.client(username="reader", password="secret")
+    for key in KEYS:
+        assert reader.get(key) is None
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            reader.set(key, 1)
+
+
+def test_notifications_and_invalidations_come_from_all_shards(service):
+    writer = service.shards[1].client()
+    writer.config_set("notify-keyspace-events", "E$")
+    subscriber = service.client().pubsub()
+    subscriber.subscribe("__keyevent@0__:set")
+    assert subscriber.get_message(timeout=60)["type"] == "subscribe"
+    caching = service.client(protocol=3, cache_config=redis.cache.CacheConfig())
+
+    for key in KEYS:
+        caching.get(key)
+        writer.set(key, "new")
+        assert subscriber.get_message(timeout=60)["data"] == key.encode()
+        wait_for("the invalidation", lambda key=key: caching.get(key) == b"new")
+    writer.config_set("notify-keyspace-events", "")
+
+
+def test_a_connection_outlives_the_restart_of_another_shard(service):
+    client = service.client(single_connection_client=True)
+    client.mset(dict.fromkeys(KEYS, "kept"))
+    identity = client.client_id()
+
+    os.kill(service.shards[2].primary()["pid"], signal.SIGKILL)
+    assert client.get(KEYS[1]) == b"kept"
+    wait_for("the shard", lambda: client.mget(KEYS) == [b"kept"] * 3)
+    assert client.client_id() == identity

@@ -1,0 +1,167 @@
+"""The number of shards changes while the service runs, and no data is lost."""
+
+import concurrent.futures
+import contextlib
+import os
+import threading
+
+import pytest
+
+import datasets
+from harness import pontoon, wait_for
+from shards import KEYS, Sharded
+
+MIB = 1 << 20
+
+
+def refusal(service, count, *flags):
+    done = pontoon("dev", "reshard", count, "--dir", service.dir, *flags, check=False)
+    assert done.returncode == 1, done.stdout
+    return done.stderr
+
+
+@contextlib.contextmanager
+def repeating(action):
+    """Calls `action` in a thread until the block ends, and raises its first error."""
+    stop = threading.Event()
+
+    def repeat():
+        while not stop.is_set():
+            action()
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        running = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+        running.result()
+
+
+def fill(client, mib):
+    """Writes values of 1 KiB."""
+    for batch in range(mib):
+        client.mset({f"key:{batch}:{number}": os.urandom(1024) for number in range(1024)})
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        pytest.param([], id="default"),
+        pytest.param(["--tiered", "--set=durability=async"], id="tiered", marks=pytest.mark.long),
+    ],
+)
+def test_a_service_grows_and_shrinks_with_all_its_data_and_clients(launch, flags):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted", *flags])
+    client = service.client()
+    for key in KEYS[1:]:
+        datasets.fill(client, f"{{{key}}}")
+    client.function_load("#!lua name=lib\nredis.register_function('f', function() return 7 end)")
+    client.execute_command("ACL SETUSER", "app", "on", ">secret", "~*", "+@all")
+    before = datasets.snapshot(service, [0])
+
+    counter = service.client(username="app", password="secret", single_connection_client=True)
+    counts = [0]
+
+    def count():
+        counts[0] += 1
+        pipeline = counter.pipeline(transaction=False)
+        assert pipeline.incr("b").incr("d").incr("a").execute() == counts * 3
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        blocked = pool.submit(service.client(socket_timeout=600).blpop, "{a}jobs", 600)
+        for shards in (3, 1):
+            with repeating(count):
+                service.reshard(shards)
+            assert client.delete(*KEYS) == 3
+            counts[0] = 0
+
+            assert [client.fcall("f", 1, key) for key in KEYS] == [7] * 3
+            assert sum(service.own_keys()) == len(before) and service.own_keys()[-1] > 0
+            datasets.assert_same(before, datasets.snapshot(service, [0]))
+
+        client.rpush("{a}jobs", "job")
+        assert blocked.result() == (b"{a}jobs", b"job")
+
+    # The service is an ordinary one again.
+    assert client.msetnx(dict.fromkeys(KEYS, 1)) and service.client(db=1).set("key", 1)
+    service.stop()
+    service.start()
+    assert service.client().dbsize() == len(before) + 3
+
+
+def test_a_conversion_reports_what_would_fail(launch):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
+    client = service.client()
+
+    with repeating(lambda: client.sunion(KEYS) or client.mget(KEYS)):
+        report = refusal(service, 2, "--observe", 1)
+    assert "times SUNION" in report and "MGET" not in report and "--force" in report
+
+    service.client(db=1).set("key", 1)
+    assert "database 1" in refusal(service, 2)
+    client.flushall()
+    client.execute_command("FT.CREATE", "index", "SCHEMA", "name", "TEXT")
+    assert "index" in refusal(service, 2)
+    assert not (service.dir / "shard-1").exists()
+
+
+@pytest.mark.long
+def test_a_full_cache_grows_under_writes_and_shrinks_only_with_eviction(launch):
+    flags = ["--unrestricted", "--memory", 128, "--set=maxmemory-policy=allkeys-lru"]
+    service = launch(Sharded, "hobbyist", 2, flags)
+    client = service.client()
+    fill(client, 256)
+    assert all(shard.client().info("stats")["evicted_keys"] for shard in service.shards)
+
+    def write():
+        client.mset({os.urandom(8): os.urandom(1024) for _ in range(100)})
+
+    with repeating(write):
+        service.reshard(3)
+        assert "would not fit" in refusal(service, 1)
+        service.reshard(1, "--evict")
+    memory = client.info("memory")
+    assert memory["maxmemory"] / 2 < memory["used_memory"] < memory["maxmemory"] * 1.1
+
+
+@pytest.mark.long
+def test_keys_of_100_mb_move_while_they_are_written(launch):
+    service = launch(Sharded, "business", 1, ["--unrestricted", "--memory", 2048])
+    client = service.client()
+    for batch in range(100):
+        client.hset("{a}hash", mapping={f"{batch}:{n}": os.urandom(1024) for n in range(1000)})
+        client.append("{d}string", os.urandom(MIB))
+    text, primary = client.get("{d}string"), service.primary()
+
+    def write():
+        client.hincrby("{a}hash", "count")
+        client.append("{d}string", "x")
+
+    for count in (3, 1):
+        with repeating(write):
+            print(service.reshard(count))
+        writes = int(client.hget("{a}hash", "count"))
+        assert client.hlen("{a}hash") == 100_001
+        assert client.get("{d}string") == text + b"x" * writes
+    assert service.primary()["pid"] == primary["pid"]
+
+
+@pytest.mark.long
+def test_a_change_goes_on_after_everything_was_killed(launch):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
+    fill(service.client(), 100)
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        interrupted = pool.submit(service.reshard, 3)
+        wait_for("a move", lambda: '"copying"' in service.command("DEBUG", "SHARD", "STATUS"))
+        service.set_count(3)
+        service.process.kill()
+        for shard in service.shards:
+            os.kill(shard.primary()["pid"], 9)
+        assert "repeat this command" in str(interrupted.exception())
+
+    service.process.wait()
+    service.start()
+    service.reshard(3)
+    assert all(service.own_keys()) and sum(service.own_keys()) == 100 * 1024
