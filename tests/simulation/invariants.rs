@@ -9,7 +9,7 @@ mod durability;
 mod election;
 mod equal;
 mod gate;
-mod linearizable;
+pub(crate) mod linearizable;
 mod matching;
 mod staleness;
 mod undo;

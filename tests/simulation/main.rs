@@ -25,6 +25,7 @@ mod net;
 mod node;
 mod planted;
 mod rows;
+mod shards;
 mod trace;
 mod world;
 
@@ -47,6 +48,8 @@ use world::{Plan, World};
 const COVERAGE_SEEDS_MIN: u64 = 100;
 /// The percentage of seeds in which each required event must occur.
 const COVERAGE_PERCENT_MIN: f64 = 90.0;
+/// The environment variable that passes `--shards` on to the process of a seed.
+const SHARDS_VARIABLE: &str = "PONTOON_SIMULATION_SHARDS";
 /// The number of seeds between two progress messages.
 const PROGRESS_INTERVAL: usize = 20;
 
@@ -68,6 +71,9 @@ struct Args {
     /// Skips the seeds whose nodes are not tiered
     #[arg(long)]
     tiered: bool,
+    /// Runs three shards whose slots move, instead of one Raft group
+    #[arg(long, env = SHARDS_VARIABLE)]
+    shards: bool,
     /// Host turns during which faults are injected, in each seed
     #[arg(long, default_value_t = 50_000)]
     steps: u64,
@@ -85,6 +91,17 @@ struct Args {
     world: Option<u64>,
     /// `planted [BUG]...`: checks that all injected bugs, or the named ones, are caught
     words: Vec<String>,
+}
+
+impl Args {
+    /// The environment variables for the process of a seed.
+    fn env(&self) -> &[(&str, &str)] {
+        if self.shards {
+            &[(SHARDS_VARIABLE, "true")]
+        } else {
+            &[]
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -133,18 +150,32 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         print: args.trace,
     };
     report_unreadable_values(seed, dir.path());
-    let mut world = World::new(&plan, dir.path());
-    world.run(&plan);
+    let (violations, trace, coverage) = if args.shards {
+        shards::run(&plan, dir.path())?
+    } else {
+        let mut world = World::new(&plan, dir.path());
+        world.run(&plan);
+        let found = (
+            world.violations.clone(),
+            world.trace.clone(),
+            world.coverage.list().into(),
+        );
+        std::mem::forget(world);
+        found
+    };
 
-    for violation in &world.violations {
-        println!("WRONG: seed {}: {violation}", world.seed());
+    for violation in &violations {
+        println!("WRONG: seed {seed}: {violation}");
     }
-    let (hash, events) = world.trace.digest();
+    let (hash, events) = trace.digest();
     println!("trace {hash:016x} {events}");
-    let list = world.coverage.list().map(|(name, n)| format!("{name}={n}"));
+    let list: Vec<_> = coverage
+        .iter()
+        .map(|(name, n)| format!("{name}={n}"))
+        .collect();
     println!("coverage {}", list.join(" "));
 
-    let passed = world.violations.is_empty();
+    let passed = violations.is_empty();
     // `World` has reference cycles, so exit the process instead of dropping it.
     drop(dir);
     std::process::exit(if passed { 0 } else { 3 });
@@ -265,7 +296,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
             scope.spawn(|| {
                 while let Some(seed) = seeds.lock().ok().and_then(|mut seeds| seeds.next()) {
                     let result =
-                        run_world(seed, steps, false, &[]).unwrap_or_else(|e| SeedReport {
+                        run_world(seed, steps, false, args.env()).unwrap_or_else(|e| SeedReport {
                             violations: vec![format!("seed {seed}: {e:#}")],
                             trace: String::new(),
                             coverage: BTreeMap::new(),
@@ -306,7 +337,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
         let share = seeds as f64 * 100.0 / reports.len() as f64;
         println!("  {name:<13} {n:>9} in {share:>5.1} % of the seeds");
         if count >= COVERAGE_SEEDS_MIN
-            && REQUIRED_COVERAGE.contains(&name)
+            && (REQUIRED_COVERAGE.contains(&name) || shards::REQUIRED_COVERAGE.contains(&name))
             && share < COVERAGE_PERCENT_MIN
         {
             println!(
@@ -334,6 +365,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
         &Args {
             trace: false,
             steps,
+            shards: args.shards,
             ..Args::parse_from(["simulation"])
         },
     )?;
@@ -342,12 +374,12 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
 
 /// Runs one seed twice. Returns whether it passed and both runs were identical.
 fn run_twice(seed: u64, args: &Args) -> anyhow::Result<bool> {
-    let first = run_world(seed, args.steps, args.trace, &[])?;
+    let first = run_world(seed, args.steps, args.trace, args.env())?;
     for violation in &first.violations {
         println!("WRONG: {violation}");
     }
 
-    let second = run_world(seed, args.steps, false, &[])?;
+    let second = run_world(seed, args.steps, false, args.env())?;
     println!("seed {seed}: trace {}; again {}", first.trace, second.trace);
     let list: Vec<_> = first
         .coverage

@@ -303,6 +303,21 @@ impl Net {
         Ok(caller)
     }
 
+    /// Opens an admin session on a node.
+    pub(crate) async fn admin(&self, from: u64, to: u64) -> io::Result<Socket> {
+        let (caller, callee) = self.connect(from, to).await?;
+        let accepted = Accepted {
+            stream: Box::new(callee),
+            identity: Identity::Admin,
+            carries: Protocol::Relay,
+        };
+        let sent = self
+            .listener(to)
+            .and_then(|listener| listener.send(accepted).ok());
+        sent.map(|()| caller)
+            .ok_or(io::ErrorKind::ConnectionRefused.into())
+    }
+
     /// Starts passing a node's client connections to `pool`.
     pub(crate) fn open_pool(&self, host: u64, pool: Pool) {
         self.0.lock().pools.insert(host, pool);

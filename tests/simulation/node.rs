@@ -25,6 +25,7 @@ use pontoon_wal::disk::Disk;
 use crate::disk::SimDisk;
 use crate::net::{Net, addr};
 use crate::rows::FileBackend;
+use crate::shards::Membership;
 
 /// The size of a log segment, in bytes.
 const SEGMENT_BYTES: u64 = 64 * 1024;
@@ -132,6 +133,8 @@ pub(crate) struct Node {
     bootstrap: bool,
     process: Option<Process>,
     pub witness: bool,
+    /// The node's place in a service with shards.
+    pub shard: Option<Membership>,
     tiered: Tiered,
     /// The number of times that the node has been started.
     pub starts: u64,
@@ -159,6 +162,7 @@ struct SimEnv {
     disk: SimDisk,
     clocks: Arc<Clocks>,
     net: Net,
+    shard: Option<Membership>,
     handles: Arc<Mutex<Option<NodeHandles>>>,
 }
 
@@ -198,13 +202,20 @@ impl Env for SimEnv {
         server: &'a Arc<Server>,
     ) -> BoxFuture<'a, anyhow::Result<Pool>> {
         let pool = Pool::local(server.clone());
+        let joined = self
+            .shard
+            .as_ref()
+            .map(|shard| shard.join(server, &self.net, self.id));
         self.net.open_pool(self.id, pool.clone());
-        Box::pin(async { Ok(pool) })
+        Box::pin(async { joined.transpose().map(|_| pool) })
     }
 
     fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
         // The simulated data is tiny, so nothing would leave memory by itself.
         tiering::options_mut(&mut server.engine.lock()).forced = Forced::Idle;
+        if let Some(shard) = &self.shard {
+            shard.allow_moves(group, server);
+        }
         *self.handles.lock() = Some(NodeHandles {
             group: group.clone(),
             server: server.clone(),
@@ -242,6 +253,7 @@ impl Node {
             bootstrap: members.first().is_some_and(|m| m.id == id),
             witness: members.iter().any(|m| m.id == id && !m.data),
             members,
+            shard: None,
             tiered,
             process: None,
             starts: 0,
@@ -255,7 +267,10 @@ impl Node {
     fn config(&self) -> config::Node {
         config::Node {
             node_id: self.id,
-            cluster_id: "sim".into(),
+            cluster_id: self
+                .shard
+                .as_ref()
+                .map_or("sim".into(), Membership::cluster_id),
             data_dir: self.dir.clone(),
             client_addr: addr(self.id),
             peer_addr: addr(self.id),
@@ -300,6 +315,7 @@ impl Node {
             disk: self.disk.clone(),
             clocks: self.clocks.clone(),
             net: self.net.clone(),
+            shard: self.shard.clone(),
             handles: handles.clone(),
         };
 

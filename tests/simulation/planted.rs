@@ -6,7 +6,7 @@
 
 use anyhow::ensure;
 
-use crate::run_world;
+use crate::{SHARDS_VARIABLE, run_world};
 
 /// The number of seeds within which each bug must be caught.
 const SEEDS_MAX: u64 = 100;
@@ -19,6 +19,7 @@ struct Case {
     /// The invariants that the bug should break, given as prefixes of violation messages. The bug
     /// counts as caught if any of them is reported.
     breaks: &'static [&'static str],
+    needs_shards: bool,
 }
 
 const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
@@ -26,13 +27,24 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
         bug,
         failpoint: None,
         breaks,
+        needs_shards: false,
+    }
+}
+
+const fn of_shards(bug: &'static str, breaks: &'static [&'static str]) -> Case {
+    Case {
+        needs_shards: true,
+        ..case(bug, breaks)
     }
 }
 
 /// The invariants that can be the first to show that a key has the wrong value.
 const WRONG_VALUE: &[&str] = &["cold value", "state equality", "linearizable", "whole"];
 
-const CASES: [Case; 30] = [
+/// The invariants that can be the first to show that a move has lost keys.
+const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
+
+const CASES: [Case; 39] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -42,9 +54,8 @@ const CASES: [Case; 30] = [
     case("stale-read-after-pause", &["linearizable", "fresh"]),
     case("apply-twice", &["state equality"]),
     Case {
-        bug: "apply-over-gap",
         failpoint: Some("refused-proposal"),
-        breaks: &["state equality"],
+        ..case("apply-over-gap", &["state equality"])
     },
     case("skip-undo", &["undo"]),
     case("undo-forgets-field-expiry", &["undo"]),
@@ -73,6 +84,18 @@ const CASES: [Case; 30] = [
     case("undo-loses-cold-key", &["undo"]),
     case("outdated-summary", &["cold value", "exit"]),
     case("sweep-live-generation", &["cold value", "exit"]),
+    of_shards(
+        "map-sent-before-commit",
+        &["one owner", "linearizable", "restore"],
+    ),
+    of_shards("prepared-target-aborts", LOST_KEYS),
+    of_shards("chunk-acknowledged-early", LOST_KEYS),
+    of_shards("freeze-ignores-pending-batch", &["linearizable", "order"]),
+    of_shards("move-skips-clock-wait", &["restore"]),
+    of_shards("hidden-keys-expire", &["moves", "scan", "exit"]),
+    of_shards("router-reorders", &["order"]),
+    of_shards("router-repeats-writes", &["linearizable", "order"]),
+    of_shards("router-ignores-map-version", &["scan"]),
 ];
 
 /// Tests the bugs in `only`, or all bugs if it is empty, and prints a Markdown table. Returns true
@@ -104,6 +127,7 @@ pub(crate) fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool
     for case in CASES.iter().filter(chosen) {
         let failpoint = case.failpoint.map(|m| ("PONTOON_STAGED_MISHAP", m));
         let mut env: Vec<_> = failpoint.into_iter().collect();
+        env.extend(case.needs_shards.then_some((SHARDS_VARIABLE, "true")));
         env.push(("PONTOON_PLANTED_BUG", case.bug));
 
         let mut others = Vec::new();

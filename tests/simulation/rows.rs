@@ -32,7 +32,7 @@ pub(crate) static FAULTY_READS: AtomicU64 = AtomicU64::new(0);
 /// The store backend of simulated nodes.
 pub(crate) struct FileBackend;
 
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(crate) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 struct RowsDirectory {
     dir: PathBuf,
@@ -112,7 +112,7 @@ fn store(dir: &Path, rows: &Rows, position: Option<&Position>) -> Result<(), Err
         .map_err(|e| io(dir, "write", &e))
 }
 
-fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
+pub(crate) fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
     let bytes = std::fs::read(dir.join(FILE)).map_err(|e| corruption(dir, &e.to_string()))?;
     let (bytes, _) = bytes
         .split_last_chunk::<8>()

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::linearizability::{self, Verdict};
 use crate::model::Operation;
 
-pub(super) fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
+pub(crate) fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
     for (key, history) in histories {
         // The deadline never passes, because simulated time does not advance here. Only the size of
         // the checker's state cache limits the search.

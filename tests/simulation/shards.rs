@@ -1,0 +1,288 @@
+//! The simulation of a service with three shards, whose slots move back and forth under faults.
+//!
+//! It checks that no slot has two owners, that histories are linearizable, that pipelines keep their
+//! order, that scans are complete, that moves finish, and that a restore to any time is whole.
+//!
+//! Odd seeds start as a service without shards. Every fourth seed has asynchronous writes and no
+//! failover, so that it must lose nothing either.
+
+mod clients;
+mod faults;
+mod membership;
+mod restores;
+
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use tokio::runtime::Runtime;
+use tokio::task::LocalSet;
+
+use pontoon_engine::ext::EngineStateExt;
+use pontoon_keyspace::shard::{Ownership, Phase};
+use pontoon_resp::slot;
+
+pub(crate) use self::membership::Membership;
+
+use self::clients::Shared;
+use self::restores::Archive;
+use crate::invariants::linearizable;
+use crate::net::Net;
+use crate::node::{self, Node, Tiered};
+use crate::trace::Trace;
+use crate::world::Plan;
+
+const SHARDS: u16 = 3;
+/// The events that most seeds must have.
+pub(crate) const REQUIRED_COVERAGE: [&str; 4] = ["moves", "scans", "pipelines", "restores"];
+/// The turns of a round without shards, so that `--steps` stands for the same simulated time.
+const STEPS_PER_ROUND: u64 = 4;
+/// The largest error of a shard's clocks, which is half the difference that a move accepts.
+const SKEW_MAX_US: i64 = 100_000;
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The violations, the trace, and how often each kind of event has occurred.
+type Outcome = (Vec<String>, Trace, Vec<(&'static str, u64)>);
+
+struct World {
+    rng: SmallRng,
+    net: Net,
+    trace: Trace,
+    nodes: Vec<Node>,
+    runtime: Runtime,
+    local: LocalSet,
+    shared: Rc<Shared>,
+    archives: Vec<Archive>,
+    /// The versions of the slot map that have been seen, and the attempts at a move.
+    versions: std::collections::BTreeSet<u64>,
+    attempts: std::collections::BTreeSet<u64>,
+}
+
+/// The IDs of a shard's nodes. The last is a witness.
+fn nodes_of(shard: u16) -> [u64; 3] {
+    [1, 2, 3].map(|number| u64::from(shard) * 10 + number)
+}
+
+fn shard_of(node: u64) -> u16 {
+    (node / 10) as u16
+}
+
+pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
+    let mut world = World::new(plan, dir)?;
+    let is_async = plan.seed.is_multiple_of(4);
+    clients::start(&world.local, &world.shared, is_async);
+
+    let mut faults = faults::Faults::new(!is_async);
+    if world.run_until("the service does not start", |world| {
+        world.shared.is_filled.get()
+    }) {
+        for _ in 0..plan.steps / STEPS_PER_ROUND {
+            world.round();
+            world.change_goal();
+            faults.tick(&mut world);
+            if world.shared.has_violations() {
+                break;
+            }
+        }
+    }
+    world.converge();
+
+    let mut violations = world.shared.violations.take();
+    let mut restores = 0;
+    if violations.is_empty() {
+        linearizable::check(&world.shared.histories.borrow(), &mut violations);
+        restores = restores::check(&world.archives, &mut violations)?;
+    }
+
+    let mut coverage = world.shared.coverage();
+    coverage.extend([
+        ("moves", world.versions.len().saturating_sub(1) as u64),
+        ("attempts", world.attempts.len() as u64),
+        ("faults", faults.injected),
+        ("restores", restores),
+    ]);
+    let trace = world.trace.clone();
+    std::mem::forget(world);
+    Ok((violations, trace, coverage))
+}
+
+impl World {
+    fn new(plan: &Plan, dir: &Path) -> anyhow::Result<World> {
+        let mut rng = SmallRng::seed_from_u64(plan.seed);
+        let trace = Trace::new(plan.print);
+        let net = Net::new(rng.random(), trace.clone());
+        let directory = membership::write_directory(dir, plan.seed % 2 == 1)?;
+
+        let mut nodes = Vec::new();
+        for number in 0..SHARDS {
+            let ids = nodes_of(number);
+            let members = ids.map(|id| node::member_of(id, id == ids[2])).to_vec();
+            let skew_us = rng.random_range(-SKEW_MAX_US..=SKEW_MAX_US);
+            for id in ids {
+                let dir = dir.join(id.to_string());
+                let tiered = if plan.seed % 3 == 1 {
+                    Tiered::Always
+                } else {
+                    Tiered::Never
+                };
+                let mut node = Node::new(
+                    id,
+                    dir.clone(),
+                    rng.random(),
+                    net.clone(),
+                    members.clone(),
+                    tiered,
+                );
+                node.shard = Some(Membership {
+                    number,
+                    directory: directory.clone(),
+                    dir,
+                });
+                node.clocks.set_skew(skew_us, 0);
+                node.start();
+                nodes.push(node);
+            }
+        }
+
+        Ok(World {
+            shared: Rc::new(Shared::new(rng.random(), net.clone(), trace.clone())),
+            runtime: tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build()?,
+            local: LocalSet::new(),
+            archives: (0..SHARDS).map(|_| Archive::default()).collect(),
+            versions: Default::default(),
+            attempts: Default::default(),
+            rng,
+            net,
+            trace,
+            nodes,
+        })
+    }
+
+    /// Advances simulated time, and gives every host a turn.
+    fn round(&mut self) {
+        std::thread::sleep(Duration::from_millis(self.rng.random_range(1..=3)));
+        let mut order: Vec<usize> = (0..=self.nodes.len()).collect();
+        order.shuffle(&mut self.rng);
+
+        for index in order {
+            let Some(node) = self.nodes.get_mut(index) else {
+                node::run_turn(&self.runtime, &self.local);
+                continue;
+            };
+            let now = Instant::now();
+            if node.restart_at.is_some_and(|at| at <= now) {
+                node.start();
+            }
+            if node.paused_until.is_some_and(|until| until > now) {
+                continue;
+            }
+
+            if let Some(reason) = node.run_turn() {
+                self.shared
+                    .violate(format!("exit: node {} ended: {reason}", node.id));
+            }
+            if let Some(handles) = node.handles().filter(|_| !node.witness) {
+                self.archives[usize::from(shard_of(node.id))].extend(&handles);
+            }
+        }
+        self.check_owners();
+    }
+
+    /// The nodes that may serve as a primary now, with their state.
+    fn primaries(&self) -> Vec<(u64, Option<Arc<Ownership>>)> {
+        let state_of = |node: &Node| {
+            let engine = &node.handles()?.server.engine;
+            let core = engine.lock();
+            let serves = core.is_serving() && engine.lease_valid();
+            serves.then(|| (node.id, Ownership::of(&core.ks.system).cloned()))
+        };
+        self.nodes.iter().filter_map(state_of).collect()
+    }
+
+    fn check_owners(&mut self) {
+        let primaries = self.primaries();
+        let owners: Vec<_> = primaries.into_iter().filter_map(|(_, own)| own).collect();
+        for own in &owners {
+            self.versions.insert(own.map.version);
+            self.attempts.extend(own.map.moving.map(|_| own.map.epoch));
+        }
+
+        // A move takes thousands of slots, so a sample finds it.
+        for slot in (0..slot::COUNT).step_by(256) {
+            let serves = |own: &&Arc<Ownership>| {
+                own.owns(slot) && !(own.phase == Phase::Frozen && own.map.is_moving(slot))
+            };
+            let serving: Vec<u16> = owners.iter().filter(serves).map(|own| own.number).collect();
+            if serving.len() > 1 {
+                return self
+                    .shared
+                    .violate(format!("one owner: shards {serving:?} serve slot {slot}"));
+            }
+        }
+    }
+
+    /// Whether all shards have a primary with the slots of the current goal, and no leftovers.
+    fn is_settled(&self) -> bool {
+        let goal = self.shared.goal.get();
+        let is_done = |(_, own): &(u64, Option<Arc<Ownership>>)| {
+            own.as_ref().is_some_and(|own| {
+                own.map.goal == goal && own.map.is_settled() && !own.has_leftovers
+            })
+        };
+        self.primaries()
+            .iter()
+            .filter(|state| is_done(state))
+            .count()
+            == usize::from(SHARDS)
+    }
+
+    /// Chooses another number of shards, mostly after the last one has been reached.
+    fn change_goal(&mut self) {
+        let odds = if self.is_settled() { 30 } else { 1500 };
+        if self.rng.random_range(0..odds) == 0 {
+            let goal = (self.shared.goal.get() + self.rng.random_range(0..SHARDS - 1)) % SHARDS + 1;
+            self.trace.record(|| format!("the goal is {goal} shards"));
+            self.shared.goal.set(goal);
+        }
+    }
+
+    /// Ends all faults. The moves must then finish, and every key must be readable.
+    fn converge(&mut self) {
+        self.net.heal();
+        for node in &mut self.nodes {
+            node.paused_until = None;
+            node.restart_at = node.restart_at.map(|_| Instant::now());
+        }
+        if self.run_until("moves: they do not finish", World::is_settled) {
+            let read = self
+                .local
+                .spawn_local(clients::read_all(self.shared.clone()));
+            self.run_until("rest: the keys cannot be read", |_| read.is_finished());
+        }
+    }
+
+    /// Runs rounds until `is_done`. Returns false after a violation, which a timeout is too.
+    fn run_until(&mut self, failure: &str, is_done: impl Fn(&World) -> bool) -> bool {
+        let started = Instant::now();
+        while !self.shared.has_violations() && !is_done(self) {
+            self.round();
+            if started.elapsed() > CONVERGE_TIMEOUT {
+                let describe = |(node, own): (u64, Option<Arc<Ownership>>)| {
+                    (
+                        node,
+                        own.map(|own| (own.map.epoch, own.map.goal, own.phase, own.has_leftovers)),
+                    )
+                };
+                let states: Vec<_> = self.primaries().into_iter().map(describe).collect();
+                self.shared.violate(format!("{failure}: {states:?}"));
+            }
+        }
+        !self.shared.has_violations()
+    }
+}

@@ -1,0 +1,95 @@
+//! The faults of the simulation with shards. Most hit a party of a move, often while it decides.
+
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use pontoon_keyspace::shard::Phase;
+
+use super::{SHARDS, World, nodes_of, shard_of};
+use crate::net::CLIENTS;
+
+pub(super) struct Faults {
+    /// Whether faults may cause a failover.
+    has_failovers: bool,
+    /// When the current fault ends.
+    ends_at: Option<Instant>,
+    pub injected: u64,
+}
+
+impl Faults {
+    pub(super) fn new(has_failovers: bool) -> Faults {
+        Faults {
+            has_failovers,
+            ends_at: None,
+            injected: 0,
+        }
+    }
+
+    pub(super) fn tick(&mut self, world: &mut World) {
+        if self.ends_at.take_if(|at| *at <= Instant::now()).is_some() {
+            world.net.heal();
+        }
+        if self.ends_at.is_some() {
+            return;
+        }
+
+        let primaries = world.primaries();
+        let in_phase = |wanted: &[Phase]| -> Vec<u64> {
+            let found = primaries
+                .iter()
+                .filter(|(_, own)| own.iter().any(|own| wanted.contains(&own.phase)));
+            found.map(|(node, _)| *node).collect()
+        };
+        let deciding = in_phase(&[Phase::Frozen, Phase::Prepared]);
+        let importing = in_phase(&[Phase::Importing, Phase::Copied]);
+        let (candidates, odds) = match (deciding.is_empty(), importing.is_empty()) {
+            (false, _) => (deciding, 40),
+            (_, false) => (importing, 300),
+            _ => (primaries.iter().map(|(node, _)| *node).collect(), 1000),
+        };
+
+        let node = candidates.choose(&mut world.rng).copied();
+        if let Some(node) = node.filter(|_| world.rng.random_range(0..odds) == 0) {
+            let until = Instant::now() + Duration::from_millis(world.rng.random_range(100..2500));
+            self.inject(world, node, until);
+            self.ends_at = Some(until);
+            self.injected += 1;
+        }
+    }
+
+    fn inject(&self, world: &mut World, id: u64, until: Instant) {
+        let shard = shard_of(id);
+        let other = nodes_of((shard + world.rng.random_range(1..SHARDS)) % SHARDS);
+        let net = &world.net;
+        let cut = |peer: u64| {
+            net.cut(id, peer);
+            net.cut(peer, id);
+        };
+        let Some(node) = world.nodes.iter_mut().find(|node| node.id == id) else {
+            return;
+        };
+
+        let kind = world
+            .rng
+            .random_range(0..if self.has_failovers { 9 } else { 3 });
+        world.trace.record(|| format!("fault {kind} at node {id}"));
+        match kind {
+            0 => other.into_iter().for_each(|peer| net.reset(id, peer)),
+            1 => other.into_iter().for_each(cut),
+            2 => other.into_iter().for_each(|peer| net.cut(id, peer)),
+            3 => nodes_of(shard).into_iter().for_each(cut),
+            4 => (0..SHARDS)
+                .flat_map(nodes_of)
+                .chain([CLIENTS])
+                .for_each(cut),
+            5 => node.paused_until = Some(until),
+            6 => net.set_slow((2_000, 30_000), 20),
+            _ => {
+                node.crash(kind == 8);
+                node.restart_at = Some(until);
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Replays the shards' logs in the order of their times, as restores to every time would.
+//!
+//! At any time, each slot's owner by the newest map must have all keys that the service had before.
+//! The clients delete none.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pontoon_engine::Engine;
+use pontoon_engine::command::Settings;
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::mutation::entry::{self, Entry};
+use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::types::Seed;
+use pontoon_resp::slot;
+
+use super::clients::EXPIRING;
+use crate::node::NodeHandles;
+
+/// The committed log of one shard.
+#[derive(Default)]
+pub(super) struct Archive {
+    entries: Vec<pontoon_wal::Entry>,
+}
+
+impl Archive {
+    /// Adds the entries that a node has applied.
+    pub(super) fn extend(&mut self, node: &NodeHandles) {
+        let next = self.entries.last().map_or(1, |last| last.id.index + 1);
+        let (applied, _) = node.server.engine.lock().applied;
+        if applied < next {
+            return;
+        }
+        let entries = node
+            .group
+            .log
+            .read(next..applied + 1, usize::MAX)
+            .unwrap_or_default();
+        if entries.first().is_some_and(|first| first.id.index == next) {
+            self.entries.extend(entries);
+        }
+    }
+}
+
+/// Returns the number of times that were checked: those at which a shard's state of a move changed.
+pub(super) fn check(archives: &[Archive], violations: &mut Vec<String>) -> anyhow::Result<u64> {
+    let mut all = Vec::new();
+    for (shard, archive) in archives.iter().enumerate() {
+        let mut time_ms = 0;
+        for entry in archive
+            .entries
+            .iter()
+            .filter(|entry| entry.kind == pontoon_wal::KIND_NORMAL)
+        {
+            if let Entry::Batch(header, _) = entry::decode(&entry.body)? {
+                time_ms = header.time_ms.max(time_ms);
+            }
+            all.push((time_ms, shard, entry));
+        }
+    }
+    all.sort_by_key(|(time_ms, ..)| *time_ms);
+
+    let new_engine = |_| {
+        Engine::new(
+            pontoon_keyspace::new_keyspace(2, Seed::default()),
+            Settings::default(),
+        )
+    };
+    let engines: Vec<Arc<Engine>> = archives.iter().map(new_engine).collect();
+    let states = || -> Vec<_> {
+        let state_of = |engine: &Arc<Engine>| Ownership::of(&engine.lock().ks.system).cloned();
+        engines.iter().map(state_of).collect()
+    };
+
+    let mut keys = BTreeSet::new();
+    let mut checked = 0;
+    for entries in all.chunk_by(|a, b| a.0 == b.0) {
+        let before = states();
+        for (_, shard, entry) in entries {
+            engines[*shard]
+                .lock()
+                .apply(entry.id.index, entry.id.term, &entry.body)?;
+        }
+        let after = states();
+        if after == before {
+            continue;
+        }
+
+        let now = served_keys(&engines, &after);
+        if let Some(key) = keys.difference(&now).next() {
+            let time_ms = entries[0].0;
+            violations.push(format!(
+                "restore: the state at {time_ms} lacks the key {key}"
+            ));
+            break;
+        }
+        keys = now;
+        checked += 1;
+    }
+    Ok(checked)
+}
+
+/// The keys that the restored shards serve once they have exchanged their maps.
+fn served_keys(engines: &[Arc<Engine>], states: &[Option<Arc<Ownership>>]) -> BTreeSet<String> {
+    let newest = states
+        .iter()
+        .flatten()
+        .map(|own| &own.map)
+        .max_by_key(|map| map.epoch);
+    let mut keys = BTreeSet::new();
+    for ((number, engine), own) in (0..).zip(engines).zip(states) {
+        // Such a shard discards its incomplete copy.
+        let is_behind = own
+            .as_ref()
+            .zip(newest)
+            .is_some_and(|(own, map)| own.missing_slots(map) > 0);
+        let serves = |slot: u16| {
+            let is_kept = !is_behind || own.as_ref().is_some_and(|own| own.owns(slot));
+            is_kept && newest.map_or(0, |map| map.owner(slot)) == number
+        };
+
+        let core = engine.lock();
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let next = core.ks.scan(0, from, 1000, |key| {
+                let name = String::from_utf8_lossy(key.name());
+                if serves(slot::of(key.name())) && !name.starts_with(EXPIRING) {
+                    keys.insert(name.into_owned());
+                }
+            });
+            cursor = Some(next).filter(|next| *next != 0);
+        }
+    }
+    keys
+}
