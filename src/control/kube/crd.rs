@@ -340,9 +340,8 @@ fn restrict_shards(schema: &mut Schema) {
     schema.name("spec.shardOf", "the name of a Cache");
     schema.rule(
         "spec",
-        "(has(self.shards) ? self.shards : 1) == (has(oldSelf.shards) ? oldSelf.shards : 1) && \
-         has(self.shardOf) == has(oldSelf.shardOf)",
-        "shards and shardOf cannot be changed; create another Cache, and import the data",
+        "has(self.shardOf) == has(oldSelf.shardOf)",
+        "shardOf cannot be changed",
     );
     schema.rule(
         "",
@@ -362,12 +361,6 @@ fn restrict_shards(schema: &mut Schema) {
         (
             format!("size(self.metadata.name) > {longest}"),
             format!("metadata.name must have at most {longest} characters"),
-        ),
-        (
-            "has(self.spec.settings) && has(self.spec.settings.redirect) && \
-             !self.spec.settings.redirect"
-                .into(),
-            "spec.settings.redirect cannot be false".into(),
         ),
         (
             "has(self.spec.service) && (has(self.spec.service.host) && isIP(self.spec.service.host) \

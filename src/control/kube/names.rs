@@ -116,6 +116,8 @@ pub mod reason {
     pub const RESTORED: &str = "Restored";
     /// A restore or a recovery was refused or has failed.
     pub const RESTORE_FAILED: &str = "RestoreFailed";
+    /// A change of the number of shards has begun or ended.
+    pub const RESHARDING: &str = "Resharding";
     /// A cache that was ready has stopped accepting writes.
     pub const OUTAGE: &str = "Outage";
     /// The cache accepts writes again after an outage.

@@ -1,6 +1,9 @@
 //! How a cache with shards maps to `Cache` resources. The user's resource is shard 0, and the
 //! operator derives one for each other shard.
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use pontoon_control::shards::{self, INFIX};
 
 use crate::spec::{CacheSpec, ServiceOptions};
@@ -16,6 +19,18 @@ pub struct Shard<'a> {
     pub service: &'a str,
     pub number: u16,
     pub count: u16,
+}
+
+/// What a change of the number of shards may do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReshardingOptions {
+    /// Converts a cache without shards although some of its requests would then fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub force: Option<bool>,
+    /// Lets a cache with an allkeys policy evict the keys that do not fit in fewer shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evict: Option<bool>,
 }
 
 impl Shard<'_> {
@@ -57,6 +72,7 @@ impl CacheSpec {
                 .as_ref()
                 .map(|options| options.for_shard(number)),
             password_secret: None,
+            resharding: None,
             restore,
             restore_in_place: None,
             ..self.clone()

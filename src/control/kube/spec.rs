@@ -17,6 +17,7 @@ use pontoon_control::plan::Plan;
 
 use crate::launch::Target;
 use crate::quantity::Quantity;
+use crate::shards::ReshardingOptions;
 use crate::status::CacheStatus;
 
 /// How long the previous password stays valid, unless the spec says otherwise.
@@ -40,11 +41,14 @@ pub struct CacheSpec {
     /// hobbyist or startup (one node), business (two data nodes and a witness) or premium (three
     /// data nodes).
     pub plan: String,
-    /// The number of shards, 1 to 16, each with the plan's nodes and memory. With several, clients
-    /// need a cluster driver. This Cache is shard 0, and the operator creates NAME-shard-N for the
-    /// others. The default is 1, and the number cannot be changed.
+    /// The number of shards, 1 to 16, each with the plan's nodes and memory. This Cache is shard 0,
+    /// and the operator creates NAME-shard-N for the others. The default is 1. A change moves keys
+    /// while the cache stays available.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<u16>,
+    /// What a change of the number of shards may do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resharding: Option<ReshardingOptions>,
     /// The Cache of which this one is a shard. Only the operator sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard_of: Option<String>,

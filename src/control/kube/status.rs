@@ -53,8 +53,9 @@ pub struct CacheStatus {
     pub restore: Option<RestoreReport>,
     /// The shards, if there are several. The phase, message, conditions and recovery window then
     /// cover all of them, and the other fields only shard 0.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardReport>,
+    /// The number of shards that an unfinished change leads to.
+    pub resharding_to: Option<u16>,
 }
 
 impl CacheStatus {
@@ -80,8 +81,8 @@ impl CacheStatus {
 pub struct ShardReport {
     /// The Cache that runs the shard.
     pub cache: String,
-    /// The hash slots that it serves, such as 0-5460.
-    pub slots: String,
+    /// The number of hash slots that it serves, or will serve once slots have moved.
+    pub slots: u16,
     /// The phase of this shard alone.
     pub phase: String,
     /// The operation in progress, or the problem that blocks it.

@@ -21,6 +21,7 @@ use pontoon_kube::names::{Names, OPERATOR};
 use crate::metrics::Metrics;
 use crate::owned::Kind;
 use crate::reconcile::Memory;
+use crate::shards::Primary;
 pub(crate) use crate::watches::Stores;
 use crate::watches::Wakes;
 use crate::{Options, limits};
@@ -42,6 +43,8 @@ pub(crate) struct Context {
     pub stores: Stores,
     pub metrics: Arc<Metrics>,
     wakes: Wakes,
+    /// The primary of each shard, as its last pass has seen it, by the UID of its `Cache`.
+    pub shard_primaries: Mutex<HashMap<String, Primary>>,
     /// The in-memory state of each cache. It is keyed by UID, so that a new cache inherits nothing
     /// from a deleted one of the same name.
     memories: Mutex<HashMap<String, MemoryEntry>>,
@@ -87,6 +90,7 @@ impl Context {
             stores,
             metrics,
             wakes,
+            shard_primaries: Mutex::default(),
             memories: Mutex::default(),
         }
     }
@@ -118,6 +122,7 @@ impl Context {
                         namespace: cache.namespace.as_deref().unwrap_or_default(),
                     };
                     self.metrics.report(names, None);
+                    self.shard_primaries.lock().remove(uid);
                 }
                 exists
             });

@@ -255,7 +255,7 @@ impl Template<'_> {
         if !self.node.witness {
             mount(&mut pod, "server", path::SERVER, secret(&names.server()));
         }
-        if !self.node.witness && self.cache.shard().is_some() {
+        if !self.node.witness && self.has_directory() {
             mount(&mut pod, "shards", path::SHARDS, secret(&names.shards()));
             push(&mut pod["containers"][0]["command"], json!("--sharded"));
         }
@@ -289,6 +289,12 @@ impl Template<'_> {
         pod["topologySpreadConstraints"] =
             json!(scheduling.and_then(|s| s.topology_spread_constraints.as_ref()));
         pod
+    }
+
+    /// Whether the node reads the list of shards. It keeps that when the last other shard is removed,
+    /// which saves a restart.
+    fn has_directory(&self) -> bool {
+        self.cache.shard().is_some() || self.state.layout.has_had_shards()
     }
 
     /// Returns a digest of the pod's desired configuration. A running pod with a different digest
@@ -329,7 +335,7 @@ impl Template<'_> {
             origin: self.node.origin.clone(),
             hosts: Some(crate::context::hosts(self.cache)),
             allow_list: listed.or(initial.cloned()).unwrap_or_default(),
-            is_shard: self.cache.shard().is_some(),
+            is_shard: self.has_directory(),
         };
         set_launch(&mut spec, json!(launch));
 

@@ -66,6 +66,7 @@ pub(crate) struct Memory {
     /// When a pass last found the cache ready, unless it has been stopped since.
     pub ready_at: Option<Timestamp>,
     pub backups: Backups,
+    pub resharding: shards::Memory,
     /// The status as last written, and when.
     pub status: Option<(CacheStatus, Instant)>,
 }
@@ -74,7 +75,10 @@ pub(crate) struct Memory {
 /// by topic.
 pub(crate) struct Pass<'a> {
     pub ctx: &'a Arc<Context>,
+    /// The cache, with the number of shards that exist in `spec.shards`.
     pub cache: &'a Arc<Cache>,
+    /// The number of shards that the user asks for.
+    pub wanted_shards: u16,
     pub memory: &'a mut Memory,
     pub plan: Plan,
     pub state: State,
@@ -101,9 +105,12 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
     ctx.metrics.reconciles.inc();
     let memory = ctx.memory(&cache);
     let mut memory = memory.lock().await;
+    let wanted_shards = cache.spec.shards.unwrap_or(1);
+    let cache = shards::as_it_exists(cache, memory.stored.as_ref().map(|stored| &stored.state));
     let mut pass = Pass {
         ctx: &ctx,
         cache: &cache,
+        wanted_shards,
         memory: &mut memory,
         plan: Plan::Hobbyist,
         state: State::default(),
@@ -120,6 +127,7 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
     let reported = match &converged {
         // A conflict only means that a watched copy was outdated, so it is not reported.
         Err(error) if owned::is_conflict(error) => Ok(()),
+        Ok(()) if pass.has_outdated_layout() => Ok(()),
         result => run_isolated("writing the status", pass.report(result.as_ref().err())).await,
     };
 
@@ -174,6 +182,10 @@ impl Pass<'_> {
         }
         self.plan = self.cache.spec.plan().map_err(|why| anyhow!(why))?;
         if !self.load().await? {
+            return Ok(());
+        }
+        if self.has_outdated_layout() {
+            self.is_busy = true;
             return Ok(());
         }
 
@@ -241,7 +253,8 @@ impl Pass<'_> {
                 result = result.and(self.apply_passwords(&mut keys).await);
             }
         }
-        result.and(self.step().await)
+        result = result.and(self.step().await);
+        result.and(self.reshard().await)
     }
 
     fn interval(&self) -> Duration {
@@ -326,6 +339,7 @@ impl Pass<'_> {
             self.state = State::from_claims(claims.iter().map(Arc::as_ref));
             self.state.memory_mib = cache.spec.size(self.plan).memory_mib;
             self.state.stopped = cache.spec.stopped == Some(true);
+            self.state.layout = shards::Layout::of_new(cache);
         }
         self.locate_cluster().await?;
 

@@ -2,6 +2,7 @@
 //! shard, which is reconciled like any other.
 //!
 //! - `directory` gives the nodes the addresses of all shards.
+//! - `reshard` changes their number.
 //! - `restore` restores all shards in place.
 //! - `report` combines their statuses.
 //! - `spread` spreads their primaries over machines.
@@ -11,6 +12,7 @@
 
 mod directory;
 mod report;
+mod reshard;
 mod restore;
 mod spread;
 
@@ -24,6 +26,7 @@ use serde_json::{Value, json};
 use pontoon_kube::Cache;
 use pontoon_kube::names::{INITIAL_ALLOW_LIST, Names, label, request};
 
+pub(crate) use self::reshard::{Layout, Memory, Primary, as_it_exists};
 pub(crate) use self::restore::ShardRestore;
 use crate::context::{Context, names};
 use crate::owned::{self, Kind, OwnSecret, data_of};
@@ -51,9 +54,8 @@ impl Context {
                 .stores
                 .caches
                 .get(&ObjectRef::new(name).within(names(cache).namespace))?;
-            let is_sibling = found
-                .shard()
-                .is_some_and(|other| other.service == own.service);
+            let service = found.spec.shard_of.as_ref().unwrap_or(name);
+            let is_sibling = service == own.service;
             is_sibling.then_some(found)
         };
         own.caches().iter().map(find).collect()
@@ -101,6 +103,7 @@ impl Pass<'_> {
         let before = ctx.get(cache, Kind::Cache, name).await?;
 
         let is_new = !self.state.has_served && self.state.previous.is_none();
+        let is_added = self.state.layout.is_added(number);
         let has_volumes = || {
             ctx.stores.claims.state().iter().any(|claim| {
                 claim.namespace() == cache.namespace()
@@ -112,7 +115,7 @@ impl Pass<'_> {
             })
         };
         ensure!(
-            before.is_some() || is_new || has_volumes(),
+            before.is_some() || is_new || is_added || has_volumes(),
             "the Cache {name} was deleted, and a new one would have no data; create another Cache \
              with spec.restore.cache: {service}, within seven days"
         );
@@ -122,7 +125,13 @@ impl Pass<'_> {
         for key in INHERITED {
             metadata["annotations"][key] = json!(cache.annotations().get(key));
         }
-        let wanted = json!({ "metadata": metadata, "spec": cache.spec.for_shard(service, number) });
+        let mut spec = cache.spec.for_shard(service, number);
+        // Only the shards that the cache was created with come from backups.
+        let existing = ctx.shards_of(cache).swap_remove(number.into());
+        if existing.map_or(is_added, |shard| shard.spec.restore.is_none()) {
+            spec.restore = None;
+        }
+        let wanted = json!({ "metadata": metadata, "spec": spec });
 
         let after = ctx.apply(cache, Kind::Cache, wanted).await?;
         // The watched copy of that shard does not show this change yet.

@@ -23,7 +23,7 @@ use pontoon_kube::status::RestoreReport;
 
 use crate::context::{Context, names};
 use crate::owned::{self, Kind};
-use crate::shards::ShardRestore;
+use crate::shards::{Layout, ShardRestore};
 
 const VERSION: u32 = 1;
 const KEY: &str = "state.json";
@@ -70,6 +70,9 @@ pub(crate) struct State {
     pub restore: Option<RestoreReport>,
     /// The value of `spec.restoreInPlace` that failed. It is not retried until the user changes it.
     pub failed_request: Option<RestoreInPlace>,
+    /// At shard 0, the shards that exist.
+    #[serde(skip_serializing_if = "Layout::is_default")]
+    pub layout: Layout,
     /// At shard 0, the restores of other shards that have not finished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shard_restores: Vec<ShardRestore>,

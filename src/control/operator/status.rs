@@ -376,6 +376,7 @@ impl Pass<'_> {
             backup: None,
             restore: state.restore.clone(),
             shards: Vec::new(),
+            resharding_to: None,
         }
     }
 

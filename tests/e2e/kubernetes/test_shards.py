@@ -1,11 +1,11 @@
-"""A Cache with shards is created, spread, restored, forked and deleted as one."""
+"""A Cache with shards is created, resharded, spread, restored, forked and deleted as one."""
 
 import math
+import re
 import time
 from collections import Counter
 
 import pytest
-import redis
 
 from kube.api import ApiError, wait_for
 from kube.caches import cache_resource
@@ -57,29 +57,68 @@ def test_shards_share_their_settings_and_are_restored_to_one_time(namespace):
     spec = {"shards": 2, "settings": settings, "backup": namespace.backup_store()}
     cache = namespace.new_cache("wide", "startup", **spec)
     status = cache.wait_ready()
-    assert [shard["slots"] for shard in status["shards"]] == ["0-8191", "8192-16383"]
+    assert [shard["slots"] for shard in status["shards"]] == [8192, 8192]
     first, second = shards_of(cache)
     for name in ("password", "ca.crt"):
         assert first.connection()[name] == second.connection()[name]
 
     moment = write_around_a_second(cache)
     assert second.client().info("memory")["maxmemory_policy"] == "allkeys-lfu"
-    with pytest.raises(redis.ResponseError, match=f"wide-shard-1.{namespace.name}.svc:6379"):
-        first.client().get(KEYS[1])
-
-    for change, message in [
-        ({"shards": 3}, "cannot be changed"),
-        ({"restoreInPlace": {"clusterId": "c-1", "index": 5}}, "takes a time"),
-    ]:
-        with pytest.raises(ApiError, match=message):
-            cache.change(**change)
+    assert first.command("MGET", *KEYS) == ["after"] * 2
+    with pytest.raises(ApiError, match="takes a time"):
+        cache.change(restoreInPlace={"clusterId": "c-1", "index": 5})
 
     cache.restore(time=moment)
     assert values(cache) == ["before"] * 2
     assert_messages_cross(cache)
 
+    cache.change(shards=3)
+    cache.wait_ready(lambda status: len(status["shards"]) == 3 and not status.get("reshardingTo"))
+    assert cache.command("MGET", *KEYS) == ["before"] * 2
+
     namespace.delete("caches", "wide")
-    wait_for("the shard to be deleted", lambda: not namespace.list("caches"))
+    wait_for("the shards to be deleted", lambda: not namespace.list("caches"))
+
+
+def wait_for_shards(cache, count):
+    def has_them(status):
+        return max(len(status["shards"]), 1) == count and not status.get("reshardingTo")
+
+    cache.wait_ready(has_them, 900)
+
+
+@pytest.mark.long
+def test_a_cache_grows_and_shrinks_while_a_machine_is_cut_off_during_a_move(kube, namespace):
+    cache = namespace.new_cache("wide", "business", backup=namespace.backup_store())
+    cache.wait_ready()
+    cache.wait_backed_up()
+    ballast = {f"ballast:{number}": "x" * 1000 for number in range(20_000)}
+    cache.client().mset(ballast)
+    before = timestamp(math.ceil(time.time()))
+    writers = [cache.writer(machine) for machine in kube.machines]
+
+    cache.change(shards=3, resharding={"force": True})
+    is_moving = re.compile("moving [0-9]+ slots|archiving the keys").search
+    wait_for("a move", lambda: is_moving(cache.status()["message"]), 600)
+    machine = cache.machine_of(cache.primary())
+    with kube.cut_off(machine):
+        for writer in writers:
+            if writer.machine != machine:
+                writer.wait_for_write(["fresh"])
+
+    for count in (3, 1):
+        cache.change(shards=count)
+        wait_for_shards(cache, count)
+        for writer in writers:
+            writer.wait_for_write()
+        print(count, "shards:", sum(writer.verify() for writer in writers), "writes, none lost")
+        assert cache.command("MGET", *ballast) == list(ballast.values())
+        writers = [writer.resume() for writer in writers]
+    assert len(namespace.list("caches")) == 1
+
+    fork = namespace.new_cache("fork", "startup", restore={"cache": "wide", "time": before})
+    fork.wait_ready()
+    assert fork.command("EXISTS", *ballast) == len(ballast)
 
 
 @pytest.mark.long

@@ -345,6 +345,18 @@ spec:
                   rule: >-
                     self.all(key,
                     key.matches('^([-a-z0-9.]+/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && !key.startsWith('pontoon.dev/'))
+              resharding:
+                description: What a change of the number of shards may do.
+                properties:
+                  evict:
+                    description: >-
+                      Lets a cache with an allkeys policy evict the keys that do not fit in fewer
+                      shards.
+                    type: boolean
+                  force:
+                    description: Converts a cache without shards although some of its requests would then fail.
+                    type: boolean
+                type: object
               restore:
                 description: A backup to create this cache from. It is used once, when the cache is created.
                 properties:
@@ -1201,10 +1213,9 @@ spec:
                     self.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$')
               shards:
                 description: >-
-                  The number of shards, 1 to 16, each with the plan's nodes and memory. With
-                  several, clients need a cluster driver. This Cache is shard 0, and the operator
-                  creates NAME-shard-N for the others. The default is 1, and the number cannot be
-                  changed.
+                  The number of shards, 1 to 16, each with the plan's nodes and memory. This
+                  Cache is shard 0, and the operator creates NAME-shard-N for the others. The default
+                  is 1. A change moves keys while the cache stays available.
                 format: int64
                 maximum: 16
                 minimum: 1
@@ -1244,8 +1255,8 @@ spec:
             - plan
             type: object
             x-kubernetes-validations:
-            - message: shards and shardOf cannot be changed; create another Cache, and import the data
-              rule: "(has(self.shards) ? self.shards : 1) == (has(oldSelf.shards) ? oldSelf.shards : 1) && has(self.shardOf) == has(oldSelf.shardOf)"
+            - message: shardOf cannot be changed
+              rule: has(self.shardOf) == has(oldSelf.shardOf)
           status:
             description: The observed state of a cache.
             properties:
@@ -1486,6 +1497,12 @@ spec:
               readyNodes:
                 description: The number of ready nodes and the number that the plan has, such as 3/3.
                 type: string
+              reshardingTo:
+                description: The number of shards that an unfinished change leads to.
+                format: int64
+                maximum: 65535.0
+                minimum: 0
+                type: integer
               restore:
                 description: The last restore or recovery.
                 properties:
@@ -1532,8 +1549,11 @@ spec:
                       description: The pod of its primary.
                       type: string
                     slots:
-                      description: The hash slots that it serves, such as 0-5460.
-                      type: string
+                      description: The number of hash slots that it serves, or will serve once slots have moved.
+                      format: int64
+                      maximum: 65535.0
+                      minimum: 0
+                      type: integer
                   type: object
                 type: array
             type: object
@@ -1558,8 +1578,6 @@ spec:
           rule: "!has(self.spec.shardOf) || self.metadata.name.startsWith(self.spec.shardOf) && self.metadata.name.matches('-shard-([1-9]|1[0-5])$')"
         - message: with shards, metadata.name must have at most 31 characters
           rule: "!has(self.spec.shards) || self.spec.shards == 1 || has(self.spec.shardOf) || !(size(self.metadata.name) > 31)"
-        - message: with shards, spec.settings.redirect cannot be false
-          rule: "!has(self.spec.shards) || self.spec.shards == 1 || has(self.spec.shardOf) || !(has(self.spec.settings) && has(self.spec.settings.redirect) && !self.spec.settings.redirect)"
         - message: >-
             with shards, the hosts in spec.service must be names, from which those of the
             shards are derived

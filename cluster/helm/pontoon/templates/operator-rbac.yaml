@@ -4,7 +4,7 @@
 # The operator creates and changes the Caches of shards.
 - apiGroups: [pontoon.dev]
   resources: [caches]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [pontoon.dev]
   resources: [caches/status]
   verbs: [patch]

@@ -234,11 +234,15 @@ impl Job {
     /// shard whose `Cache` is missing keeps the name that it has there.
     async fn record_archives(&self, repository: &Repository) -> Result<(), Error> {
         let task = &self.task;
+        let stored = backup::shards::read(repository).await.ok().flatten();
         let Some(own) = task.cache.shard() else {
-            return Ok(());
+            let alone = std::slice::from_ref(&self.cluster.id);
+            return match stored {
+                Some(_) => Ok(backup::shards::record(repository, alone).await?),
+                None => Ok(()),
+            };
         };
 
-        let stored = backup::shards::read(repository).await.ok().flatten();
         let mut names = stored.unwrap_or_default();
         names.resize(own.count.into(), String::new());
         for (name, shard) in names.iter_mut().zip(task.ctx.shards_of(&task.cache)) {
@@ -247,6 +251,10 @@ impl Job {
             }
         }
         names[usize::from(own.number)].clone_from(&self.cluster.id);
+        // A shard that is being added may have no cluster yet.
+        while names.last().is_some_and(String::is_empty) {
+            names.pop();
+        }
         Ok(backup::shards::record(repository, &names).await?)
     }
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::schedule::Base;
 use pontoon_backup::{self as backup, chain, check_restore_time, data_size, now_ms};
-use pontoon_common::time::stamp;
+use pontoon_common::time::{millis, stamp};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Restore, Target};
 use pontoon_kube::names::reason;
@@ -96,13 +96,18 @@ async fn own_timeline(
     source: &ArchiveSource,
     cache: &Cache,
 ) -> Result<String, RestoreError> {
+    let point = cache
+        .spec
+        .restore
+        .as_ref()
+        .and_then(|from| from.point.time.as_ref());
+    let time = point.and_then(|text| millis(text).ok());
     let read = async {
         let repository = access.open(source).await?;
-        let names = backup::shards::read(&repository).await;
+        let names = archives_at(access, source, &repository, time).await;
         names.map_err(|error| Error::Other(format!("{error:#}")))
     };
-    let names = with_timeout(source, read).await?;
-    let mut names = names.unwrap_or_else(|| vec![source.timeline.clone()]);
+    let mut names = with_timeout(source, read).await?;
 
     let (number, count) = cache
         .shard()
@@ -114,6 +119,31 @@ async fn own_timeline(
         )));
     }
     Ok(names.swap_remove(number.into()))
+}
+
+/// The archives of all shards that the service of `repository` had at `time`, or has now.
+async fn archives_at(
+    access: &Access<'_>,
+    source: &ArchiveSource,
+    repository: &backup::Repository,
+    time: Option<u64>,
+) -> anyhow::Result<Vec<String>> {
+    let names = backup::shards::read(repository).await?;
+    let names = names.unwrap_or_else(|| vec![source.timeline.clone()]);
+    let Some(ms) = time else {
+        return Ok(names);
+    };
+
+    let open = async |timeline: String| {
+        let opened = access
+            .open(&ArchiveSource {
+                timeline,
+                ..source.clone()
+            })
+            .await;
+        opened.map_err(|error| anyhow::anyhow!("{error}"))
+    };
+    backup::shards::at_time(&open(names[0].clone()).await?, ms, &open).await
 }
 
 fn no_backups(name: &str) -> RestoreError {

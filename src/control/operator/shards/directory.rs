@@ -1,15 +1,17 @@
 //! The Secret from which a shard's nodes learn where all shards are.
 //!
-//! Invariants: a shard has no pod before this Secret lists all shards. The addresses are derived
+//! Invariants: a new shard has no pod before this Secret lists all shards. The addresses are derived
 //! from the cache's own namespace in every pass, so a copy never lists the original's shards.
 
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use serde_json::json;
 
+use pontoon_control::shards::SHARDS_MAX;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::path;
 use pontoon_kube::names::{CLIENT_PORT, Names, PEER_PORT};
+use pontoon_kube::shards::Shard;
 use pontoon_net::shard_directory::{Directory, Entry};
 
 use crate::context::{hosts, names};
@@ -32,7 +34,15 @@ impl Pass<'_> {
     pub(crate) async fn ensure_shard_directory(&mut self) -> anyhow::Result<bool> {
         let ctx = self.ctx;
         let cache = self.cache;
-        let Some(own) = cache.shard() else {
+        let alone = Shard {
+            service: names(cache).cache,
+            number: 0,
+            count: 1,
+        };
+        let Some(own) = cache
+            .shard()
+            .or(self.state.layout.has_had_shards().then_some(alone))
+        else {
             return Ok(true);
         };
 
@@ -45,21 +55,37 @@ impl Pass<'_> {
                 cache: name,
                 ..names(cache)
             };
-            let shard = shards[number].as_deref();
+            let shard = shards.get(number).map_or(Some(&**cache), Option::as_deref);
             if shard.is_some() {
                 self.copy_admin_certificate(names, number, &mut secret);
             }
             entries.push(self.entry(names, number, shard, &secret));
         }
 
-        let is_complete = entries.iter().all(|entry| !entry.cluster_id.is_empty());
+        for number in entries.len()..SHARDS_MAX.into() {
+            COPIED
+                .iter()
+                .for_each(|(_, suffix)| secret.remove(&key_of(number, suffix)));
+        }
+
+        // A shard that is being added must not delay the repairs of one that runs.
+        let known = entries
+            .iter()
+            .take_while(|entry| !entry.cluster_id.is_empty())
+            .count();
+        let may_run = known > own.number.into() && (self.state.has_served || !before.is_empty());
+        let is_complete = known == entries.len() || may_run;
+        entries.truncate(known);
         if !is_complete || entries[usize::from(own.number)].cluster_id != self.state.cluster {
             self.doing = Some("waiting for the certificates of all shards".into());
             self.is_busy = true;
             return Ok(false);
         }
 
-        let text = serde_json::to_string_pretty(&Directory { shards: entries })?;
+        let text = serde_json::to_string_pretty(&Directory {
+            shards: entries,
+            is_converted: self.state.layout.is_converted(),
+        })?;
         secret.set(path::SHARD_DIRECTORY, &text);
         secret.save(ctx, cache).await?;
         if text != before {

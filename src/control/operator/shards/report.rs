@@ -32,9 +32,11 @@ fn rank(phase: &str) -> Option<usize> {
 impl Pass<'_> {
     /// At shard 0, makes `status` cover all shards. `old` is the status that was last written.
     pub(crate) fn add_shards(&self, old: &CacheStatus, status: &mut CacheStatus) {
+        status.resharding_to = self.state.layout.goal();
         let Some(own) = self.cache.shard().filter(|_| !is_derived(self.cache)) else {
             return;
         };
+        let goal = status.resharding_to.unwrap_or(own.count);
 
         let shards = self.ctx.shards_of(self.cache);
         let others = shards
@@ -43,10 +45,10 @@ impl Pass<'_> {
             .map(|shard| self.status_of(shard.as_deref()));
         let others: Vec<CacheStatus> = others.collect();
         let report = |((number, cache), shard): ((u16, String), &CacheStatus)| {
-            let slots = slot::range_of_shard(number, own.count);
+            let slots = slot::ranges_of(slot::layout(goal), number);
             ShardReport {
                 cache,
-                slots: format!("{}-{}", slots.start(), slots.end()),
+                slots: slots.into_iter().flatten().count() as u16,
                 phase: shard.phase.clone(),
                 message: shard.message.clone(),
                 primary: shard.primary.clone(),
@@ -56,7 +58,10 @@ impl Pass<'_> {
         status.shards = (0..).zip(own.caches()).zip(all).map(report).collect();
 
         for (number, shard) in (1..).zip(&others) {
-            merge(status, number, shard);
+            // A shard that is being added does not keep the cache from serving.
+            if !self.state.layout.is_added(number) || shard.phase != "Starting" {
+                merge(status, number, shard);
+            }
         }
         if let Some(restore) = &mut status.restore {
             restore.error = restore.error.take().or(self.state.shard_failure.clone());
@@ -92,7 +97,12 @@ impl Pass<'_> {
         let is_outdated = self.has_changed_shards || status.observed_generation < generation;
 
         let phase = match status.phase.as_str() {
-            "" if shard.is_none() && self.state.has_served => "Down",
+            "" if shard.is_none()
+                && self.state.has_served
+                && self.state.layout.goal().is_none() =>
+            {
+                "Down"
+            }
             "" => "Starting",
             "Running" if is_outdated => "Changing",
             "Stopped" if is_outdated && self.should_run() => "Starting",

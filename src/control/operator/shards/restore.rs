@@ -8,6 +8,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use pontoon_common::time::millis;
 use pontoon_kube::Cache;
 use pontoon_kube::names::reason;
 use pontoon_kube::spec::RestoreInPlace;
@@ -55,6 +56,18 @@ impl Pass<'_> {
     ) -> Result<Vec<ShardRestore>, RestoreError> {
         if is_derived(self.cache) || request.node.is_some() || request.single_shard == Some(true) {
             return Ok(Vec::new());
+        }
+        let time = request
+            .point
+            .time
+            .as_ref()
+            .and_then(|text| millis(text).ok());
+        if self.state.layout.may_have_differed_at(time) {
+            return Err(RestoreError::Refused(
+                "the number of shards has changed since then, or is changing; create another Cache \
+                 with spec.restore to get that state"
+                    .into(),
+            ));
         }
         if !self.state.shard_restores.is_empty() {
             return Err(RestoreError::Retry(
