@@ -60,6 +60,16 @@ impl Backups {
                 "a restore is already in progress; try again when it has finished".into(),
             ));
         }
+        if self.store.resharding(id)?.is_some()
+            || self.time_before_resharding(id, choice)?.is_some()
+        {
+            return Err(Error::Conflict(
+                "the number of shards has changed since then, or is changing; fork the service \
+                 to get that state"
+                    .into(),
+            ));
+        }
+
         let mut warning = self.unchanged_warning(id, choice).await;
 
         if let Some(remote) = self.services.remotes.of(id) {
@@ -203,7 +213,7 @@ impl Backups {
     /// Records the start of a new timeline, which makes a full backup due.
     pub(crate) fn begin_timeline(&self, id: &str) -> anyhow::Result<()> {
         let now = now_ms().to_string();
-        self.store.set(&format!("base/{id}"), "0")?;
+        self.schedule_full_backup(id)?;
         self.store.set(&format!("{RESTORED}/{id}"), &now)?;
         self.record_complete(id, now_ms())?;
         // Reset the timer of the alert for an overdue log archive.

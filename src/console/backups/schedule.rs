@@ -33,6 +33,11 @@ impl Backups {
         Ok(is_base_due(service.backup_hour, last_ms, now_ms))
     }
 
+    /// Makes a full backup of the service due at once.
+    pub fn schedule_full_backup(&self, id: &str) -> anyhow::Result<()> {
+        self.store.set(&format!("base/{id}"), "0")
+    }
+
     /// Reads a Unix time in milliseconds from a per-service setting. Returns 0 if it is not set.
     fn stored_time_ms(&self, setting: &str, id: &str) -> anyhow::Result<u64> {
         let text = self.store.setting(&format!("{setting}/{id}"))?;

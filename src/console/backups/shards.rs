@@ -76,7 +76,7 @@ impl Backups {
         repository: &Repository,
     ) -> Result<(), Error> {
         let ids = self.store.shard_ids(id)?;
-        if ids.len() == 1 {
+        if ids.len() == 1 && self.store.resharded_ms(id)?.is_none() {
             return Ok(());
         }
 
@@ -242,6 +242,51 @@ impl Backups {
         };
         own.timeline = replaced.map(|(_, timeline)| timeline);
         Ok(own)
+    }
+
+    /// The time that `choice` stands for, if the service `id` may then have had other shards.
+    pub fn time_before_resharding(
+        &self,
+        id: &str,
+        choice: &RestoreChoice,
+    ) -> anyhow::Result<Option<u64>> {
+        let is_replaced = |name: &&String| Some(*name) != self.services.cluster_of(id).as_ref();
+        let end = choice.timeline.as_ref().filter(is_replaced);
+        let end = end
+            .map(|name| self.replaced_ms(id, name))
+            .transpose()?
+            .flatten();
+        let time = match choice.target.moment {
+            PointInTime::Time(_, ms) => Some(ms.min(end.unwrap_or(ms))),
+            _ => end,
+        };
+
+        let resharded = self.store.resharded_ms(id)?;
+        Ok(time.filter(|ms| Some(*ms) < resharded))
+    }
+
+    /// Like [`Backups::sources`], for the shards that the service `id` had at the chosen time.
+    pub async fn sources_of_fork(
+        &self,
+        id: &str,
+        choice: &RestoreChoice,
+    ) -> Result<Vec<Source>, Error> {
+        let Some(ms) = self.time_before_resharding(id, choice)? else {
+            return self.sources(&self.store.shard_ids(id)?, choice).await;
+        };
+
+        let first = self.timeline(id, choice).await?;
+        let open = async |name: String| Ok(self.open_repository(id, &name, false).await?);
+        let names = shards::at_time(&open(first.timeline.0.clone()).await?, ms, &open).await?;
+
+        let mut target = choice.target.clone();
+        target.moment = time(ms);
+        let others = names.into_iter().skip(1).map(|name| Source {
+            timeline: (name, 0),
+            target: target.clone(),
+            end: 0,
+        });
+        Ok([first].into_iter().chain(others).collect())
     }
 
     /// Finds the archive and the point for each of the shards `ids`. A timeline in `choice` is that

@@ -10,6 +10,7 @@ use pontoon_console_backups::Backups;
 use pontoon_console_backups::deletion::Deletions;
 use pontoon_console_base::now_ms;
 use pontoon_console_db::Store;
+use pontoon_console_db::resharding::Resharding;
 use pontoon_console_monitoring::Monitoring;
 use pontoon_console_monitoring::availability::{self, Scope};
 use pontoon_console_service_admin::ServiceAdmin;
@@ -43,6 +44,18 @@ impl LoopContext {
         let text = format!("upgrading from release {from} to {to} in the maintenance window");
         self.events.note(Some(&service.id), "upgrade", &text);
         service.release = to;
+        Ok(())
+    }
+
+    /// Records that the service `id` has the number of shards that `change` asked for.
+    pub fn end_resharding(&self, id: &str, change: Resharding) -> anyhow::Result<()> {
+        if self.store.end_resharding(id, change, now_ms())? {
+            let text = match change.goal {
+                1 => "the service has no shards any more".into(),
+                count => format!("the service now has {count} shards"),
+            };
+            self.events.note(Some(id), "reshard", &text);
+        }
         Ok(())
     }
 

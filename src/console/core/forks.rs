@@ -467,10 +467,7 @@ impl Forks {
             warning = self.backups.check_complete(id, choice, started_ms)?;
         }
 
-        let mut sources = self
-            .backups
-            .sources(&self.store.shard_ids(id)?, choice)
-            .await?;
+        let mut sources = self.backups.sources_of_fork(id, choice).await?;
         for source in &mut sources {
             if source.target.moment == PointInTime::Newest {
                 source.target.moment = PointInTime::Index(source.end);
@@ -502,7 +499,14 @@ impl Forks {
         let create = (&job.new, memory_mib, job.release.as_str());
         let store = &self.store;
         let org = &job.org;
-        store.create_shards(id, org, create, now_ms(), job.shard_count(), |_| Ok(port))
+        // The restore leaves out the shards that had no slots at that time.
+        let dir = self
+            .backups
+            .cluster_dir(id)
+            .ok()
+            .filter(|_| job.shard_count() > 1);
+        let count = dir.map_or(Ok(1), |dir| pontoon_supervisor::shards::count(&dir))?;
+        store.create_shards(id, org, create, now_ms(), count, |_| Ok(port))
     }
 
     fn save_fork_job(&self, id: &str, job: &ForkJob) -> anyhow::Result<()> {

@@ -5,11 +5,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use pontoon_console_base::Error;
 use pontoon_console_base::provider::sharding_of;
+use pontoon_console_db::resharding::Resharding;
+use pontoon_control::model::Service;
+use pontoon_supervisor::shards::resize;
 
 use crate::control_loop::LoopContext;
 use crate::integrations::NotIncluded;
 use crate::kubernetes::Kubernetes;
+use crate::resharding;
 use crate::{dns, reconciler};
 
 /// Starts services.
@@ -21,6 +26,7 @@ pub(crate) struct Launcher {
     zone: Option<String>,
     /// The ports reserved for forks that are not in the database yet.
     pub reserved: Mutex<BTreeSet<u16>>,
+    pub resharding: Arc<resharding::Tasks>,
 }
 
 impl Launcher {
@@ -34,23 +40,73 @@ impl Launcher {
             kubernetes,
             zone,
             reserved: Mutex::default(),
+            resharding: Arc::default(),
         }
     }
 
     /// Starts the control loops of a service that is in the database, one for each shard.
     pub(crate) fn start(&self, id: &str) -> anyhow::Result<()> {
         let store = &self.context.store;
-        let shards = store.shards(id)?;
-        // A cluster driver takes the shards' addresses from the nodes, and not from DNS.
-        let dns_name = self.dns_name(id).filter(|_| shards.len() == 1);
-
-        for shard in shards {
-            if store.is_in_kubernetes(id)? {
-                self.kubernetes()?.start_monitor(shard);
-            } else {
-                reconciler::start(self.context.clone(), shard, dns_name.clone());
-            }
+        for shard in store.shards(id)? {
+            self.start_shard(shard)?;
         }
+        if store.is_in_kubernetes(id)? {
+            return Ok(());
+        }
+
+        // A fork of a service whose slots were moving goes on with that.
+        let dir = self.context.backups.cluster_dir(id).ok();
+        let unfinished = dir.and_then(|dir| resize::goal(&dir));
+        match (store.resharding(id)?, unfinished) {
+            (Some(_), _) => self.resharding.start(self.context.clone(), id),
+            (None, Some(goal)) => self.reshard(
+                id,
+                Resharding {
+                    goal,
+                    ..Resharding::default()
+                },
+            )?,
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    fn start_shard(&self, shard: Service) -> anyhow::Result<()> {
+        let LoopContext {
+            store, services, ..
+        } = &*self.context;
+        if store.is_in_kubernetes(&shard.id)? {
+            self.kubernetes()?.start_monitor(shard);
+            return Ok(());
+        }
+
+        // A cluster driver takes the shards' addresses from the nodes, and not from DNS. A converted
+        // service keeps the name in its URI.
+        let deployment = services.provider.place(&shard.id).ok().flatten();
+        let has_name = deployment.is_some_and(|deployment| !deployment.name.is_empty());
+        let needs_name = has_name || store.shards(&shard.id)?.len() == 1;
+        let dns_name = self.dns_name(&shard.id).filter(|_| needs_name);
+        reconciler::start(self.context.clone(), shard, dns_name);
+        Ok(())
+    }
+
+    /// Records a change of the number of shards, and starts the new ones.
+    pub(crate) fn reshard(&self, id: &str, change: Resharding) -> Result<(), Error> {
+        let store = &self.context.store;
+        let is_local = !store.is_in_kubernetes(id)?;
+        let port = |taken: &[u16]| {
+            is_local
+                .then(|| self.free_ports(taken, 1, |_, _| {}))
+                .transpose()
+        };
+
+        for added in store.begin_resharding(id, change, port)? {
+            self.start_shard(store.existing_service(&added)?)?;
+        }
+        if is_local {
+            self.resharding.start(self.context.clone(), id);
+        }
+        self.context.services.status_cache.wake(id);
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! - `console` connects the subsystems and resumes their work after a start.
 //! - `launcher` starts a service's control loop, and `reconciler` is the loop of a service outside
 //!   Kubernetes. `control_loop` has what it shares with the loop of a service in Kubernetes.
+//! - `resharding` adds and removes shards.
 //! - `forks` creates services from backups, and `deleted` lists the services that can be undeleted.
 //! - `auth` and `sso` authenticate callers, and `operations` authorizes them.
 //! - `integrations` names the optional parts of the console, which other crates implement.
@@ -24,6 +25,7 @@ mod launcher;
 pub mod operations;
 pub mod proxy;
 pub mod reconciler;
+mod resharding;
 pub mod shards;
 pub mod sso;
 #[doc(hidden)]

@@ -19,6 +19,7 @@ mod plan_change;
 mod prompt;
 mod protection;
 pub mod recovery;
+mod reshard;
 pub mod settings;
 mod sso;
 mod update;
@@ -54,6 +55,7 @@ use crate::shards::ShardStatus;
 pub use create::CreateOptions;
 pub use idempotency::RequestKey;
 pub use plan_change::PlanChange;
+pub use reshard::{ReshardRequest, ReshardResult};
 
 /// How long a request waits for a service's backup list when it is not cached yet.
 const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -31,10 +31,8 @@ pub struct ShardStatus {
     pub number: u16,
     /// The ID under which the routes for nodes, logs, metrics and recovery reach this shard.
     pub id: String,
-    /// The first hash slot that the shard serves.
-    pub first_slot: u16,
-    /// The last hash slot that the shard serves.
-    pub last_slot: u16,
+    /// The number of hash slots that the shard serves, or will serve once slots have moved.
+    pub slots: usize,
     pub health: Health,
     /// The operation in progress, or the problem that blocks it; empty if there is none.
     pub doing: String,
@@ -68,6 +66,20 @@ impl Console {
             overview.health = combined_health(overview.service.wanted, &all);
             overview.doing = combined_activity(&all);
         }
+
+        let change = self.store.resharding(id).ok().flatten();
+        if let Some(change) = change.filter(|_| overview.service.wanted == DesiredState::On) {
+            // A shard that is being added does not keep the service from serving.
+            let serves = overview.nodes.iter().any(|node| node.role == "primary");
+            if serves && matches!(overview.health, Health::Running | Health::Starting) {
+                overview.health = Health::Changing;
+            }
+            if let Some(doing) = self.launcher.resharding.doing(id) {
+                let own = format!("changing the number of shards to {}: {doing}", change.goal);
+                let parts = [own, std::mem::take(&mut overview.doing)];
+                overview.doing = parts.join("; ").trim_end_matches("; ").into();
+            }
+        }
         overview
     }
 
@@ -81,19 +93,19 @@ impl Console {
     /// The shards of the service to which `id` belongs; none if it has no shards.
     pub fn shards(&self, id: &str) -> Vec<ShardStatus> {
         let all = self.shard_overviews(id).unwrap_or_default();
-        let count = all.len() as u16;
+        let change = self.store.resharding(id).ok().flatten();
+        let count = change.map_or(all.len() as u16, |change| change.goal);
 
         let describe = |(number, overview): (u16, Overview)| {
             let id = overview.service.id;
-            let slots = slot::range_of_shard(number, count);
+            let slots = slot::ranges_of(slot::layout(count), number);
             let has_primary = overview.nodes.iter().any(|node| node.role == "primary");
             let sample = self.monitoring.samples(&id).pop().filter(|_| has_primary);
             let firing = self.monitoring.thresholds.firing(&id);
             ShardStatus {
                 number,
                 id,
-                first_slot: *slots.start(),
-                last_slot: *slots.end(),
+                slots: slots.into_iter().flatten().count(),
                 health: overview.health,
                 doing: overview.doing,
                 operations: sample.map(|sample| sample.operations),

@@ -16,7 +16,7 @@ use crate::store::Store;
 
 /// The per-service setting that records whether the service's `Cache` has been created.
 pub(crate) const STATE: &str = "kubernetes";
-const PENDING: &str = "pending";
+pub(crate) const PENDING: &str = "pending";
 const CREATED: &str = "created";
 
 impl Store {

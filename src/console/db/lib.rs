@@ -13,6 +13,7 @@ mod events;
 pub mod forks;
 mod kubernetes;
 mod primary_changes;
+pub mod resharding;
 pub mod shards;
 mod store;
 mod timelines;

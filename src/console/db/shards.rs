@@ -1,8 +1,8 @@
 //! The records of a service with shards. Each shard has a row of its own in `services`.
 //!
 //! Invariants:
-//! - The rows of a service are inserted, changed and removed in one transaction. Only their IDs,
-//!   ports and pending restores differ.
+//! - The rows of a service change in one transaction. Only their IDs, ports and pending restores
+//!   differ.
 //! - While shard 0 restores the whole service, the other shards' pending restore is a marker that
 //!   no earlier request has used.
 

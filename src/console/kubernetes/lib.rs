@@ -23,6 +23,7 @@ mod nodes;
 mod regions;
 mod remote;
 mod requests;
+mod resharding;
 mod restore;
 #[cfg(test)]
 mod testing;

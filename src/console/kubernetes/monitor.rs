@@ -42,7 +42,7 @@ use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};
 use crate::nodes::Nodes;
 use crate::remote::{Observed, Remote};
-use crate::{events, health, restore};
+use crate::{events, health, resharding, restore};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failed request. It doubles with each further failure.
@@ -279,6 +279,13 @@ impl Monitor {
             self.cache = Some(cache.clone());
         }
 
+        if let Some(change) = context
+            .store
+            .resharding(&service.id)?
+            .filter(|_| !self.is_derived())
+        {
+            resharding::advance(context, cluster, &service.id, change, &cache).await?;
+        }
         if let Some(cache) = restore::advance(context, cluster, service, &cache).await? {
             self.cache = Some(Arc::new(cache));
         }

@@ -55,10 +55,6 @@ impl Settings {
         let mut session = self.services.admin_session(id).await?;
         let mut words = vec!["CONFIG", "GET"];
         words.extend(SETTINGS.iter().map(|s| s.name));
-        // A service with shards always redirects, so that is not a setting there.
-        if self.services.shard_count(id)? > 1 {
-            words.retain(|name| *name != "redirect");
-        }
         let reply = execute(&mut session, &words).await?;
 
         let pairs = texts(&reply);

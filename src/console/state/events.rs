@@ -26,7 +26,7 @@ use crate::webhooks::{EventContext, Hooks, Webhooks};
 /// The kinds of events that change who has access to what.
 const ACCESS_EVENTS: [&str; 3] = ["members", "webhook", "create"];
 /// The kinds of automatic events that concern all shards of a service.
-const SERVICE_EVENTS: [&str; 4] = ["password", "import", "data", "delete"];
+const SERVICE_EVENTS: [&str; 5] = ["password", "import", "data", "delete", "reshard"];
 /// The kinds of requested events that concern one shard.
 const NODE_REQUESTS: [&str; 3] = ["restart", "hand-over", "recovery"];
 

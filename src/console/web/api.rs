@@ -30,6 +30,7 @@ use pontoon_console_core::deleted::DeletedService;
 use pontoon_console_core::forks::Undelete;
 use pontoon_console_core::operations::recovery::{Restorable, RestoreAccepted};
 use pontoon_console_core::operations::{DetailedOverview, PlanChange};
+use pontoon_console_core::operations::{ReshardRequest, ReshardResult};
 use pontoon_control::model::{Change, Overview, Power, Principal, Upgrade, Window};
 use pontoon_control::workload::Workload;
 
@@ -67,6 +68,7 @@ pub(crate) fn router() -> (Router<Arc<Console>>, Document) {
         .merge(create::router())
         .routes(routes!(show, change, delete))
         .routes(routes!(plan_change))
+        .routes(routes!(reshard))
         .routes(routes!(deleted_services))
         .routes(routes!(undelete))
         .routes(routes!(switchover))
@@ -435,6 +437,21 @@ async fn switchover(
 ) -> Result<Json<SwitchoverResult>, Problem> {
     let node = operations.hand_over(&id, to.node).await?;
     Ok(Json(SwitchoverResult { node }))
+}
+
+/// Changes the number of shards. The service's `health` is `changing` until all slots have moved.
+///
+/// Before a service without shards is converted, its requests are observed. The conversion is
+/// refused if some would then fail.
+#[utoipa::path(post, path = "/api/v1/services/{id}/reshard", security(("token" = [])),
+    params(("id" = String, Path)), request_body = ReshardRequest,
+    responses((status = 200, body = ReshardResult), CommonErrors, BodyErrors))]
+async fn reshard(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+    Body(request): Body<ReshardRequest>,
+) -> Result<Json<ReshardResult>, Problem> {
+    Ok(Json(operations.reshard(&id, &request).await?))
 }
 
 /// Performs a switchover. This is the original name of `POST /api/v1/services/{id}/switchover`.

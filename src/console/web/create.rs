@@ -67,8 +67,9 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                            values of about 1 KiB or more, if most of them are rarely read."))
                 div.fields {
                     (form.select("shards", "shards", "Shards", (1..=SHARDS_MAX).map(|n| (n, n)))
-                        .hint("Each shard has the plan's nodes and memory. With more than one, \
-                               clients need a cluster driver. The number cannot be changed later."))
+                        .hint("Each shard has the plan's nodes and memory. With more than one, a \
+                               transaction or script needs keys with one hash tag. You can change \
+                               the number later."))
                 }
             }
             div.card { (Picker::for_new(caller.console(), chosen).render(form)) }

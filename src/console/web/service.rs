@@ -6,6 +6,7 @@ mod connect;
 mod diagram;
 mod logs;
 pub(crate) mod overview;
+mod reshard;
 mod resize;
 
 use std::sync::Arc;
@@ -24,6 +25,10 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route(
             "/services/{id}/resize",
             get(resize::show).post(resize::submit),
+        )
+        .route(
+            "/services/{id}/shards",
+            get(reshard::show).post(reshard::submit),
         )
         .route("/services/{id}/power-off", get(confirm::power_off))
         .route("/services/{id}/delete", get(confirm::delete))

@@ -54,7 +54,7 @@ fn row(service: &Service, shard: &ShardStatus) -> Markup {
                 }
             }
             td { (badge(shard.health, shard.firing_alerts.len())) }
-            td.wide { (shard.first_slot) "–" (shard.last_slot) }
+            td.wide { (shard.slots) }
             td.wide.number { @if let Some(node) = primary { (count(node.keys)) } }
             td.number { @if let Some(node) = primary { (plans::memory_used(service, &[node])) } }
             td.wide.number {

@@ -119,17 +119,6 @@ pub(crate) fn all(connection: &Connection, ca_file: &str) -> Vec<(&'static str, 
         .collect()
 }
 
-/// Like [`all`], for a service with shards.
-pub(crate) fn for_shards(connection: &Connection, ca_file: &str) -> Vec<(&'static str, String)> {
-    let mut examples = all(connection, ca_file);
-    examples.truncate(2);
-    for (_, code) in &mut examples {
-        *code = code.replacen("redis-cli ", "redis-cli -c ", 1);
-        *code = code.replacen("redis.Redis.", "redis.RedisCluster.", 1);
-    }
-    examples
-}
-
 /// Replaces each `$NAME` with a literal, in one pass, because a password may contain `$`.
 fn fill(template: &str, connection: &Connection, ca_file: &str) -> String {
     // JSON's escapes for quotes and backslashes are valid in all of these languages.

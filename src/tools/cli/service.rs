@@ -24,6 +24,7 @@ mod maintenance;
 mod members;
 mod organizations;
 mod prompt;
+mod reshard;
 mod settings;
 mod sso;
 mod text;

@@ -10,7 +10,6 @@ from datetime import UTC, datetime
 
 import pytest
 import redis
-from redis.cluster import RedisCluster
 from test_data import Browser
 
 from harness import pontoon, stop_process, wait_for
@@ -20,7 +19,7 @@ pytestmark = pytest.mark.long_lease
 
 
 class Wide:
-    """A service with three shards."""
+    """A service with up to three shards."""
 
     def __init__(self, console, service_id):
         self.console, self.id = console, service_id
@@ -39,17 +38,14 @@ class Wide:
         assert reply[0] == status, reply
         return reply[1]
 
-    def client(self, **login):
-        details = self.call("GET")["connection"]
-        options = {"ssl_ca_data": details["ca"], "password": details["password"], **login}
-        return RedisCluster("localhost", details["port"], ssl=True, socket_timeout=60, **options)
+    def client(self):
+        return self.shards[0].client()
 
     def write(self, value):
-        for shard, key in zip(self.shards, KEYS, strict=True):
-            shard.client().set(key, value)
+        self.client().mset(dict.fromkeys(KEYS, value))
 
     def values(self):
-        return [value.decode() for value in self.client().mget_nonatomic(KEYS)]
+        return [value.decode() for value in self.client().mget(KEYS)]
 
     def cluster_ids(self):
         return [shard.status()["cluster_id"] for shard in self.shards]
@@ -80,15 +76,14 @@ def test_shards_are_managed_and_browsed_as_one_service(new_console, tmp_path):
     console = new_console()
     service = Wide.create(console, "hobbyist", "--set", "timeout=300")
     names = [f"user:{number}" for number in range(450)]
-    service.client().mset_nonatomic(dict.fromkeys(names, "x"))
+    service.client().mset(dict.fromkeys(names, "x"))
 
     (listed,) = console.api("GET", "/services")[1]
-    slots = [(shard["first_slot"], shard["last_slot"]) for shard in listed["shards"]]
-    assert slots == [(0, 5460), (5461, 10921), (10922, 16383)]
+    assert [shard["slots"] for shard in listed["shards"]] == [5462, 5461, 5461]
     for shard in service.shards:
         wait_for("the setting", lambda s=shard: s.command("CONFIG", "GET", "timeout")[1] == "300")
     shown = pontoon("service", "show", "wide-shard-2", "--dir", console.dir).stdout
-    assert "10922-16383" in shown and "Nodes of shard 2" in shown
+    assert "5461" in shown and "Nodes of shard 2" in shown
 
     for method, path, body in [("DELETE", "", None), ("PATCH", "", {"power": "off"})]:
         assert service.id in service.call(method, f"-shard-1{path}", body, 409)["message"]
@@ -121,7 +116,7 @@ def test_shards_are_managed_and_browsed_as_one_service(new_console, tmp_path):
     wait_for("the count", lambda: service.call("GET", deletion)["state"] == "counted")
     service.call("POST", deletion + "/confirm", status=202)
     wait_for("the deletion", lambda: service.call("GET", deletion)["state"] == "done")
-    assert [shard.client().dbsize() for shard in service.shards] == [1, 1, 1]
+    assert [shard.command("DBSIZE") for shard in service.shards] == [1, 1, 1]
 
     export = ["service", "export", "wide", tmp_path / "2.rdb", "--dir", console.dir]
     assert "choose one from 0 to 2" in pontoon(*export, check=False).stderr
@@ -171,6 +166,46 @@ def test_shards_are_restored_forked_and_undeleted_to_one_time(new_console):
     lose_directory(service.shards[2], console.dir / "lost")
     late = {"name": "late", "plan": "startup", "time": datetime.now(UTC).isoformat()}
     assert "shard 2 could not archive" in service.call("POST", "/fork", late, 409)["message"]
+
+
+def test_a_service_is_converted_and_shrunk_and_forked_to_each_time(new_console):
+    console = new_console()
+    service = Wide(console, console.create("startup", "wide"))
+    uri = service.call("GET")["connection"]["uri"]
+    moments = {}
+
+    def write_before_a_moment(count):
+        service.call("POST", "/backups", {"base": True})
+        service.write(f"{count} shards")
+        moment = time.time() + 0.3
+        wait_for("that time", lambda: time.time() > moment + 0.3)
+        moments[count] = datetime.fromtimestamp(moment, UTC).isoformat()
+        service.write("later")
+
+    write_before_a_moment(1)
+    service.call("POST", "/reshard", {"shards": 3, "observe_seconds": 0})
+    # A console that is killed goes on with the change.
+    console.process.kill()
+    console.process.wait()
+    console.start()
+    console.wait_running(service.id)
+    assert [shard.command("DBSIZE") for shard in service.shards] == [1, 1, 1]
+    write_before_a_moment(3)
+
+    pontoon("service", "reshard", "wide", 1, "--wait", "--dir", console.dir)
+    overview = service.call("GET")
+    assert overview["shards"] == [] and overview["connection"]["uri"] == uri
+    assert service.values() == ["later"] * 3 and not service.shards[2].dir.exists()
+    assert service.client().sunion("one", "slot", "is", "not", "needed") == set()
+
+    refusal = service.call("POST", "/restore", {"time": moments[3]}, 409)
+    assert "fork the service" in refusal["message"]
+    for count, moment in moments.items():
+        request = {"name": f"fork-{count}", "plan": "startup", "time": moment}
+        fork = Wide(console, service.call("POST", "/fork", request, 201)["service"]["id"])
+        assert fork.values() == [f"{count} shards"] * 3
+        assert max(len(fork.call("GET")["shards"]), 1) == count
+    assert service.texts("problem") == []
 
 
 def test_a_shard_that_loses_its_disk_is_restored_alone(new_console):
@@ -264,10 +299,14 @@ def test_the_form_creates_shards_whose_hottest_keys_are_sampled_together(new_con
     service = Wide(console, listed["service"]["id"])
 
     page = browser.get(f"/services/{service.id}").text
-    assert "10922" in page and "redis.RedisCluster.from_url" in page
+    assert "5461" in page and "one hash tag" in page
 
     with ThreadPoolExecutor() as pool:
         sample = pool.submit(service.call, "GET", "/data/hot-keys?time_limit_ms=3000")
         while not sample.done():
             service.write("hot")
     assert {key["name"] for key in sample.result()["keys"]} == set(KEYS)
+
+    browser.press(browser.get(f"/services/{service.id}/shards"), "Change shards", shards="2")
+    console.wait_running(service.id)
+    assert len(service.call("GET")["shards"]) == 2 and service.values() == ["hot"] * 3

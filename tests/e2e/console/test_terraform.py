@@ -236,14 +236,17 @@ def test_equal_services_replacement_and_power(console, tofu, tmp_path):
     tofu.assert_settled()
 
 
-def test_the_number_of_shards_is_kept_unless_a_change_replaces_the_service(console, tofu):
+def test_the_number_of_shards_changes_in_place(console, tofu):
     wide = 'resource "pontoon_service" "wide" {{\n name = "wide"\n plan = "hobbyist"\n {}\n}}\n'
     tofu.write(wide.format("shards = 2"))
     tofu.apply()
-    assert client_of(tofu.resources()["pontoon_service.wide"]).info()["cluster_shards"] == 2
+    client = client_of(tofu.resources()["pontoon_service.wide"])
+    assert client.mset({"a": 1, "b": 2}) and client.info()["cluster_shards"] == 2
     tofu.assert_settled()
 
     tofu.write(wide.format(""))
     tofu.assert_settled()
     tofu.write(wide.format("shards = 3"))
-    assert "forces replacement" in tofu.run("plan")
+    tofu.apply()
+    assert client.mget("a", "b") == [b"1", b"2"] and client.info()["cluster_shards"] == 3
+    tofu.assert_settled()

@@ -500,4 +500,9 @@ def test_a_service_with_shards_is_restored_forked_and_deleted_as_one(region):
     fork.cli("delete", "--yes")
     fork.wait_deleted()
     wait_for("its Caches to go", lambda: len(region.namespace.list("caches")) == 2)
+
+    for count in (3, 1):
+        service.post("/reshard", shards=count)
+        assert max(len(service.wait_running()["shards"]), 1) == count
+        assert run(service, "GET {}") == ['"before"'] * 2
     assert service.events("problem") == []

@@ -139,10 +139,6 @@ impl Operations {
 
         let count = options.shard_count()?;
         services.check_shards_fit(plan, runtime, count)?;
-        if count > 1 && settings.iter().any(|(name, _)| name == "redirect") {
-            let message = "redirect: a service with shards always redirects; omit the setting";
-            return Err(Error::Invalid(message.into()));
-        }
 
         let request = Create {
             name,

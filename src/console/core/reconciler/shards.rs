@@ -78,10 +78,14 @@ impl Reconciler {
         let services = &self.context.services;
         let id = self.service.id.as_str();
         if service_of(id) != id {
-            // The first start of shard 0 creates the directories of all shards.
+            // The first start of shard 0 creates the directories of all shards. Those of shards that
+            // are added later count once they are complete.
+            let (service, number) = shards::split(id);
             let is_created = || {
-                let first = services.provider.place(service_of(id))?;
-                anyhow::Ok(first.is_some_and(|first| !first.cluster.is_empty()))
+                let first = services.provider.place(service)?;
+                let count =
+                    pontoon_supervisor::shards::count(&self.context.backups.cluster_dir(service)?)?;
+                anyhow::Ok(first.is_some_and(|first| !first.cluster.is_empty()) && number < count)
             };
             return Ok(*action == Action::Start && !is_created()?);
         }

@@ -126,8 +126,7 @@ struct NewService {
     /// data.
     #[serde(default)]
     tiered: bool,
-    /// The number of shards, each with the plan's nodes and memory. The default is 1. With several,
-    /// clients need a cluster driver.
+    /// The number of shards, each with the plan's nodes and memory. The default is 1.
     #[schema(minimum = 1, maximum = 16)]
     shards: Option<u64>,
     /// Initial settings by name. They are in force before the service's password is returned.

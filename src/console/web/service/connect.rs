@@ -50,13 +50,8 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
         .services
         .shard_count(id)
         .is_ok_and(|count| count > 1);
-    let snippets = if has_shards {
-        snippets::for_shards
-    } else {
-        snippets::all
-    };
-    let examples = snippets(connection, &ca_file).into_iter();
-    let examples = examples.zip(snippets(&masked, &ca_file));
+    let examples = snippets::all(connection, &ca_file).into_iter();
+    let examples = examples.zip(snippets::all(&masked, &ca_file));
     let text = |real: &str, masked: &str| {
         html! {
             @if real == masked { (real) } @else {
@@ -82,8 +77,8 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
             }
             @if has_shards {
                 p.hint {
-                    "This service has shards. Use your driver's cluster client with this URI, or "
-                    code { "redis-cli -c" } "."
+                    "This service has shards. A transaction or script needs keys with one hash tag. "
+                    "Cluster drivers need the setting " code { "redirect" } "."
                 }
             }
             dl.connection {

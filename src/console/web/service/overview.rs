@@ -152,6 +152,7 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
                 form.actions method="post" action=(path) {
                     (csrf_field(caller))
                     a.button.plain href={ (path) "/resize" } { "Resize" }
+                    a.button.plain href={ (path) "/shards" } { "Shards" }
                     @if service.wanted == DesiredState::On {
                         a.button.plain href={ (path) "/power-off" } { "Power off" }
                     } @else {

@@ -51,8 +51,8 @@ Examples:
         /// Keep rarely used values only on disk, so that the service holds four times its memory
         #[arg(long)]
         tiered: bool,
-        /// Number of shards, 1 to 16, each with the plan's nodes and memory. With several, clients
-        /// need a cluster driver
+        /// Number of shards, 1 to 16, each with the plan's nodes and memory. `pontoon service
+        /// reshard` changes it
         #[arg(long, value_name = "N", default_value_t = 1)]
         #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
         shards: u16,
@@ -64,6 +64,16 @@ Examples:
         #[command(flatten)]
         wait: Wait,
     },
+    /// Change a service's number of shards
+    ///
+    /// The service stays available while slots move, and keeps its URI. A change that would not fit
+    /// is refused. Before a service without shards is converted, its requests are observed, and
+    /// those that shards would refuse are reported.
+    #[command(after_help = "\
+Examples:
+  pontoon service reshard sessions 3 --check --observe 600 --dir ./console
+  pontoon service reshard sessions 3 --wait --dir ./console")]
+    Reshard(super::reshard::Args),
     /// Rename a service
     #[command(
         after_help = "Example:\n  pontoon service rename sessions --name carts --dir ./console"
@@ -190,6 +200,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
                 }
             }
         }
+        Action::Reshard(args) => super::reshard::run(args).await?,
         Action::Rename { one, name } => {
             let service = one.find().await?;
             let overview = service.change(json!({ "name": name })).await?;

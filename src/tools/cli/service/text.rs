@@ -131,7 +131,7 @@ fn format_shards(overview: &Json) -> String {
         vec![
             shard["number"].to_string(),
             str_field(shard, "id").into(),
-            format!("{}-{}", shard["first_slot"], shard["last_slot"]),
+            shard["slots"].to_string(),
             known(figure("keys").map(|keys| keys.to_string())),
             known(figure("used_memory").map(|bytes| mib_text(bytes.div_ceil(1 << 20)))),
             known(

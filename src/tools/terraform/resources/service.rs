@@ -67,14 +67,13 @@ impl Resource for Service {
             word("plan", "The ID of a plan in the catalog.").required(),
             place("cloud", "The ID of a cloud in the catalog."),
             place("region", "The ID of a region in the catalog."),
-            // Without a default, importing a service with shards cannot lead to its replacement.
+            // Without a default, importing a service with shards cannot lead to their removal.
             Attribute::new(
                 "shards",
                 Type::Number,
-                "The number of shards. The default is 1.",
+                "The number of shards. The default is 1. A change keeps the data and the URI.",
             )
             .or_chosen_by_console()
-            .permanent()
             .checked_by(|count| match count.as_u64() {
                 Some(1..=16) => Ok(()),
                 _ => Err("use a whole number from 1 to 16".into()),
@@ -253,6 +252,12 @@ impl Resource for Service {
         }
         api.patch(&path, &change).await?;
         if is_on && (changes("plan") || changes("release")) {
+            status::running(api, id).await?;
+        }
+        if changes("shards") && state["shards"].is_number() {
+            let request = api.request(Method::POST, &["services", id, "reshard"], None);
+            api.send(request.json(&json!({ "shards": state["shards"] })))
+                .await?;
             status::running(api, id).await?;
         }
         set(api, id, last).await?;

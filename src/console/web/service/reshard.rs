@@ -1,0 +1,81 @@
+//! The page that changes a service's number of shards.
+
+use axum::extract::{Form, Path};
+use axum::response::Response;
+use maud::html;
+
+use pontoon_common::input;
+use pontoon_console_base::Error;
+use pontoon_console_core::operations::ReshardRequest;
+use pontoon_control::shards::SHARDS_MAX;
+
+use super::confirm::changeable;
+use crate::forms::{AtField, FieldError, FormState};
+use crate::layout::{Fields, PageResult, csrf_field, field};
+use crate::notice::redirect_with_notice;
+use crate::tabs::{Tab, tab_error, tab_page};
+use crate::user::SessionUser;
+
+pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> Response {
+    let page = render(&caller, &id, &FormState::default());
+    page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
+}
+
+fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    changeable(caller, id)?;
+    let count = caller.console().services.shard_count(id)?;
+    let path = Tab::Overview.path(id);
+
+    let body = html! {
+        form.card method="post" action={ (path) "/shards" } {
+            (csrf_field(caller))
+            h2 { "Shards" }
+            p.hint {
+                "Each shard has the plan's nodes and memory. The service keeps its data and URI, and "
+                "stays available while keys move."
+            }
+            div.fields {
+                (form.select("shards", "shards", "Number of shards", (1..=SHARDS_MAX).map(|n| (n, n)))
+                    .value(count))
+            }
+            @if count == 1 {
+                (form.checkbox("force", "force", "Convert the service although requests would fail")
+                    .hint("With shards, a transaction or script needs keys with one hash tag, and \
+                           only database 0 exists. The service's requests are observed for ten \
+                           seconds first, and those that would fail are reported."))
+            } @else {
+                (form.checkbox("evict", "evict", "Evict the keys that do not fit in fewer shards")
+                    .hint("This needs an eviction policy for all keys."))
+            }
+            div.actions {
+                button { "Change shards" }
+                a.button.plain href=(path) { "Cancel" }
+            }
+        }
+    };
+    Ok(form.respond(tab_page(caller, id, Tab::Overview, &body)?))
+}
+
+pub(super) async fn submit(
+    caller: SessionUser,
+    Path(id): Path<String>,
+    Form(fields): Form<Fields>,
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    let answer = apply(&caller, &id, &fields).await;
+    let answer = answer.or_else(|error| render(&caller, &id, &error.into_form(&fields)?));
+    answer.map_err(|e| tab_error(&caller, &id, Tab::Overview, &e))
+}
+
+async fn apply(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
+    let request = ReshardRequest {
+        shards: input::number(field(fields, "shards")).at("shards")?,
+        force: field(fields, "force") == "yes",
+        evict: field(fields, "evict") == "yes",
+        ..ReshardRequest::default()
+    };
+    let result = caller.operations.reshard(id, &request).await.at("shards")?;
+
+    let notice = format!("The number of shards was set to {}.", result.shards);
+    Ok(redirect_with_notice(&Tab::Overview.path(id), &notice))
+}
