@@ -88,6 +88,8 @@ pub async fn survey(session: &mut AdminSession, time: Duration) -> io::Result<Su
         *count = count.saturating_sub(before.refused.get(name).copied().unwrap_or(0));
         *count > 0
     });
+    survey.requests += survey.standing.values().sum::<u64>();
+    survey.refused.append(&mut survey.standing);
     Ok(survey)
 }
 
@@ -231,7 +233,13 @@ fn working(text: String) -> Step {
 }
 
 fn next_step(statuses: &[Option<Status>], wanted: u16) -> Step {
-    let waiting_for = |number: usize| working(format!("waiting for shard {number}"));
+    let waiting_for = |number: usize| {
+        let hint = match statuses.get(number) {
+            Some(Some(_)) => "",
+            _ => ", which has no primary; its log shows why if that lasts",
+        };
+        working(format!("waiting for shard {number}{hint}"))
+    };
     let remaining = || statuses.iter().take(wanted.into());
     let map = newest_map(statuses.iter().flatten());
 

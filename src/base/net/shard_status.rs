@@ -73,6 +73,8 @@ pub struct Survey {
     pub requests: u64,
     /// The refused requests, by command and reason.
     pub refused: BTreeMap<String, u64>,
+    /// The connections and blocked requests that would fail as they are now, by reason.
+    pub standing: BTreeMap<String, u64>,
 }
 
 impl MapSummary {

@@ -255,6 +255,7 @@ impl Shards {
                 tokio::spawn(self.clone().send_maps(number));
             }
             started = started.max(self.listed());
+            self.close_wide_trackers();
             tokio::time::sleep(RELOAD_INTERVAL).await;
 
             let reloaded = self.reload().await;
@@ -262,6 +263,24 @@ impl Shards {
                 tracing::warn!("keeping the previous list of shards: {error:#}");
             }
             has_failed = reloaded.is_err();
+        }
+    }
+
+    /// Closes the connections whose tracking began before the service had shards or plain clients.
+    /// Their drivers then discard what they have cached.
+    fn close_wide_trackers(&self) {
+        let server = self.server.upgrade();
+        let Some(server) = server.filter(|server| self.listed() > 1 && !server.live.redirects())
+        else {
+            return;
+        };
+        for client in server
+            .clients
+            .list()
+            .iter()
+            .filter(|client| router::tracks_too_widely(client))
+        {
+            client.kill();
         }
     }
 

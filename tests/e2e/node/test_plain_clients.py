@@ -83,6 +83,15 @@ def test_requests_that_need_several_slots_are_refused(client):
     assert client.dbsize() == 0
 
 
+def test_a_transaction_or_script_cannot_reach_beyond_its_shard(client):
+    client.mset(dict.fromkeys(KEYS, 1))
+    with pytest.raises(redis.ResponseError, match="covers all shards"):
+        client.eval("return redis.call('FLUSHALL')", 0)
+    with pytest.raises(redis.ResponseError, match="changes the connection"):
+        client.pipeline().incr(KEYS[2]).execute_command("HELLO", 3).execute()
+    assert client.mget(KEYS) == [b"1"] * 3
+
+
 def test_a_blocked_client_is_served_by_another_shard(service, client):
     with concurrent.futures.ThreadPoolExecutor() as pool:
         popped = pool.submit(client.blpop, KEYS[2], 60)

@@ -6,6 +6,7 @@ import os
 import threading
 
 import pytest
+import redis
 
 import datasets
 from harness import pontoon, wait_for
@@ -104,6 +105,23 @@ def test_a_conversion_reports_what_would_fail(launch):
     client.execute_command("FT.CREATE", "index", "SCHEMA", "name", "TEXT")
     assert "index" in refusal(service, 2)
     assert not (service.dir / "shard-1").exists()
+
+
+def test_a_conversion_reports_and_ends_idle_connections_that_cannot_go_on(launch):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
+    tracker = service.client(protocol=3, single_connection_client=True)
+    tracker.execute_command("CLIENT", "TRACKING", "ON", "BCAST")
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        blocked = pool.submit(service.client().blpop, KEYS, 60)
+        wait_for("a blocked client", lambda: service.client().info("clients")["blocked_clients"])
+        report = refusal(service, 2, "--observe", 0)
+        assert "BCAST" in report and "a blocked request" in report
+
+        service.reshard(2, "--force")
+        assert "same slot" in str(blocked.exception())
+    with pytest.raises(redis.ConnectionError):
+        tracker.ping()
 
 
 @pytest.mark.long

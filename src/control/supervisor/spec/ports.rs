@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -21,7 +21,9 @@ pub fn neighbor_ports(dir: &Path) -> Vec<u16> {
     let service = shards::root_of(dir).unwrap_or_else(|| dir.into());
     let beside = service.parent().and_then(|all| std::fs::read_dir(all).ok());
     let entries = beside.into_iter().flatten().flatten();
-    let clusters = entries.flat_map(|entry| shards::dirs(&entry.path()).unwrap_or_default());
+    // Shards that are being added or removed count too.
+    let dirs_of = |root: PathBuf| (0..shards::SHARDS_MAX).map(move |n| shards::dir_of(&root, n));
+    let clusters = entries.flat_map(|entry| dirs_of(entry.path()));
     let specs = clusters.filter_map(|dir| read_spec(&dir).ok()?);
     specs.flat_map(|spec| spec.ports()).collect()
 }

@@ -49,10 +49,17 @@ const SORT_GET: CommandError = CommandError::new(
 
 const NO_MAP: CommandError =
     CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");
-const OTHER_DATABASE: CommandError =
+pub(crate) const OTHER_DATABASE: CommandError =
     CommandError::new("ERR a service with shards has only database 0; run SELECT 0");
-const NO_TRACKING: CommandError = CommandError::new(
+pub(crate) const NO_TRACKING: CommandError = CommandError::new(
     "ERR CLIENT TRACKING with BCAST or REDIRECT needs a cluster client on a service with shards",
+);
+
+pub(crate) const ALL_SHARDS: CommandError = CommandError::new(
+    "CROSSSLOT this command covers all shards, so it cannot be part of a transaction or script",
+);
+const CHANGES_SESSION: CommandError = CommandError::new(
+    "ERR with shards, a command that changes the connection cannot be part of a transaction",
 );
 
 /// The slots that a request needs.
@@ -112,16 +119,37 @@ pub(crate) fn reach_of_plain(
         {
             return Err(NO_TRACKING);
         }
+        // Another shard may run the transaction, in a session of its own.
+        _ if is_in_multi && changes_session(spec) => return Err(CHANGES_SESSION),
         // Every shard gets every message.
         _ if spec.has(Flags::PUBSUB) => None,
         _ => match single(of_keys(spec, args)) {
             Err(_) if router::can_split(spec) && !is_in_multi => return Ok(Reach::Several),
-            Ok(None) if router::spans_all(spec) && is_in_multi => return Err(CROSS_SLOT),
+            Ok(None) if router::spans_all(spec) && is_in_multi => return Err(ALL_SHARDS),
             Ok(None) if router::spans_all(spec) => return Ok(Reach::All),
             slot => slot?,
         },
     };
     Ok(slot.map_or(Reach::None, Reach::One))
+}
+
+fn changes_session(spec: &Spec) -> bool {
+    const NAMES: [&str; 13] = [
+        "auth",
+        "hello",
+        "monitor",
+        "readonly",
+        "readwrite",
+        "client|caching",
+        "client|capa",
+        "client|no-evict",
+        "client|no-touch",
+        "client|reply",
+        "client|setinfo",
+        "client|setname",
+        "client|tracking",
+    ];
+    NAMES.contains(&spec.full_name) || spec.full_name.ends_with("subscribe")
 }
 
 impl Request<'_> {

@@ -400,6 +400,11 @@ impl<'a, 'b> Caller<'a, 'b> {
         let keys = table::routed_keys(spec, args);
         let mut slots = keys.iter().map(|key| slot::of(args[key.at]));
         let Some(first) = slots.next() else {
+            // A plain client would take one shard's result for that of the service.
+            let is_plain = !shards::speaks_cluster(self.exec.server, self.exec.session);
+            if is_plain && shards::router::spans_all(spec) {
+                return Err(dispatch::slots::ALL_SHARDS);
+            }
             return Ok(());
         };
         let is_local = Ownership::of(&self.exec.core.ks.system).is_none_or(|own| own.owns(first));

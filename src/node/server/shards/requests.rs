@@ -90,7 +90,7 @@ pub(crate) fn serve(
             out.ok();
         }
         (b"STATUS", []) => out.bulk(&json(&status::of(&shards, exec))),
-        (b"SURVEY", []) => out.bulk(&json(&shards.survey.extend())),
+        (b"SURVEY", []) => out.bulk(&json(&super::survey::report(&shards.survey, exec))),
         (b"GOAL", [count, flags @ ..]) if matches!(flags, [] | [b"AWAIT-ARCHIVE"]) => {
             shards.set_goal(exec, number(count)?, !flags.is_empty())?;
             out.ok();

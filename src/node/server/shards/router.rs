@@ -42,6 +42,7 @@ pub(crate) use self::plan::{can_split, spans_all};
 pub(crate) use self::upstream::Declined;
 use self::upstream::{Answer, Upstream};
 use super::Shards;
+use crate::clients::Client;
 use crate::dispatch::slots;
 use crate::session::{Progress, ReplyMode};
 use crate::{Server, Session, forward, invalidation};
@@ -85,6 +86,13 @@ pub(crate) struct Router {
     /// When the oldest request was first declined, and the timer for its next attempt.
     declined_at: Option<Instant>,
     retry_timer: Option<Pin<Box<Sleep>>>,
+}
+
+/// Whether a plain client has tracking options that would miss the changes on other shards.
+pub(super) fn tracks_too_widely(client: &Client) -> bool {
+    let about = client.about.lock();
+    let is_plain = !client.operator && !client.capa_shards.load(Relaxed);
+    is_plain && about.tracking && (about.broadcast || about.redirect > 0)
 }
 
 impl Router {
@@ -156,15 +164,6 @@ impl Router {
         self.proto = proto;
         self.refresh_map(core);
         self.refresh_opening(session);
-        // These options would miss the changes on other shards.
-        if session
-            .tracked
-            .as_ref()
-            .is_some_and(|options| options.broadcast || options.redirect != 0)
-        {
-            session.client.kill();
-        }
-
         let spec = table::resolve(args).expect("dispatch has resolved the request");
         let plan = Plan::of(session, spec, args);
         let mut request = Pending {

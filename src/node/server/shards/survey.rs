@@ -7,9 +7,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use pontoon_engine::shard;
 use pontoon_net::shard_status::Survey;
 
+use super::router;
 use crate::Server;
+use crate::dispatch::Exec;
+use crate::dispatch::slots::{CROSS_SLOT, NO_TRACKING, OTHER_DATABASE};
 
 /// How long a survey goes on after a controller has last asked for its counts.
 const DURATION: Duration = Duration::from_secs(5);
@@ -28,9 +32,42 @@ pub(crate) fn running(server: &Server) -> Option<&State> {
     survey.is_running.load(Relaxed).then_some(survey)
 }
 
+/// Returns the current survey, with the connections that shards would fail although they are idle.
+pub(super) fn report(state: &State, exec: &Exec<'_>) -> Survey {
+    let mut survey = state.extend();
+    if exec.server.live.redirects() {
+        return survey;
+    }
+
+    let clients = exec.server.clients.list();
+    let trackers = clients
+        .iter()
+        .filter(|client| router::tracks_too_widely(client))
+        .count();
+    let elsewhere = clients
+        .iter()
+        .filter(|client| client.about.lock().db != 0)
+        .count();
+    let kinds = [
+        ("an open connection", NO_TRACKING, trackers),
+        ("an open connection", OTHER_DATABASE, elsewhere),
+        (
+            "a blocked request",
+            CROSS_SLOT,
+            shard::blocked_across_slots(exec.core),
+        ),
+    ];
+    for (what, error, count) in kinds.into_iter().filter(|(.., count)| *count > 0) {
+        survey
+            .standing
+            .insert(format!("{what}: {}", error.as_str()), count as u64);
+    }
+    survey
+}
+
 impl State {
     /// Starts a survey or prolongs the current one, and returns its counts.
-    pub(super) fn extend(&self) -> Survey {
+    fn extend(&self) -> Survey {
         let now = Instant::now();
         let mut counts = self.counts.lock();
         let current = counts.take().filter(|(_, end)| *end > now);

@@ -32,7 +32,7 @@ pub(super) fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitSta
 
     let goal = shards::resize::goal(dir);
     lines.extend(goal.map(|goal| {
-        format!("a change to {goal} shards is unfinished; `pontoon dev reshard {goal}` shows its progress")
+        format!("slots are still being moved, so the shards may have other slots than these; `pontoon dev reshard {goal}` shows the progress")
     }));
 
     let mut document = document_of(&files);

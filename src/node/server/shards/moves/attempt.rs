@@ -25,9 +25,11 @@ use pontoon_resp::{Value, slot};
 
 use super::backlog::{Backlog, CHUNK_LEN, Chunk, Filter, Kind};
 use super::import::BUSY;
+use super::import::NOT_IMPORTING;
 use super::snapshot::Snapshot;
 use crate::Server;
 use crate::shards::link::Link;
+use crate::shards::link::PRIMARY_WAIT;
 use crate::shards::maps::{self, lock_primary, refusal};
 use crate::shards::{Shards, rules};
 
@@ -167,15 +169,19 @@ async fn begin(
     link: &mut Link,
 ) -> anyhow::Result<ClockOffset> {
     let engine = &server.engine;
-    let deadline = Instant::now() + BEGIN_TIMEOUT;
-    maps::send(link, engine).await?;
+    let started = Instant::now();
 
     loop {
+        maps::send(link, engine).await?;
         let before_ms = clock::cluster_ms(&*lock_primary(engine, era).await?);
         let reply = link.ask("BEGIN", &[map.epoch.to_string()]).await?;
-        if matches!(&reply, Value::Error(error) if error == BUSY.as_str())
-            && Instant::now() < deadline
-        {
+        let patience = match &reply {
+            Value::Error(error) if error == BUSY.as_str() => BEGIN_TIMEOUT,
+            // A new shard adopts no map until it has heard from all others.
+            Value::Error(error) if error == NOT_IMPORTING.as_str() => PRIMARY_WAIT,
+            _ => Duration::ZERO,
+        };
+        if started.elapsed() < patience {
             sleep(10 * POLL_INTERVAL).await;
             continue;
         }

@@ -25,7 +25,7 @@ use crate::shards::Shards;
 
 pub(super) const BUSY: CommandError =
     CommandError::new("TRYAGAIN the target is still deleting the keys of an earlier move");
-const NOT_IMPORTING: CommandError =
+pub(super) const NOT_IMPORTING: CommandError =
     CommandError::new("ERR the target has aborted the move, or has not started it");
 const MALFORMED: CommandError = CommandError::new("ERR malformed chunk");
 
