@@ -3,6 +3,8 @@
 //! Invariant: every one of those archives holds the list before its first backup, so any of them
 //! leads to the whole service, and none passes for the archive of a service without shards.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::chain;
@@ -21,6 +23,9 @@ struct List {
     /// The shards that were removed or replaced, oldest first.
     #[serde(default)]
     former: Vec<Former>,
+    /// When each archive was added, unless that was before the first backup.
+    #[serde(default)]
+    since_ms: BTreeMap<String, u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +66,30 @@ async fn read_list(repository: &Repository) -> anyhow::Result<List> {
         return Ok(List::default());
     }
     Ok(serde_json::from_slice(&repository.kept(NAME).await?)?)
+}
+
+/// Returns the names of the archives that `repository` listed at the time `ms`, by number. Unlike
+/// [`at_time`], this reads no other archive, which may have another master key.
+///
+/// # Errors
+/// Fails if the store fails, or the list is corrupt.
+pub async fn listed_at(repository: &Repository, ms: u64) -> anyhow::Result<Vec<String>> {
+    let list = read_list(repository).await?;
+    let own = repository.service();
+    let name_of = |number: usize| {
+        let former = list.former.iter().rev();
+        let former = former.filter(|former| former.number == number && former.until_ms > ms);
+        let current = list.archives.get(number).into_iter();
+        let mut newest_first = current.chain(former.map(|former| &former.archive));
+        newest_first.find(|name| *name == own || list.since_ms.get(*name) <= Some(&ms))
+    };
+
+    let names: Vec<String> = (0..).map_while(name_of).cloned().collect();
+    Ok(if names.is_empty() {
+        vec![own.into()]
+    } else {
+        names
+    })
 }
 
 /// Returns the names of the archives from which the service can be restored to the time `ms`, by
@@ -132,12 +161,18 @@ pub async fn record(repository: &Repository, archives: &[String]) -> Result<(), 
         return Ok(());
     }
 
+    let until_ms = crate::now_ms();
+    if !repository.read_manifests(0).await?.readable.is_empty() {
+        let added = archives.iter().filter(|name| !list.archives.contains(name));
+        list.since_ms
+            .extend(added.map(|name| (name.clone(), until_ms)));
+    }
+
     let old = std::mem::replace(&mut list.archives, archives.to_vec());
     let gone = old
         .into_iter()
         .enumerate()
         .filter(|(_, name)| !archives.contains(name));
-    let until_ms = crate::now_ms();
     list.former.extend(gone.map(|(number, archive)| Former {
         number,
         archive,
@@ -145,6 +180,9 @@ pub async fn record(repository: &Repository, archives: &[String]) -> Result<(), 
     }));
     list.former
         .drain(..list.former.len().saturating_sub(FORMER_MAX));
+    let is_former = |name: &String| list.former.iter().any(|former| former.archive == *name);
+    list.since_ms
+        .retain(|name, _| archives.contains(name) || is_former(name));
     repository
         .keep(NAME, serde_json::json!(list).to_string().as_bytes())
         .await

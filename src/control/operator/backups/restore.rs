@@ -104,7 +104,7 @@ async fn own_timeline(
     let time = point.and_then(|text| millis(text).ok());
     let read = async {
         let repository = access.open(source).await?;
-        let names = archives_at(access, source, &repository, time).await;
+        let names = backup::shards::listed_at(&repository, time.unwrap_or(u64::MAX)).await;
         names.map_err(|error| Error::Other(format!("{error:#}")))
     };
     let mut names = with_timeout(source, read).await?;
@@ -119,31 +119,6 @@ async fn own_timeline(
         )));
     }
     Ok(names.swap_remove(number.into()))
-}
-
-/// The archives of all shards that the service of `repository` had at `time`, or has now.
-async fn archives_at(
-    access: &Access<'_>,
-    source: &ArchiveSource,
-    repository: &backup::Repository,
-    time: Option<u64>,
-) -> anyhow::Result<Vec<String>> {
-    let names = backup::shards::read(repository).await?;
-    let names = names.unwrap_or_else(|| vec![source.timeline.clone()]);
-    let Some(ms) = time else {
-        return Ok(names);
-    };
-
-    let open = async |timeline: String| {
-        let opened = access
-            .open(&ArchiveSource {
-                timeline,
-                ..source.clone()
-            })
-            .await;
-        opened.map_err(|error| anyhow::anyhow!("{error}"))
-    };
-    backup::shards::at_time(&open(names[0].clone()).await?, ms, &open).await
 }
 
 fn no_backups(name: &str) -> RestoreError {
