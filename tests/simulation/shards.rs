@@ -1,7 +1,8 @@
 //! The simulation of a service with three shards, whose slots move back and forth under faults.
 //!
-//! It checks that no slot has two owners, that histories are linearizable, that pipelines keep their
-//! order, that scans are complete, that moves finish, and that a restore to any time is whole.
+//! It checks that no slot has two owners, that histories are linearizable, that pipelines keep
+//! their order, that scans are complete, that moves finish, and that a restore to any time is
+//! whole.
 //!
 //! Odd seeds start as a service without shards. Every fourth seed has asynchronous writes and no
 //! failover, so that it must lose nothing either.
@@ -254,6 +255,10 @@ impl World {
 
     /// Ends all faults. The moves must then finish, and every key must be readable.
     fn converge(&mut self) {
+        // The goal may have become one shard before the conversion, which then never happens.
+        if self.versions.is_empty() {
+            self.shared.goal.set(SHARDS);
+        }
         self.net.heal();
         for node in &mut self.nodes {
             node.paused_until = None;

@@ -5,7 +5,8 @@
 //! 3. It calls [`advance`] until that returns [`Progress::Done`].
 //! 4. It removes the shards that are left without slots.
 //!
-//! Invariant: each step depends only on what the shards report, so it can be repeated after a crash.
+//! Invariant: each step depends only on what the shards report, so it can be repeated after a
+//! crash.
 
 use std::io;
 use std::time::Duration;

@@ -66,8 +66,8 @@ pub enum Stage {
     CatchingUp,
 }
 
-/// The reply to `DEBUG SHARD SURVEY`: the requests since the survey began that a service with shards
-/// would refuse.
+/// The reply to `DEBUG SHARD SURVEY`: the requests since the survey began that a service with
+/// shards would refuse.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
     pub requests: u64,

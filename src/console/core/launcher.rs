@@ -80,8 +80,8 @@ impl Launcher {
             return Ok(());
         }
 
-        // A cluster driver takes the shards' addresses from the nodes, and not from DNS. A converted
-        // service keeps the name in its URI.
+        // A cluster driver takes the shards' addresses from the nodes, and not from DNS. A
+        // converted service keeps the name in its URI.
         let deployment = services.provider.place(&shard.id).ok().flatten();
         let has_name = deployment.is_some_and(|deployment| !deployment.name.is_empty());
         let needs_name = has_name || store.shards(&shard.id)?.len() == 1;

@@ -1,7 +1,7 @@
 //! The record of a change of a service's number of shards.
 //!
-//! Invariant: while the record exists, the service has a row for each shard that it runs or is about
-//! to run. Once shards are being removed, the goal no longer changes.
+//! Invariant: while the record exists, the service has a row for each shard that it runs or is
+//! about to run. Once shards are being removed, the goal no longer changes.
 
 use anyhow::Context;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -49,8 +49,8 @@ fn write(db: &Connection, id: &str, change: Resharding) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds the row of the shard `number`, as a copy of that of shard 0. Without a `port`, the shard runs
-/// in Kubernetes.
+/// Adds the row of the shard `number`, as a copy of that of shard 0. Without a `port`, the shard
+/// runs in Kubernetes.
 fn add_shard(db: &Connection, id: &str, number: u16, port: Option<u16>) -> anyhow::Result<String> {
     const COPIED: &str = "name, cloud, region, plan, wanted, org, memory_mib, release, next_release, \
                           window_day, window_hour, backup_hour";
@@ -85,8 +85,8 @@ impl Store {
         }
     }
 
-    /// Records a `change`, and adds the shards that it needs. Returns their IDs. `port` chooses a port
-    /// that is not among the given ones, or none in Kubernetes.
+    /// Records a `change`, and adds the shards that it needs. Returns their IDs. `port` chooses a
+    /// port that is not among the given ones, or none in Kubernetes.
     pub fn begin_resharding(
         &self,
         id: &str,

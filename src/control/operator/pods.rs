@@ -291,8 +291,8 @@ impl Template<'_> {
         pod
     }
 
-    /// Whether the node reads the list of shards. It keeps that when the last other shard is removed,
-    /// which saves a restart.
+    /// Whether the node reads the list of shards. It keeps that when the last other shard is
+    /// removed, which saves a restart.
     fn has_directory(&self) -> bool {
         self.cache.shard().is_some() || self.state.layout.has_had_shards()
     }

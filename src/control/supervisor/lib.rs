@@ -51,7 +51,6 @@ pub use node_variables::set_initial_allow_list;
 pub use pontoon_control::plan::Plan;
 pub use process::Identity as ProcessIdentity;
 pub use replica_port::SERVICE_PORTS;
-pub use run::run;
 pub use spec::{
     ExternalCert, Node as NodeSpec, Spec, SpecOverrides, ephemeral_ports, free_ports,
     neighbor_ports, new_cluster_id, read_spec, refuse_copies, refuse_copy, replace,

@@ -41,20 +41,11 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a start may go without a primary before a warning is logged.
 const SLOW_START: Duration = Duration::from_secs(30);
 
-/// Supervises the cluster until this process receives a shutdown signal, and then stops it.
-/// `announce` is called once, with the id of the first primary.
+/// Supervises the cluster until `shutdown` completes, and then stops it. `announce` is called once,
+/// with the id of the first primary.
 ///
 /// # Errors
 /// Fails if the cluster cannot be started. A process that fails later is restarted.
-pub async fn run(
-    cluster_dir: ClusterDir,
-    announce: impl Fn(u64, &StatusFile),
-) -> anyhow::Result<()> {
-    // Install the signal handlers first, so that an early signal leaves no process behind.
-    run_until(cluster_dir, announce, shutdown_signal()).await
-}
-
-/// Like [`run`], but stops the cluster when `shutdown` completes.
 pub(crate) async fn run_until(
     cluster_dir: ClusterDir,
     announce: impl Fn(u64, &StatusFile),

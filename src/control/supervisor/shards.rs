@@ -2,8 +2,8 @@
 //!
 //! The service's directory is the cluster directory of shard 0, and holds those of the others as
 //! `shard-1`, `shard-2` and so on. They link to its CA and password. `shards.json` records their
-//! number. Shard N listens on the service's port plus N, if it can. `pontoon dev` supervises all shards in one
-//! process, and a console gives each shard a supervisor of its own.
+//! number. Shard N listens on the service's port plus N, if it can. `pontoon dev` supervises all
+//! shards in one process, and a console gives each shard a supervisor of its own.
 //!
 //! Invariants: `shards.json` is written before the first `cluster.json`, so no shard ever starts as
 //! a service without shards. Once the service has run, a missing shard is never created again.

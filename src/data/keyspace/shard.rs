@@ -132,8 +132,8 @@ impl Ownership {
         })
     }
 
-    /// The number of slots that a `newer` map gives to this shard, and whose keys it lacks. There are
-    /// none, unless the data was restored to an earlier time than that of the other shards.
+    /// The number of slots that a `newer` map gives to this shard, and whose keys it lacks. There
+    /// are none, unless the data was restored to an earlier time than that of the other shards.
     pub fn missing_slots(&self, newer: &SlotMap) -> usize {
         let keeps_copy = self.keeps_copy(newer);
         let has_keys = |slot: u16| self.owns(slot) || keeps_copy && self.map.is_moving(slot);
@@ -223,8 +223,8 @@ pub fn visible_keys(keyspace: &Keyspace, db: u32) -> usize {
 
 /// Returns a checksum of a key that is equal on both sides of a move, without reading a cold value.
 ///
-/// It covers the whole value, except for a list or a long string, whose digest depends on how it was
-/// written, and for shards whose clock offsets differ by `shift`. It then covers the length.
+/// It covers the whole value, except for a list or a long string, whose digest depends on how it
+/// was written, and for shards whose clock offsets differ by `shift`. It then covers the length.
 pub fn fingerprint(key: KeyRef<'_>, shift: Option<ClockOffset>) -> u64 {
     let is_stream = key.type_name() == "stream";
     let (len, digest) = if is_stream {

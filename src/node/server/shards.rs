@@ -1,12 +1,13 @@
 //! What a node does as a member of one shard among several. Each shard is an ordinary Raft group.
 //!
-//! - `dispatch::slots` decides whether a request belongs here. `router` sends those of plain clients
-//!   to other shards.
+//! - `dispatch::slots` decides whether a request belongs here. `router` sends those of plain
+//!   clients to other shards.
 //! - `maps` spreads the slot map, and `moves` changes it.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
-//! Shards talk over a `link`, an admin session on another shard's primary, where `requests` answers.
+//! Shards talk over a `link`, an admin session on another shard's primary, where `requests`
+//! answers.
 //!
 //! Invariants: shards send each other only committed state. A shard serves its slots whether or not
 //! it reaches the others.
@@ -52,8 +53,9 @@ pub(crate) const UNSUPPORTED: CommandError =
 
 /// How often the directory is read again, because nodes and shards come and go.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// The admin sessions that one shard can have on another: for messages, maps, a move, a change and a
-/// copy of the rules, links that are being opened, and those that a failed primary has left behind.
+/// The admin sessions that one shard can have on another: for messages, maps, a move, a change and
+/// a copy of the rules, links that are being opened, and those that a failed primary has left
+/// behind.
 const SESSIONS_PER_SHARD: usize = 12;
 
 /// The file that lists the shards.
@@ -182,7 +184,8 @@ impl Shards {
                 || self.has_heard_map.load(Relaxed))
     }
 
-    /// Whether `own` was recorded by this node's Raft group, and not by one that it was copied from.
+    /// Whether `own` was recorded by this node's Raft group, and not by one that it was copied
+    /// from.
     #[inline]
     pub(crate) fn is_confirmed(&self, own: &Ownership) -> bool {
         own.number == self.number && own.cluster == self.cluster

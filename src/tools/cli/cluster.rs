@@ -86,8 +86,8 @@ pub(super) struct Start {
     #[arg(long)]
     tiered: bool,
     /// Number of shards of a new service, 1 to 16. Each has the plan's nodes and memory, and shard
-    /// N listens on --port plus N, if that is free. Cluster drivers also need --set redirect=true [default: the
-    /// saved value, or 1]
+    /// N listens on --port plus N, if that is free. Cluster drivers also need --set redirect=true
+    /// [default: the saved value, or 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(shards::SHARDS_MAX)))]
     shards: Option<u16>,
     /// Supervise only the shard in --dir, as a console does

@@ -30,8 +30,8 @@ pub(super) const EXPIRING: &str = "expiring:";
 const FIXED_PER_TYPE: usize = 15;
 /// The number of keys whose histories are being recorded at a time.
 const KEYS: usize = 8;
-/// The operations after which a new key is used, so that each history can be checked quickly. A write
-/// with an unknown outcome counts as several.
+/// The operations after which a new key is used, so that each history can be checked quickly. A
+/// write with an unknown outcome counts as several.
 const OPS_MAX: usize = 200;
 const UNKNOWN_COST: usize = 30;
 /// The errors that promise that a request has not run.

@@ -1,7 +1,7 @@
 //! Requests to change a service's number of shards.
 //!
-//! Invariant: a change that would not fit, or a conversion that would make requests fail, is refused
-//! before anything is stored.
+//! Invariant: a change that would not fit, or a conversion that would make requests fail, is
+//! refused before anything is stored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl Operations {
     /// Changes the number of shards. The service stays available while its slots move.
     ///
     /// # Errors
-    /// Fails if a shard has no primary, the data or the new shards do not fit, or requests would fail.
+    /// Fails if a shard has no primary, the data or the new shards do not fit, or requests would
+    /// fail.
     pub async fn reshard(
         &self,
         id: &str,

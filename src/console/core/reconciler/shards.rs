@@ -78,8 +78,8 @@ impl Reconciler {
         let services = &self.context.services;
         let id = self.service.id.as_str();
         if service_of(id) != id {
-            // The first start of shard 0 creates the directories of all shards. Those of shards that
-            // are added later count once they are complete.
+            // The first start of shard 0 creates the directories of all shards. Those of shards
+            // that are added later count once they are complete.
             let (service, number) = shards::split(id);
             let is_created = || {
                 let first = services.provider.place(service)?;

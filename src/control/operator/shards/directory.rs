@@ -1,7 +1,8 @@
 //! The Secret from which a shard's nodes learn where all shards are.
 //!
-//! Invariants: a new shard has no pod before this Secret lists all shards. The addresses are derived
-//! from the cache's own namespace in every pass, so a copy never lists the original's shards.
+//! Invariants: a new shard has no pod before this Secret lists all shards. The addresses are
+//! derived from the cache's own namespace in every pass, so a copy never lists the original's
+//! shards.
 
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;

@@ -1,7 +1,7 @@
 //! Changes the number of shards, in the passes of shard 0. The shards move the slots themselves.
 //!
-//! Invariants: the recorded [`Layout`], and not `spec.shards`, decides which shards exist. A `Cache`
-//! is deleted only after its slots have moved and its log has been archived.
+//! Invariants: the recorded [`Layout`], and not `spec.shards`, decides which shards exist. A
+//! `Cache` is deleted only after its slots have moved and its log has been archived.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -435,8 +435,8 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Deletes the shards from the number `first` on. Returns whether anything is left of them, which
-    /// a later shard with the same name would adopt.
+    /// Deletes the shards from the number `first` on. Returns whether anything is left of them,
+    /// which a later shard with the same name would adopt.
     async fn delete_caches_from(&self, first: u16) -> anyhow::Result<bool> {
         let own = names(self.cache);
         let stores = &self.ctx.stores;

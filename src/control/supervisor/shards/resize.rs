@@ -1,7 +1,7 @@
 //! Adds and removes the directories of shards, around the moves of slots that the nodes make.
 //!
-//! Invariants: a shard counts only once its directory is complete, and its directory is removed only
-//! once it no longer counts. Each function can be repeated after a crash.
+//! Invariants: a shard counts only once its directory is complete, and its directory is removed
+//! only once it no longer counts. Each function can be repeated after a crash.
 
 use std::net::TcpListener;
 use std::path::Path;

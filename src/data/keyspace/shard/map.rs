@@ -1,8 +1,8 @@
 //! The slot map: which shard serves each hash slot, and which move comes next.
 //!
 //! The maps of a service form one sequence, numbered by their epochs. Each map names its *holder*,
-//! the only shard that may create the next one. A shard therefore adopts any map with a higher epoch
-//! than its own, whoever sends it.
+//! the only shard that may create the next one. A shard therefore adopts any map with a higher
+//! epoch than its own, whoever sends it.
 //!
 //! Invariant: a slot changes its owner only in a map that the previous owner has created.
 

@@ -46,8 +46,8 @@ pub(super) fn route(
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Exchanges data with other shards, and makes the replies that are next in order ready. Returns
-    /// whether there were any.
+    /// Exchanges data with other shards, and makes the replies that are next in order ready.
+    /// Returns whether there were any.
     pub(super) fn collect_routed_replies(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(router) = &mut self.router else {
             return false;

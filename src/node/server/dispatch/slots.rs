@@ -1,11 +1,11 @@
 //! Decides whether a request belongs to this shard. It also has the rules of Redis Cluster, which
 //! apply in redirect mode and with shards: a request stays within one hash slot and in database 0.
 //!
-//! A request for another shard is redirected if the client speaks the cluster protocol. Otherwise it
-//! is left to the connection's router.
+//! A request for another shard is redirected if the client speaks the cluster protocol. Otherwise
+//! it is left to the connection's router.
 //!
-//! Invariant: a node runs a data command only for slots that its confirmed map gives to it. Keys are
-//! thus never stored where clients would not look for them.
+//! Invariant: a node runs a data command only for slots that its confirmed map gives to it. Keys
+//! are thus never stored where clients would not look for them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -153,8 +153,8 @@ fn changes_session(spec: &Spec) -> bool {
 }
 
 impl Request<'_> {
-    /// Stops a request whose keys are in several slots, in a slot of another shard, or in one that is
-    /// being handed over.
+    /// Stops a request whose keys are in several slots, in a slot of another shard, or in one that
+    /// is being handed over.
     #[inline]
     pub(super) fn check_slots(&mut self) -> Result<(), Stop> {
         let live = &self.server.live;
@@ -303,8 +303,8 @@ impl Request<'_> {
         }
     }
 
-    /// Makes a write wait while its slot is frozen or its target is behind, and any request while its
-    /// slot is about to arrive.
+    /// Makes a write wait while its slot is frozen or its target is behind, and any request while
+    /// its slot is about to arrive.
     #[cold]
     fn await_handover(
         &self,

@@ -269,8 +269,8 @@ impl Shards {
         self.install(server, core, &new)
     }
 
-    /// Asks all other shards for their maps, and then serves by the newest. If none has one, shard 0
-    /// divides the slots evenly.
+    /// Asks all other shards for their maps, and then serves by the newest. If none has one, shard
+    /// 0 divides the slots evenly.
     pub(super) async fn confirm(&self, state: &Committed) -> anyhow::Result<()> {
         let server = self.server()?;
         let engine = &server.engine;

@@ -70,7 +70,8 @@ pub(crate) struct Router {
     /// The map by which requests are sent.
     map: SlotMap,
     proto: Proto,
-    /// The first message of a routed session, and whether the client may have changed its state since.
+    /// The first message of a routed session, and whether the client may have changed its state
+    /// since.
     opening: Vec<u8>,
     is_opening_stale: bool,
     upstreams: Vec<Upstream>,

@@ -148,7 +148,8 @@ impl Topology {
                 },
             }
         };
-        // Drivers connect to every listed node, so a shard that is being added or removed is left out.
+        // Drivers connect to every listed node, so a shard that is being added or removed is left
+        // out.
         let is_shown = |(number, _): &(u16, &Entry)| {
             *number == all.number || owners.contains(&(*number as u8))
         };

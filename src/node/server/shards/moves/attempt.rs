@@ -1,7 +1,7 @@
 //! The source's side of one attempt at a move. `moves` lists the steps.
 //!
-//! Invariants: the target receives every committed change of the slots exactly once and in order, or
-//! the attempt fails. While clients write faster than half the rate of sending, they are slowed
+//! Invariants: the target receives every committed change of the slots exactly once and in order,
+//! or the attempt fails. While clients write faster than half the rate of sending, they are slowed
 //! down, so the attempt ends.
 
 use std::collections::VecDeque;
@@ -44,7 +44,8 @@ const FREEZE_BYTES: usize = 2 * CHUNK_LEN;
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the target may take to delete the leftovers of an earlier move.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a move waits for the target to be archived. It then goes on, as moves need no controller.
+/// How long a move waits for the target to be archived. It then goes on, as moves need no
+/// controller.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest difference between the two shards' clocks.
 const SKEW_MAX_MS: u64 = 250;

@@ -1,5 +1,5 @@
-//! The links that carry routed sessions. Each client thread has one to the primary of each shard, so
-//! a session costs no TLS handshake.
+//! The links that carry routed sessions. Each client thread has one to the primary of each shard,
+//! so a session costs no TLS handshake.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -13,8 +13,8 @@ use super::merge::{self, Merge};
 use crate::Session;
 use crate::dispatch::slots::{self, Reach};
 
-/// A cursor of [`SERVICE_CURSORS`] holds, from its lowest bits: the cursor of one shard, that shard's
-/// number, and the end of the map's version.
+/// A cursor of [`SERVICE_CURSORS`] holds, from its lowest bits: the cursor of one shard, that
+/// shard's number, and the end of the map's version.
 const SHARD_SHIFT: u32 = 31;
 const VERSION_SHIFT: u32 = SHARD_SHIFT + 4;
 const VERSION_MASK: u64 = (SERVICE_CURSORS.start >> VERSION_SHIFT) - 1;
@@ -71,7 +71,8 @@ pub(super) enum Plan {
     Scan { args: Vec<Bytes> },
 }
 
-/// Where a command has its keys: after its name, with `step` words each, and before `trailing` words.
+/// Where a command has its keys: after its name, with `step` words each, and before `trailing`
+/// words.
 #[derive(Clone, Copy)]
 pub(super) struct Split {
     step: usize,
@@ -130,8 +131,8 @@ impl Part {
 }
 
 impl Plan {
-    /// Plans a request, and takes a transaction or the keys to watch from the `session` or gives them
-    /// to it, as the command would.
+    /// Plans a request, and takes a transaction or the keys to watch from the `session` or gives
+    /// them to it, as the command would.
     pub(super) fn of(session: &mut Session, spec: &Spec, args: Args<'_>) -> Plan {
         let is_repeatable = spec.has(Flags::READONLY) && !spec.has(Flags::BLOCKING);
         let mut request =

@@ -1,4 +1,5 @@
-//! Finds the end of an encoded reply without decoding it, so that the router can pass it on as it is.
+//! Finds the end of an encoded reply without decoding it, so that the router can pass it on as it
+//! is.
 
 use pontoon_resp::number::parse_i64;
 
@@ -12,8 +13,8 @@ pub(super) struct Scanner {
 }
 
 impl Scanner {
-    /// Returns the length of the reply at the start of `input` once it is complete. Until then, each
-    /// call must pass the same bytes again, with any that have arrived since.
+    /// Returns the length of the reply at the start of `input` once it is complete. Until then,
+    /// each call must pass the same bytes again, with any that have arrived since.
     pub(super) fn scan(&mut self, input: &[u8]) -> Option<usize> {
         loop {
             let rest = &input[self.scanned..];

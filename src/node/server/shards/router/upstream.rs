@@ -151,8 +151,8 @@ impl Upstream {
         }
     }
 
-    /// Does the work that no request waits for. Becomes ready once the session has ended and owes no
-    /// answer.
+    /// Does the work that no request waits for. Becomes ready once the session has ended and owes
+    /// no answer.
     pub(super) fn poll_end(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<Answer> {
         ready!(self.poll_start(client, cx));
         if self.answered < self.sent {
@@ -162,8 +162,8 @@ impl Upstream {
         Poll::Ready(self.ending().unwrap_or(Answer::Declined))
     }
 
-    /// Sends what is queued, and passes pushed messages to the `client`. Becomes ready once something
-    /// else has begun to arrive, or nothing more will.
+    /// Sends what is queued, and passes pushed messages to the `client`. Becomes ready once
+    /// something else has begun to arrive, or nothing more will.
     fn poll_start(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.poll_connect(cx));
         self.write(cx);
