@@ -149,7 +149,7 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         steps: args.steps,
         print: args.trace,
     };
-    report_unreadable_values(seed, dir.path());
+    report_panics(seed, dir.path(), args.shards);
     let (violations, trace, coverage) = if args.shards {
         shards::run(&plan, dir.path())?
     } else {
@@ -182,13 +182,15 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
 }
 
 /// Makes it a violation if a node gives up on a cold value, which it reports by a panic. No
-/// injected fault lasts long enough to justify that.
-fn report_unreadable_values(seed: u64, dir: &std::path::Path) {
+/// injected fault lasts long enough to justify that. With `has_shards`, any panic is a violation,
+/// because a move would only be retried after it.
+fn report_panics(seed: u64, dir: &std::path::Path, has_shards: bool) {
     let dir = dir.to_owned();
     let previous = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload().downcast_ref::<String>();
-        if let Some(message) = message.filter(|m| m.starts_with("cold value: ")) {
+        let cold = message.filter(|m| m.starts_with("cold value: ")).cloned();
+        if let Some(message) = cold.or(has_shards.then(|| format!("exit: a node {panic}"))) {
             println!("WRONG: seed {seed}: {message}");
             let _ = std::fs::remove_dir_all(&dir);
             std::process::exit(3);

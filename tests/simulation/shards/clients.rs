@@ -197,18 +197,18 @@ impl Client {
         let opening = [&["AUTH", "secret"][..], &["CLIENT", "CAPA", "SHARDS"]];
         let opening = &opening[..1 + usize::from(self.is_cluster)];
         connection.send(opening).await?;
-        match connection
-            .read_replies(opening.len())
-            .await?
+        let replies = connection.read_replies(opening.len()).await?;
+        if replies
             .iter()
             .all(|reply| matches!(reply, Value::Simple(_)))
         {
-            true => Ok(connection),
-            false => Err(std::io::ErrorKind::ConnectionRefused.into()),
+            Ok(connection)
+        } else {
+            Err(std::io::ErrorKind::ConnectionRefused.into())
         }
     }
 
-    /// Sends requests whose words are separated by spaces, all at once.
+    /// Sends requests whose words are separated by spaces, without waiting for replies.
     async fn send(&mut self, requests: &[String]) -> Vec<Outcome> {
         let connected = match self.connection.take() {
             Some(connection) => Some(connection),
@@ -228,7 +228,11 @@ impl Client {
             .collect();
         let mut replies = Vec::new();
         let exchange = async {
-            connection.send(&words).await?;
+            // Later requests must be able to meet another slot map than the pending ones.
+            for (number, part) in words.chunks(4).enumerate() {
+                tokio::time::sleep(Duration::from_millis(number.min(1) as u64)).await;
+                connection.send(part).await?;
+            }
             while replies.len() < requests.len() {
                 replies.push(connection.read_reply().await?);
             }
