@@ -242,8 +242,10 @@ impl Shards {
         own: &Ownership,
         map: SlotMap,
     ) -> Result<(), CommandError> {
-        let keeps_copy = own.keeps_copy(&map) && !fault_injection::is("prepared-target-aborts");
-        let missing = own.missing_slots(&map);
+        let gives_up =
+            own.phase == Phase::Prepared && fault_injection::is("prepared-target-aborts");
+        let keeps_copy = own.keeps_copy(&map) && !gives_up;
+        let missing = own.missing_slots(&map) + usize::from(gives_up);
         let has_lost =
             (0..slot::COUNT).any(|slot| own.owns(slot) && map.owner(slot) != self.number);
 
