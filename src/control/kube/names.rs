@@ -116,7 +116,7 @@ pub mod reason {
     pub const RESTORED: &str = "Restored";
     /// A restore or a recovery was refused or has failed.
     pub const RESTORE_FAILED: &str = "RestoreFailed";
-    /// A change of the number of shards has begun or ended.
+    /// A change of the number of shards has started or finished.
     pub const RESHARDING: &str = "Resharding";
     /// A cache that was ready has stopped accepting writes.
     pub const OUTAGE: &str = "Outage";

@@ -163,7 +163,7 @@ impl Upstream {
     }
 
     /// Sends what is queued, and passes pushed messages to the `client`. Becomes ready once
-    /// something else has begun to arrive, or nothing more will.
+    /// other input is available, or the session has closed.
     fn poll_start(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.poll_connect(cx));
         self.write(cx);

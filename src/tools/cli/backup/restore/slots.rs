@@ -28,7 +28,7 @@ pub(super) fn check(restored: &[&NodeRestored]) -> anyhow::Result<Layout> {
         .map(|own| &own.map)
         .max_by_key(|map| map.epoch)
     else {
-        // These shards had not begun to serve yet.
+        // These shards had no slot map yet.
         let has_keys = restored[0].1.has_keys;
         let count = if has_keys {
             1
