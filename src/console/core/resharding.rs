@@ -197,12 +197,13 @@ impl Task {
             self.report("removing the empty shards".into());
             tokio::time::sleep(REMOVAL_DELAY).await;
 
-            // A shard that never had a primary has nothing to archive.
-            for shard in empty
-                .iter()
-                .filter(|shard| services.primary(&shard.id).is_ok())
-            {
-                backups.back_up(&shard.id, Base::No).await?;
+            // A shard without an archive and a primary has never served. Any other stays until its
+            // log is archived.
+            for shard in empty {
+                let has_archive = !store.timelines(&shard.id)?.is_empty();
+                if has_archive || services.primary(&shard.id).is_ok() {
+                    backups.back_up(&shard.id, Base::No).await?;
+                }
             }
             resize::shrink(&backups.cluster_dir(&self.id)?, count)?;
 
