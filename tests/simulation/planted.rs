@@ -44,7 +44,7 @@ const WRONG_VALUE: &[&str] = &["cold value", "state equality", "linearizable", "
 /// The invariants that can be the first to show that a move has lost keys.
 const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 
-const CASES: [Case; 39] = [
+const CASES: [Case; 41] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -88,6 +88,8 @@ const CASES: [Case; 39] = [
         "map-sent-before-commit",
         &["one owner", "linearizable", "restore"],
     ),
+    of_shards("released-in-later-epoch", LOST_KEYS),
+    of_shards("cleanup-before-archiving", &["archive"]),
     of_shards("prepared-target-aborts", LOST_KEYS),
     of_shards("chunk-acknowledged-early", LOST_KEYS),
     of_shards("freeze-ignores-pending-batch", &["linearizable", "order"]),

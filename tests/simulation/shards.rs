@@ -5,13 +5,15 @@
 //! whole.
 //!
 //! Odd seeds start as a service without shards. Every fourth seed has asynchronous writes and no
-//! failover, so that it must lose nothing either.
+//! failover, so that it must lose nothing either. In half of the seeds, moves wait for archives.
 
 mod clients;
+mod controller;
 mod faults;
 mod membership;
 mod restores;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_keyspace::shard::{Ownership, Phase};
+use pontoon_keyspace::shard::{Ownership, Phase, SlotMap};
 use pontoon_resp::slot;
 
 pub(crate) use self::membership::Membership;
@@ -58,9 +60,10 @@ struct World {
     local: LocalSet,
     shared: Rc<Shared>,
     archives: Vec<Archive>,
-    /// The versions of the slot map that have been seen, and the attempts at a move.
-    versions: std::collections::BTreeSet<u64>,
-    attempts: std::collections::BTreeSet<u64>,
+    /// The versions of the slot map that have been seen.
+    versions: BTreeSet<u64>,
+    /// The target of each attempt at a move, by its epoch.
+    attempts: BTreeMap<u64, u16>,
 }
 
 /// The IDs of a shard's nodes. The last is a witness.
@@ -81,6 +84,7 @@ pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
     if world.run_until("the service does not start", |world| {
         world.shared.is_filled.get()
     }) {
+        world.start_controller(plan.seed % 8 < 4);
         for _ in 0..plan.steps / STEPS_PER_ROUND {
             world.round();
             world.change_goal();
@@ -155,7 +159,7 @@ impl World {
                 .enable_time()
                 .build()?,
             local: LocalSet::new(),
-            archives: (0..SHARDS).map(|_| Archive::default()).collect(),
+            archives: (0..SHARDS).map(|_| Archive::new()).collect(),
             versions: Default::default(),
             attempts: Default::default(),
             rng,
@@ -163,6 +167,16 @@ impl World {
             trace,
             nodes,
         })
+    }
+
+    fn start_controller(&self, has_archives: bool) {
+        let shared = || self.shared.clone();
+        self.local
+            .spawn_local(controller::set_goals(shared(), has_archives));
+        if has_archives {
+            self.local
+                .spawn_local(controller::archive_targets(shared()));
+        }
     }
 
     /// Advances simulated time, and gives every host a turn.
@@ -192,6 +206,12 @@ impl World {
                 self.archives[usize::from(shard_of(node.id))].extend(&handles);
             }
         }
+
+        if let Some(shard) = self.shared.to_archive.take()
+            && let Err(error) = self.archives[usize::from(shard)].store()
+        {
+            self.shared.violate(format!("archive: {error:#}"));
+        }
         self.check_owners();
     }
 
@@ -210,8 +230,11 @@ impl World {
         let primaries = self.primaries();
         let owners: Vec<_> = primaries.into_iter().filter_map(|(_, own)| own).collect();
         for own in &owners {
-            self.versions.insert(own.map.version);
-            self.attempts.extend(own.map.moving.map(|_| own.map.epoch));
+            let attempt = own.map.moving.map(|moving| (own.map.epoch, moving.target));
+            self.attempts.extend(attempt);
+            if self.versions.insert(own.map.version) && own.map.awaits_archive {
+                self.check_archive(&own.map);
+            }
         }
 
         // A move takes thousands of slots, so a sample finds it.
@@ -225,6 +248,18 @@ impl World {
                     .shared
                     .violate(format!("one owner: shards {serving:?} serve slot {slot}"));
             }
+        }
+    }
+
+    /// The source deletes its copy after the move that has led to `map`. If the target is lost
+    /// then, its archive has the only one.
+    fn check_archive(&self, map: &SlotMap) {
+        let Some(&target) = self.attempts.get(&(map.version - 1)) else {
+            return;
+        };
+        if let Some(key) = self.archives[usize::from(target)].missing_key(target, map) {
+            self.shared
+                .violate(format!("archive: that of shard {target} lacks {key}"));
         }
     }
 

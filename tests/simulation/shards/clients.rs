@@ -21,7 +21,7 @@ use pontoon_resp_client::AsyncClient;
 use super::{SHARDS, nodes_of};
 use crate::clients::REPLY_TIMEOUT;
 use crate::model::{NEVER, Op, Operation, Reply};
-use crate::net::{CLIENTS, Net, Socket};
+use crate::net::{Net, Socket};
 use crate::trace::Trace;
 
 /// The prefix of the keys that expire within moments.
@@ -39,12 +39,14 @@ const REJECTIONS: [&str; 4] = ["CLUSTERDOWN", "LOADING", "TRYAGAIN", "MOVED"];
 
 /// What the clients share with each other, and with the world.
 pub(super) struct Shared {
-    net: Net,
+    pub net: Net,
     trace: Trace,
     rng: RefCell<SmallRng>,
     started: Instant,
     /// The number of shards that the slots are to be divided among.
     pub goal: Cell<u16>,
+    /// The shard whose log the controller wants to be stored, until it is.
+    pub to_archive: Cell<Option<u16>>,
     /// Whether all fixed keys exist.
     pub is_filled: Cell<bool>,
     is_stopping: Cell<bool>,
@@ -70,6 +72,7 @@ impl Shared {
             rng: RefCell::new(SmallRng::seed_from_u64(seed)),
             started: Instant::now(),
             goal: Cell::new(SHARDS),
+            to_archive: Cell::new(None),
             is_filled: Cell::new(false),
             is_stopping: Cell::new(false),
             uses: RefCell::default(),
@@ -95,7 +98,7 @@ impl Shared {
         *self.counts.borrow_mut().entry(name).or_default() += 1;
     }
 
-    fn random(&self, range: Range<usize>) -> usize {
+    pub(super) fn random(&self, range: Range<usize>) -> usize {
         self.rng.borrow_mut().random_range(range)
     }
 
@@ -104,7 +107,7 @@ impl Shared {
     }
 
     /// Waits for up to `ms`. Returns whether the clients should go on.
-    async fn pause(&self, ms: usize) -> bool {
+    pub(super) async fn pause(&self, ms: usize) -> bool {
         tokio::time::sleep(Duration::from_millis(self.random(1..ms) as u64)).await;
         !self.is_stopping.get()
     }
@@ -125,7 +128,6 @@ pub(super) fn start(local: &LocalSet, shared: &Rc<Shared>, is_async: bool) {
         }
         tokio::task::spawn_local(client(false).scan());
         tokio::task::spawn_local(client(false).set_expiring_keys());
-        set_goals(&shared).await;
     });
 }
 
@@ -140,23 +142,7 @@ pub(super) async fn read_all(shared: Rc<Shared>) {
     while client.scan_once().await.is_none() {}
 }
 
-/// Offers the goal to all nodes, as a controller does. Only the holder of the map accepts it.
-async fn set_goals(shared: &Shared) {
-    loop {
-        shared.pause(60).await;
-        let node = nodes_of(shared.random(0..SHARDS.into()) as u16)[shared.random(0..2)];
-        let request = ["DEBUG", "SHARD", "GOAL", &shared.goal.get().to_string()];
-        let ask = async {
-            let mut session =
-                AsyncClient::new(shared.net.admin(CLIENTS, node).await?, usize::MAX, None);
-            session.send(&[&request[..]]).await?;
-            session.read_reply().await
-        };
-        let _ = timeout(Duration::from_millis(200), ask).await;
-    }
-}
-
-fn fixed_keys() -> impl Iterator<Item = String> {
+pub(super) fn fixed_keys() -> impl Iterator<Item = String> {
     (0..4 * FIXED_PER_TYPE).map(|number| format!("fixed:{number}"))
 }
 

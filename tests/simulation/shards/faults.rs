@@ -46,7 +46,7 @@ impl Faults {
         let importing = in_phase(&[Phase::Importing, Phase::Copied]);
         let (candidates, odds) = match (deciding.is_empty(), importing.is_empty()) {
             (false, _) => (deciding, 40),
-            (_, false) => (importing, 300),
+            (_, false) => (importing, 150),
             _ => (primaries.iter().map(|(node, _)| *node).collect(), 1000),
         };
 
@@ -73,13 +73,14 @@ impl Faults {
 
         let kind = world
             .rng
-            .random_range(0..if self.has_failovers { 9 } else { 3 });
+            .random_range(0..if self.has_failovers { 12 } else { 3 });
         world.trace.record(|| format!("fault {kind} at node {id}"));
         match kind {
             0 => other.into_iter().for_each(|peer| net.reset(id, peer)),
             1 => other.into_iter().for_each(cut),
             2 => other.into_iter().for_each(|peer| net.cut(id, peer)),
-            3 => nodes_of(shard).into_iter().for_each(cut),
+            // The most frequent fault: the other shards still hear a primary that cannot commit.
+            3 | 9.. => nodes_of(shard).into_iter().for_each(cut),
             4 => (0..SHARDS)
                 .flat_map(nodes_of)
                 .chain([CLIENTS])

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use pontoon_common::backoff;
+use pontoon_common::{backoff, fault_injection};
 use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::lock_times::{self, Cause};
@@ -167,7 +167,15 @@ impl Shards {
             return Ok(Step::Idle);
         }
 
-        if own.map.moving.is_some() {
+        if own.phase == Phase::Frozen && fault_injection::is("released-in-later-epoch") {
+            let released = Ownership {
+                has_leftovers: true,
+                ..self.ownership(own.map.released())
+            };
+            let mut core = lock_primary(&server.engine, era).await?;
+            self.install(server, &mut core, &released)
+                .map_err(refusal)?;
+        } else if own.map.moving.is_some() {
             self.abort(server, era).await?;
         } else if let Some(next) = own.map.next_move() {
             let moved = attempt::run(self, server, era, own, next).await;

@@ -101,7 +101,9 @@ pub(super) async fn run(
 
     attempt.copy().await?;
     attempt.verify().await?;
-    attempt.await_archive().await?;
+    if !fault_injection::is("cleanup-before-archiving") {
+        attempt.await_archive().await?;
+    }
     attempt.catch_up().await?;
 
     let frozen_at = Instant::now();
@@ -193,7 +195,8 @@ async fn begin(
             time_ms.abs_diff(time_ms.clamp(before_ms, clock::cluster_ms(&core).max(before_ms)));
         ensure!(
             skew_ms <= SKEW_MAX_MS,
-            "the clocks of the two shards differ by more than {SKEW_MAX_MS} ms; see pontoon admin clock"
+            "the clocks of the two shards differ by more than {SKEW_MAX_MS} ms; synchronize the \
+             hosts' clocks, and run correct-clock on both shards"
         );
         return Ok(ClockOffset(ClockOffset::of(&core.ks).0 - offset));
     }
