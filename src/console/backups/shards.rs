@@ -196,7 +196,10 @@ impl Backups {
 
         let is_chosen = |option: &RestoreOption| {
             let mut named = choice.timeline.iter();
-            choice.full_backup && named.all(|name| *name == option.timeline)
+            // A form names the backup by its timeline and index.
+            let has_index = choice.timeline.is_some()
+                && choice.target.moment == PointInTime::Index(option.index);
+            (choice.full_backup || has_index) && named.all(|name| *name == option.timeline)
         };
         let Some(option) = self.joint_full_backup(id).await?.filter(is_chosen) else {
             return Err(Error::Invalid(

@@ -263,6 +263,7 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
         overview: &overview,
         path: Tab::Backups.path(id),
         has_history,
+        has_shards: caller.console().services.shard_count(id)? > 1,
         options: restorable
             .as_ref()
             .map_or(&[], |states| &states.restore_options),
@@ -311,6 +312,7 @@ struct BackupsTab<'a> {
     overview: &'a Overview,
     path: String,
     has_history: bool,
+    has_shards: bool,
     options: &'a [RestoreOption],
 }
 
@@ -326,7 +328,7 @@ impl BackupsTab<'_> {
                 h2 #restore-title { "Restore this service" }
                 p.hint { "Replaces the current data. You are asked to confirm." }
                 (point::states(form, self.options, self.has_history))
-                (point::fields(form, "restore", self.has_history))
+                (point::fields(form, "restore", self.has_history, self.has_shards))
                 (form.error_at(""))
                 div.actions {
                     button.plain.danger name="action" value=(REVIEW) disabled[self.is_off()] {
@@ -350,7 +352,7 @@ impl BackupsTab<'_> {
                     (plan.value(&self.overview.service.plan))
                 }
                 (point::states(form, self.options, self.has_history))
-                (point::fields(form, "fork", self.has_history))
+                (point::fields(form, "fork", self.has_history, self.has_shards))
                 (form.error_at(""))
                 div.actions { button name="action" value="fork" { "Fork" } }
             }

@@ -39,7 +39,7 @@ class Page(html.parser.HTMLParser):
         elif tag == "button" and self.forms:
             self.open = {**given, "text": ""}
             self.forms[-1]["buttons"].append(self.open)
-        elif tag == "input":
+        elif tag == "input" and "name" in given:
             self.forms[-1]["fields"][given["name"]] = given.get("value", "")
         elif tag == "select":
             self.select = given["name"]

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import time
@@ -55,8 +56,15 @@ class Wide:
 
     def restore(self, **request):
         self.call("POST", "/restore", request, 202)
+        self.wait_restored()
+
+    def wait_restored(self):
         wait_for("the restore", lambda: not self.call("GET")["service"]["restore"], 120)
         self.console.wait_running(self.id)
+
+
+def sign_in(console):
+    return Browser(console, "operator", (console.dir / "operator-password").read_text().strip())
 
 
 def lose_directory(shard, target):
@@ -144,6 +152,7 @@ def test_shards_are_restored_forked_and_undeleted_to_one_time(new_console):
 
     refusal = service.call("POST", "/restore", {"index": 3}, 422)
     assert "each shard has its own log" in refusal["message"]
+    assert 'name="index"' not in sign_in(console).get(f"/services/{service.id}/backups").text
     replaced = service.cluster_ids()
     service.restore(time=moment)
     assert service.values() == ["before"] * 3
@@ -251,7 +260,12 @@ def test_an_unavailable_shard_is_reported_and_blocks_no_other(new_console):
     service.write("backed up")
     service.call("POST", "/backups", {"base": True})
     service.write("mistake")
-    service.restore(full_backup=True)
+
+    browser = sign_in(console)
+    page = browser.get(f"/services/{service.id}/backups")
+    state = re.search(r'name="state" value="([^"]+@\d+)"', page.text)[1]
+    browser.press(browser.press(page, "Restore", state=state), "Restore service", name="wide")
+    service.wait_restored()
     assert service.values() == ["backed up"] * 3
     service.call("POST", "/backups", {"base": True})
     service.write("not archived")
@@ -288,12 +302,16 @@ def test_shards_change_their_plan_and_power_together(new_console):
     console.wait_running(service.id)
     assert service.values() == ["kept"] * 3
 
+    service.call("POST", "/backups", {"base": True})
+    service.write("mistake")
+    service.restore(full_backup=True)
+    assert service.values() == ["kept"] * 3
+
 
 @pytest.mark.long
 def test_the_form_creates_shards_whose_hottest_keys_are_sampled_together(new_console):
     console = new_console()
-    password = (console.dir / "operator-password").read_text().strip()
-    browser = Browser(console, "operator", password)
+    browser = sign_in(console)
     browser.press(browser.get("/new"), "Create", name="wide", plan="hobbyist", shards="3")
     (listed,) = console.api("GET", "/services")[1]
     service = Wide(console, listed["service"]["id"])

@@ -91,7 +91,13 @@ pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: b
 }
 
 /// Renders the inputs for a restore time or log index, with element IDs that start with `prefix`.
-pub(super) fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
+/// Shards have no common log index.
+pub(super) fn fields(
+    form: &FormState,
+    prefix: &str,
+    has_history: bool,
+    has_shards: bool,
+) -> Markup {
     if !has_history {
         return html! {
             p.hint { "This plan keeps no history, so there is no time to choose." }
@@ -117,7 +123,11 @@ pub(super) fn fields(form: &FormState, prefix: &str, has_history: bool) -> Marku
             .hint("Leave both empty for the latest state."))
         details open[has_options] {
             summary { "More options" }
-            (form.input(index, "index", "Log index, instead of a time"))
+            @if has_shards {
+                (form.error_at("index"))
+            } @else {
+                (form.input(index, "index", "Log index, instead of a time"))
+            }
             (form.checkbox(shift, "shift-expiry", "Give keys the TTL that they had at that point"))
         }
     }
