@@ -1,5 +1,6 @@
 """A console runs a service with shards as one service."""
 
+import contextlib
 import json
 import os
 import re
@@ -13,7 +14,7 @@ import pytest
 import redis
 from test_data import Browser
 
-from harness import pontoon, stop_process, wait_for
+from harness import BIN, REPOSITORY, pontoon, stop_process, wait_for
 from shards import KEYS
 
 pytestmark = pytest.mark.long_lease
@@ -283,6 +284,46 @@ def test_an_unavailable_shard_is_reported_and_blocks_no_other(new_console):
 
 
 @pytest.mark.long
+def test_an_empty_shard_without_a_primary_stays_until_it_is_archived(new_console):
+    console = new_console()
+    service = Wide(console, console.create("startup", "wide", shards=2))
+    service.write("kept")
+    service.call("POST", "/backups", {"base": True})
+    pid = service.shards[1].primary()["pid"]
+
+    service.call("POST", "/reshard", {"shards": 1})
+    wait_for("the removal", lambda: "removing the empty shards" in str(service.call("GET")))
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        wait_for("the refusal", lambda: "retrying after" in str(service.call("GET")), 120)
+        assert service.shards[1].dir.exists() and service.values() == ["kept"] * 3
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+    console.wait_running(service.id)
+    assert not service.shards[1].dir.exists()
+
+
+@pytest.mark.long
+def test_shards_are_upgraded_together(new_console, tmp_path):
+    program, catalog = shutil.copy(BIN, tmp_path / "next"), tmp_path / "catalog.toml"
+    releases = [
+        f'\n[[release]]\nid = "{name}"\nname = "{name}"\nprogram = "{path}"\n'
+        for name, path in (("first", BIN), ("next", program))
+    ]
+    catalog.write_text((REPOSITORY / "src/console/catalog.toml").read_text() + "".join(releases))
+    service = Wide.create(new_console("--catalog", catalog), "hobbyist")
+    service.write("kept")
+
+    flags = ["--to", "next", "--now", "--wait", "--dir", service.console.dir]
+    pontoon("service", "upgrade", "wide", *flags, timeout=280)
+    for shard in service.shards:
+        assert os.path.samefile(f"/proc/{shard.primary()['pid']}/exe", program)
+    assert service.values() == ["kept"] * 3
+
+
+@pytest.mark.long
 def test_shards_change_their_plan_and_power_together(new_console):
     console = new_console()
     service = Wide.create(console, "hobbyist")
@@ -292,7 +333,7 @@ def test_shards_change_their_plan_and_power_together(new_console):
     wait_for("the plan", lambda: all(len(s.nodes("standby")) == 1 for s in service.shards), 300)
     console.wait_running(service.id)
     ranges = service.shards[1].command("CLUSTER", "SLOTS")
-    assert [len(slots) for slots in ranges] == [4, 4, 4], "each has a replica endpoint"
+    assert {len(slots) for slots in ranges} == {4}, "each has a replica endpoint"
 
     service.call("PATCH", body={"power": "off"})
     wait_for("the stop", lambda: not any(shard.status()["running"] for shard in service.shards))

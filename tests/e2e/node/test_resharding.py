@@ -3,13 +3,17 @@
 import concurrent.futures
 import contextlib
 import os
+import resource
 import threading
+import time
 
 import pytest
 import redis
 
 import datasets
+from clocks import Clocks
 from harness import pontoon, wait_for
+from resp import encode
 from shards import KEYS, Sharded
 
 MIB = 1 << 20
@@ -183,3 +187,73 @@ def test_a_change_goes_on_after_everything_was_killed(launch):
     service.start()
     service.reshard(3)
     assert all(service.own_keys()) and sum(service.own_keys()) == 100 * 1024
+
+
+@pytest.mark.long
+def test_a_move_waits_for_clocks_that_agree_and_excludes_transfers(launch, tmp_path, request):
+    clocks = Clocks(tmp_path / "clocks", within="shard-1")
+    request.addfinalizer(clocks.remove_shared_memory)
+    clocks.set(-2)
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted", "--program", clocks.program])
+    client = service.client()
+    client.mset(dict.fromkeys(KEYS, "kept"))
+    pontoon("export", tmp_path / "before.rdb", "--dir", service.dir)
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        change = pool.submit(service.reshard, 2)
+        wait_for("the refusal", lambda: "250 ms" in service.command("DEBUG", "SHARD", "STATUS"))
+        refusals = [
+            pontoon(*transfer, "--dir", service.dir, check=False)
+            for transfer in (
+                ["export", tmp_path / "during.rdb", "--shard", 0],
+                ["import", tmp_path / "before.rdb", "--flush"],
+            )
+        ]
+
+        clocks.set(0)
+        correct = ["admin", "correct-clock", "--dir", service.dir / "shard-1"]
+        wait_for("the change", lambda: change.done() or not pontoon(*correct, check=False))
+        change.result()
+
+    assert all(done.returncode == 1 and "being moved" in done.stderr for done in refusals), refusals
+    assert client.mget(KEYS) == [b"kept"] * 3 and all(service.own_keys())
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.timeout(900)
+def test_thousands_of_blocked_clients_follow_their_keys_to_sixteen_shards(launch):
+    """With -s, this prints another client's longest wait."""
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted", "--memory", 1024])
+    client = service.client()
+    fill(client, 16)
+    auth, waits = encode("AUTH", service.status()["password"]), []
+
+    def ping():
+        started = time.monotonic()
+        client.ping()
+        waits.append(time.monotonic() - started)
+        time.sleep(0.002)
+
+    with contextlib.ExitStack() as stack:
+        workers = [stack.enter_context(service.socket()) for _ in range(4000)]
+        for number, worker in enumerate(workers):
+            worker.sendall(auth + encode("BLPOP", f"jobs:{number}", 0))
+        wait_for("all to block", lambda: client.info("clients")["blocked_clients"] == len(workers))
+
+        for name, flags in ("observation", ["--check", "--observe", 3]), ("change", []):
+            with repeating(ping):
+                pontoon("dev", "reshard", 16, "--dir", service.dir, *flags, timeout=600)
+            print(f"longest wait during the {name}: {max(waits) * 1000:.0f} ms")
+        service.set_count(16)
+
+        for number, worker in enumerate(workers):
+            client.rpush(f"jobs:{number}", "job")
+            expected = b"+OK\r\n" + encode(f"jobs:{number}", "job")
+            with worker.makefile("rb") as replies:
+                assert replies.read(len(expected)) == expected
+
+    assert all(service.own_keys()) and sum(service.own_keys()) == 16 * 1024
+    assert len({shard.port() for shard in service.shards}) == 16

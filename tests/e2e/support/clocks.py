@@ -12,7 +12,7 @@ HOUR = 3600
 DAY = 24 * HOUR
 
 WRAPPER = """#!/bin/sh
-id=$(printf %s "$*" | sed -n 's/.*node-\\([0-9]*\\)\\/node.toml.*/\\1/p')
+id=$(printf %s "$*" | sed -n 's/.*{within}.*node-\\([0-9]*\\)\\/node.toml.*/\\1/p')
 if [ -e "{dir}/node-$id" ]; then
     echo $$ >>"{dir}/pids"
     export LD_PRELOAD="{library}" FAKETIME_TIMESTAMP_FILE="{dir}/node-$id"
@@ -23,9 +23,12 @@ exec "{binary}" "$@"
 
 
 class Clocks:
-    """The wall clocks of nodes 1 to 3, which must run `self.program` instead of the binary."""
+    """The wall clocks of nodes 1 to 3, which must run `self.program` instead of the binary.
 
-    def __init__(self, directory):
+    Only the nodes whose directory has `within` in its path are affected.
+    """
+
+    def __init__(self, directory, within=""):
         library = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
         if not library:
             pytest.skip("needs libfaketime")
@@ -34,7 +37,8 @@ class Clocks:
         self.dir.mkdir()
         (self.dir / "pids").touch()
         self.program = self.dir / "pontoon"
-        self.program.write_text(WRAPPER.format(dir=self.dir, library=library, binary=BIN))
+        wrapper = WRAPPER.format(dir=self.dir, library=library, binary=BIN, within=within)
+        self.program.write_text(wrapper)
         self.program.chmod(0o755)
         self.set(0)
 

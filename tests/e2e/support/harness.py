@@ -225,10 +225,10 @@ class Console:
         status, text = self.request(method, "/api/v1" + path, body, headers)
         return status, json.loads(text) if text else None
 
-    def create(self, plan="startup", name="test"):
+    def create(self, plan="startup", name="test", **fields):
         """Creates a service, waits until it is running, and returns its id."""
         spec = {"name": name, "cloud": "aws", "region": "eu-central-1", "plan": plan}
-        status, created = self.api("POST", "/services", spec)
+        status, created = self.api("POST", "/services", spec | fields)
         assert status == 201, created
         self.wait_running(created["id"])
         return created["id"]

@@ -39,6 +39,7 @@ def test_an_upgraded_service_is_converted(tmp_path, backup, launch):
     service.reshard(3)
     service.client().set("later", 1)
     backup("create", "--dir", directory)
+    backup("archive", "--dir", directory)
 
     assert all(service.own_keys()) and count >= len(writer.acknowledged)
     target = ["--to", tmp_path / "restored", "--port", free_port()]
