@@ -42,7 +42,8 @@ def installer(path):
             if os.geteuid() != 0 or not shutil.which("debootstrap"):
                 return
             command = [REPOSITORY / "cluster/base-image", "--tarball-only"]
-        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+        environment = {**os.environ, "PATH": PATH}
+        subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, check=True)
 
     return install
 

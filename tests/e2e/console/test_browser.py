@@ -470,6 +470,7 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(
             ("slow", one + "/slow", "table"),
             ("clients", one + "/clients", "table"),
             ("settings", one + "/settings", "h1"),
+            ("reshard", one + "/shards", "h1"),
             ("backups", one + "/backups", "h1"),
         ):
             me.go(path)
@@ -513,6 +514,11 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(
     me.fill("#check-command", f"GET {json.dumps(HOSTILE + ':other')}")
     me.follow("Check")
     audit("verdict", "#verdict")
+    me.go(f"/services/{console.create('hobbyist', HOSTILE, shards=2)}")
+    me.sees("8192")
+    audit("sharded-overview", "h1")
+    me.follow("Shards")
+    audit("shards", "h1")
     me.go("/alerts")
     me.fill("#name", HOSTILE)
     # The console does not trust its own certificate, so the test fails with a long message.

@@ -17,6 +17,10 @@ from selenium.webdriver.support.select import Select
 from harness import CACHE, wait_for
 
 NODE_PACKAGES = ["axe-core@4.14.1", "ioredis@5.9.2", "oidc-provider@8.8.1", "redis@5.9.0"]
+# The first is Chromium without its windows and menus, which take over half of the CPU time. It is
+# started directly, because chromedriver would stop only Debian's wrapper script.
+PROGRAMS = ["/usr/lib/chromium/chromium-headless-shell", "chromium", "google-chrome"]
+FLAGS = ["headless", "no-sandbox", "hide-scrollbars", "disable-dev-shm-usage", "disable-gpu"]
 DESKTOP, PHONE = 1200, 390
 SCREENSHOT_HEIGHT_MAX = 4000
 
@@ -73,9 +77,9 @@ class Browser:
         self.url = f"https://localhost:{console.port}"
         self.axe = (node_modules() / "axe-core/axe.min.js").read_text()
         options = webdriver.ChromeOptions()
-        options.binary_location = shutil.which("chromium") or shutil.which("google-chrome")
+        options.binary_location = next(filter(None, map(shutil.which, PROGRAMS)))
         options.accept_insecure_certs = True
-        for flag in ("headless=new", "no-sandbox", "hide-scrollbars", "disable-dev-shm-usage"):
+        for flag in FLAGS:
             options.add_argument("--" + flag)
         # The language decides the order in which a date is typed.
         environment = {**os.environ, "LANGUAGE": "en_US"}
