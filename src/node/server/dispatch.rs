@@ -387,7 +387,12 @@ fn check_and_execute(
         }
         Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
         Err(Stop::Refuse(error)) => refuse(server, session, Some(spec), out, &error),
-        Err(Stop::Retry(result)) => result,
+        Err(Stop::Retry(result)) => {
+            if matches!(result, DispatchResult::NeedsPrimary) {
+                last.keep(repeated);
+            }
+            result
+        }
     }
 }
 

@@ -73,6 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Runs one turn of up to `COMMANDS_PER_TURN_MAX` requests. Returns whether it made progress.
     pub(super) fn execute(&mut self, server: &Server, cx: &mut Context<'_>) -> bool {
         let mut requests = Prefetcher::default();
+        requests.is_routing = self.router.is_some();
         self.parse_requests(&mut requests);
 
         let Some(mut core) = server.engine.try_lock() else {

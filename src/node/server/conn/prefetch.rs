@@ -13,7 +13,8 @@ use smallvec::SmallVec;
 
 use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::hints::{GROUP_LEN, Hints};
-use pontoon_resp::{Parser, ProtocolError, Span};
+use pontoon_keyspace::shard::Ownership;
+use pontoon_resp::{Parser, ProtocolError, Span, slot};
 
 /// The number of requests that are parsed ahead at once.
 const REQUESTS_MAX: usize = GROUP_LEN;
@@ -34,6 +35,8 @@ pub(super) struct Prefetcher {
     end: usize,
     /// The requests were parsed by [`Prefetcher::parse`], and none has run yet.
     is_fresh: bool,
+    /// The client also sends requests for the keys of other shards.
+    pub(super) is_routing: bool,
 }
 
 struct ParsedRequest {
@@ -135,9 +138,15 @@ impl Prefetcher {
 
     /// Prefetches the keys of all requests. `buffer` starts with the first request.
     fn prefetch_keys(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
-        let keys = self.requests.iter().filter_map(|request| {
+        let own = Ownership::of(&keyspace.system).filter(|_| self.is_routing);
+        let keys = self.requests.iter_mut().filter_map(|request| {
             let (bytes, rest) = buffer.split_at(request.len);
             buffer = rest;
+            if let Some(own) = own {
+                request
+                    .key
+                    .take_if(|key| !own.owns(slot::of(&bytes[key.range()])));
+            }
             Some(&bytes[request.key?.range()])
         });
         self.hints.prefetch(keyspace, db, keys);

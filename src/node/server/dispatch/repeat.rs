@@ -24,6 +24,12 @@ impl LastCommand {
         self.0.take().filter(is_named)
     }
 
+    /// Puts back the command that [`Self::take_if_repeated`] has returned, if the request is for
+    /// another shard. Routing it changes nothing that the checks depend on.
+    pub(super) fn keep(&mut self, repeated: Option<&'static Spec>) {
+        self.0 = repeated;
+    }
+
     /// Remembers the command of a request that is about to be executed.
     #[inline]
     pub(super) fn remember(&mut self, request: &Request<'_>) {

@@ -177,7 +177,7 @@ impl Router {
         request.len = request
             .parts
             .iter()
-            .map(|part| size_of::<Pending>() + part.request.len())
+            .map(|part| size_of::<Pending>() + request.plan.request_of(part).len())
             .sum();
 
         let is_async = session.is_async(core);
@@ -251,7 +251,7 @@ impl Router {
 
         part.upstream = Some(upstream.id);
         upstream.is_exposed |= is_async;
-        upstream.send(&part.request, plan.is_repeatable());
+        upstream.send(plan.request_of(part), plan.is_repeatable());
         self.has_own_part |= part.shard == self.shards.number;
     }
 

@@ -24,8 +24,8 @@ pub(super) type Parts = SmallVec<[Part; 1]>;
 /// What one shard runs of a request.
 pub(super) struct Part {
     pub shard: u16,
-    /// The encoded commands.
-    pub request: Bytes,
+    /// The encoded commands, unless the plan has them; see [`Plan::request_of`].
+    request: Vec<u8>,
     /// The replies that are still to be discarded. Only that of the last command counts.
     pub skips: usize,
     /// The numbers of the request's keys that this part has, if the request was split.
@@ -47,7 +47,7 @@ pub(super) enum Watch {
 pub(super) enum Plan {
     Slot {
         slot: u16,
-        request: Bytes,
+        request: Vec<u8>,
         skips: usize,
         watch: Watch,
         is_repeatable: bool,
@@ -61,7 +61,7 @@ pub(super) enum Plan {
         is_repeatable: bool,
     },
     All {
-        request: Bytes,
+        request: Vec<u8>,
         merge: Merge,
         is_repeatable: bool,
         /// Running the command twice on one shard gives the same reply.
@@ -118,10 +118,10 @@ pub(crate) fn spans_all(spec: &Spec) -> bool {
 }
 
 impl Part {
-    fn new(shard: u16, request: impl Into<Bytes>, skips: usize) -> Part {
+    fn new(shard: u16, request: Vec<u8>, skips: usize) -> Part {
         Part {
             shard,
-            request: request.into(),
+            request,
             skips,
             keys: Vec::new(),
             upstream: None,
@@ -154,7 +154,7 @@ impl Plan {
                 let (watch, skips) = put_commands(session, spec, args, &mut request);
                 Plan::Slot {
                     slot,
-                    request: request.into(),
+                    request,
                     skips: caching + skips,
                     watch,
                     is_repeatable: is_repeatable || spec.full_name == "watch",
@@ -170,7 +170,7 @@ impl Plan {
                 args: blocking::own(args),
             },
             _ => Plan::All {
-                request: encode(args).into(),
+                request: encode(args),
                 merge: merge_of_all(spec).unwrap_or(Merge::First),
                 is_repeatable: !spec.has(Flags::WRITE),
                 is_idempotent: !matches!(
@@ -205,23 +205,28 @@ impl Plan {
 
     pub(super) fn parts(&self, map: &SlotMap) -> Parts {
         match self {
-            Plan::Slot {
-                slot,
-                request,
-                skips,
-                ..
-            } => smallvec![Part::new(map.owner(*slot), request.clone(), *skips)],
+            Plan::Slot { slot, skips, .. } => {
+                smallvec![Part::new(map.owner(*slot), Vec::new(), *skips)]
+            }
             Plan::Split { args, split, .. } => self.split(
                 0..(args.len() - 1 - split.trailing).div_ceil(split.step),
                 map,
             ),
-            Plan::All { request, .. } => {
+            Plan::All { .. } => {
                 let members = map.members().into_iter();
                 members
-                    .map(|shard| Part::new(shard, request.clone(), 0))
+                    .map(|shard| Part::new(shard, Vec::new(), 0))
                     .collect()
             }
             Plan::Scan { args } => smallvec![scan_part(args, map)],
+        }
+    }
+
+    /// The encoded commands of one of this plan's parts.
+    pub(super) fn request_of<'a>(&'a self, part: &'a Part) -> &'a [u8] {
+        match self {
+            Plan::Slot { request, .. } | Plan::All { request, .. } => request,
+            Plan::Split { .. } | Plan::Scan { .. } => &part.request,
         }
     }
 

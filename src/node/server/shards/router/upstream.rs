@@ -130,7 +130,10 @@ impl Upstream {
         cx: &mut Context<'_>,
     ) -> Poll<Answer> {
         loop {
-            ready!(self.poll_start(client, cx));
+            // In a pipeline, most replies have arrived together with an earlier one.
+            if self.input.first().is_none_or(|kind| *kind == b'>') || !self.output.is_empty() {
+                ready!(self.poll_start(client, cx));
+            }
             let answer = match self.take_reply() {
                 Some(_) if *skips > 0 => {
                     *skips -= 1;
