@@ -1,6 +1,6 @@
 """Measures shards: moves beside Valkey's, plain clients, and the CPU time of a command.
 
-    tests/e2e/run --shard-bench [moves] [clients] [cpu] [--before BINARY]
+    tests/e2e/run --shard-bench [moves] [clients] [cpu] [--before BINARY] [--pairs N]
 
 Each figure is the median of pairs of runs, which alternate on an otherwise idle machine.
 """
@@ -25,7 +25,7 @@ import redis
 from redis.crc import key_slot
 
 import harness
-from harness import connect, peer_binary, wait_for
+from harness import Cluster, connect, peer_binary, wait_for
 from ports import free_port
 from shards import CLUSTER_PROTOCOL, Sharded
 
@@ -208,7 +208,7 @@ def moves() -> None:
         print("longest freeze:", max(status["longest_freeze_ms"] for status in statuses()), "ms")
 
 
-def rate(service: Sharded, command: str, pipeline: int, is_cluster: bool) -> float:
+def rate(service: Cluster, command: str, pipeline: int, is_cluster: bool) -> float:
     """Runs valkey-benchmark with 48 connections, and returns the requests per second."""
     status = service.status()
     program = peer_binary("valkey-9.1").with_name("valkey-benchmark")
@@ -253,22 +253,29 @@ def cpu() -> None:
 
 
 def without_shards(before: str) -> None:
-    with running(1) as new:
-        harness.BIN = before
-        with running(1) as old:
-            for command in ("set", "get"):
-                runs = [
-                    functools.partial(rate, service, command, 16, False) for service in (new, old)
-                ]
-                compare(f"{command} per second without shards, now / before", *runs)
+    with contextlib.ExitStack() as stack:
+        services = []
+        for program in harness.BIN, before:
+            harness.BIN = program
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            services.append(Cluster(directory / "service", "hobbyist", ["--unrestricted"]))
+            stack.callback(services[-1].stop)
+            services[-1].start()
+
+        for command in ("set", "get"):
+            runs = [functools.partial(rate, service, command, 16, False) for service in services]
+            compare(f"{command} per second without shards, now / before", *runs)
 
 
 def main() -> None:
+    global PAIRS
     parts = {"moves": moves, "clients": clients, "cpu": cpu}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", help=f"any of {', '.join(parts)}")
     parser.add_argument("--before", help="a binary to compare a service without shards with")
+    parser.add_argument("--pairs", type=int, default=PAIRS, help="more give a steadier median")
     args = parser.parse_args()
+    PAIRS = args.pairs
 
     for name in args.parts:
         parts[name]()
