@@ -257,3 +257,21 @@ def test_thousands_of_blocked_clients_follow_their_keys_to_sixteen_shards(launch
 
     assert all(service.own_keys()) and sum(service.own_keys()) == 16 * 1024
     assert len({shard.port() for shard in service.shards}) == 16
+
+
+@pytest.mark.long
+def test_users_stay_small_enough_for_all_shards(launch):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted", "--memory", 1024])
+    client = service.client()
+    patterns = [f"~{number}" + "x" * 9000 for number in range(100)]
+    for number in range(19):
+        client.execute_command("ACL SETUSER", f"user-{number}", *patterns)
+    assert "16 MiB" in refusal(service, 2)
+
+    client.acl_deluser("user-0")
+    service.reshard(2)
+    client.execute_command("ACL SETUSER", "last", *patterns)
+    with pytest.raises(redis.ResponseError, match="16 MiB"):
+        client.execute_command("ACL SETUSER", "refused", *patterns)
+    assert client.acl_deluser("user-1") == 1
+    assert service.shards[1].client().acl_users() == client.acl_users()

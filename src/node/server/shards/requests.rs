@@ -61,8 +61,11 @@ pub(crate) fn serve(
             out.ok();
         }
         (b"RUN", command) if is_holder => {
-            let handler = commands::handler_of(rule_change(command)?);
-            return handler.ok_or(CommandError::SYNTAX)?(exec, command, out);
+            let spec = rule_change(command)?;
+            if spec.full_name == "acl|setuser" && rules::are_too_large(exec.core) {
+                return Err(CommandError::text(format!("ERR {}", rules::TOO_LARGE)));
+            }
+            return commands::handler_of(spec).ok_or(CommandError::SYNTAX)?(exec, command, out);
         }
         (b"RULES", [version]) if is_holder => return rules::write(exec, version, out),
         (b"SYNC", []) if !is_holder => {

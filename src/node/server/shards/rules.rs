@@ -37,6 +37,11 @@ use crate::dispatch::Exec;
 pub(super) const HOLDER: u16 = 0;
 const TABLES: [Table; 2] = [Table::Users, Table::Settings];
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
+/// The bytes above which no user is added or changed. A copy carries twice as many, so a change
+/// that the holder accepts can always reach the other shards.
+const BYTES_MAX: usize = 16 << 20;
+pub(super) const TOO_LARGE: &str =
+    "users and settings exceed 16 MiB, which is the limit with shards; delete some users";
 
 #[derive(Default)]
 pub(super) struct State {
@@ -56,6 +61,11 @@ struct Copier {
 
 fn table_versions(core: &EngineState) -> [u64; 2] {
     TABLES.map(|table| core.ks.system.table(table).version())
+}
+
+pub(super) fn are_too_large(core: &EngineState) -> bool {
+    let bytes = TABLES.map(|table| core.ks.system.table(table).size().1);
+    bytes.iter().sum::<usize>() > BYTES_MAX
 }
 
 /// Whether a command changes the rules.

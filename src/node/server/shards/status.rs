@@ -68,6 +68,9 @@ pub(super) fn obstacles(exec: &Exec<'_>) -> Vec<String> {
     if keyspace.system.table(Table::Indexes).size().0 > 0 {
         found.push("the service has search indexes, which shards do not support; drop them".into());
     }
+    if super::rules::are_too_large(exec.core) {
+        found.push(super::rules::TOO_LARGE.into());
+    }
     if exec.core.settings.follows || keyspace.is_expiry_suspended(exec.core.now_ms()) {
         found.push("the service follows another server; finish that import first".into());
     }
