@@ -18,7 +18,7 @@ use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::durability;
+use pontoon_engine::{EngineState, durability};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
@@ -239,6 +239,17 @@ fn rules(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError>
     write_rules(exec, &cluster_id, &position, out)
 }
 
+pub(crate) const RULE_TABLES: [Table; 2] = [Table::Users, Table::Settings];
+/// Maximum total bytes of users and settings in a reply. It is half of the admin client's reply
+/// limit, which leaves room for names and framing.
+pub(crate) const RULES_LEN_MAX: usize = OPERATOR_REPLY_LEN_MAX / 2;
+
+/// The total bytes of users and settings.
+pub(crate) fn rules_len(core: &EngineState) -> usize {
+    let sizes = RULE_TABLES.map(|table| core.ks.system.table(table).size().1);
+    sizes.iter().sum()
+}
+
 /// Replies with an array of `label`, the `numbers`, and the tables of users and settings.
 pub(crate) fn write_rules(
     exec: &Exec<'_>,
@@ -246,17 +257,13 @@ pub(crate) fn write_rules(
     numbers: &[i64],
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    /// Maximum total bytes of users and settings in the reply. It is half of the admin client's
-    /// reply limit, which leaves room for names and framing.
-    const RULES_LEN_MAX: usize = OPERATOR_REPLY_LEN_MAX / 2;
-
-    let tables = [Table::Users, Table::Settings].map(|table| exec.core.ks.system.table(table));
-    if tables.iter().map(|table| table.size().1).sum::<usize>() > RULES_LEN_MAX {
+    if rules_len(exec.core) > RULES_LEN_MAX {
         return Err(CommandError::text(format!(
             "ERR users and settings exceed {RULES_LEN_MAX} bytes; shorten the users' rules"
         )));
     }
 
+    let tables = RULE_TABLES.map(|table| exec.core.ks.system.table(table));
     out.array(1 + numbers.len() + tables.len());
     out.bulk(label.as_bytes());
     for number in numbers {

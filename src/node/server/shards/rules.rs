@@ -35,11 +35,10 @@ use crate::dispatch::Exec;
 
 /// The number of the shard that holds the rules.
 pub(super) const HOLDER: u16 = 0;
-const TABLES: [Table; 2] = [Table::Users, Table::Settings];
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
-/// The bytes above which no user is added or changed. A copy carries twice as many, so a change
-/// that the holder accepts can always reach the other shards.
-const BYTES_MAX: usize = 16 << 20;
+/// The bytes above which no user is added or changed. It leaves room in a copy for the change that
+/// exceeds it, and for later changes of settings.
+const BYTES_MAX: usize = debug::RULES_LEN_MAX / 2;
 pub(super) const TOO_LARGE: &str =
     "users and settings exceed 16 MiB, which is the limit with shards; delete some users";
 
@@ -60,12 +59,11 @@ struct Copier {
 }
 
 fn table_versions(core: &EngineState) -> [u64; 2] {
-    TABLES.map(|table| core.ks.system.table(table).version())
+    debug::RULE_TABLES.map(|table| core.ks.system.table(table).version())
 }
 
 pub(super) fn are_too_large(core: &EngineState) -> bool {
-    let bytes = TABLES.map(|table| core.ks.system.table(table).size().1);
-    bytes.iter().sum::<usize>() > BYTES_MAX
+    debug::rules_len(core) > BYTES_MAX
 }
 
 /// Whether a command changes the rules.
@@ -137,7 +135,7 @@ pub(super) fn install(core: &mut EngineState, reply: &Value) -> anyhow::Result<V
         "shard {HOLDER} has cluster version {needed}; upgrade the nodes of this shard"
     );
 
-    for (table, words) in TABLES.into_iter().zip([users, settings]) {
+    for (table, words) in debug::RULE_TABLES.into_iter().zip([users, settings]) {
         let pairs = words.chunks_exact(2);
         let entries = pairs.map(|pair| pair[0].as_bytes().zip(pair[1].as_bytes()));
         let entries: Option<_> = entries.collect();
