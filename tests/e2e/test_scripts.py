@@ -111,7 +111,7 @@ SCRIPTS = [
     script("drivers", "compat/drivers/run", "quiet downloads"),
     script("apps", "compat/apps/run", "quiet downloads long"),
     script("simulation", "simulation/run --short", "heavy"),
-    script("simulation-shards", "simulation/run --shards --seeds 4 --steps 12000", "heavy"),
+    script("simulation", "simulation/run --shards --seeds 4 --steps 12000", "heavy"),
     script("differential", f"{DIFFERENTIAL} 15000 --seconds 90", "ci quiet"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "quiet"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "quiet"),

@@ -261,6 +261,10 @@ def test_an_unavailable_shard_is_reported_and_blocks_no_other(new_console):
     service.write("backed up")
     service.call("POST", "/backups", {"base": True})
     service.write("mistake")
+    service.restore(full_backup=True)
+    assert service.values() == ["backed up"] * 3
+    service.call("POST", "/backups", {"base": True})
+    service.write("another mistake")
 
     browser = sign_in(console)
     page = browser.get(f"/services/{service.id}/backups")
@@ -333,7 +337,7 @@ def test_shards_change_their_plan_and_power_together(new_console):
     wait_for("the plan", lambda: all(len(s.nodes("standby")) == 1 for s in service.shards), 300)
     console.wait_running(service.id)
     ranges = service.shards[1].command("CLUSTER", "SLOTS")
-    assert {len(slots) for slots in ranges} == {4}, "each has a replica endpoint"
+    assert [len(slots) for slots in ranges] == [4] * 4, "each has a replica endpoint"
 
     service.call("PATCH", body={"power": "off"})
     wait_for("the stop", lambda: not any(shard.status()["running"] for shard in service.shards))
@@ -341,11 +345,6 @@ def test_shards_change_their_plan_and_power_together(new_console):
         service.shards[2].client().ping()
     service.call("PATCH", body={"power": "on"})
     console.wait_running(service.id)
-    assert service.values() == ["kept"] * 3
-
-    service.call("POST", "/backups", {"base": True})
-    service.write("mistake")
-    service.restore(full_backup=True)
     assert service.values() == ["kept"] * 3
 
 

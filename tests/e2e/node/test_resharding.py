@@ -211,8 +211,13 @@ def test_a_move_waits_for_clocks_that_agree_and_excludes_transfers(launch, tmp_p
         ]
 
         clocks.set(0)
-        correct = ["admin", "correct-clock", "--dir", service.dir / "shard-1"]
-        wait_for("the change", lambda: change.done() or not pontoon(*correct, check=False))
+
+        def has_finished():
+            # The node notices its new wall clock only after a moment.
+            pontoon("admin", "correct-clock", "--dir", service.dir / "shard-1", check=False)
+            return change.done()
+
+        wait_for("the change", has_finished)
         change.result()
 
     assert all(done.returncode == 1 and "being moved" in done.stderr for done in refusals), refusals
@@ -259,7 +264,6 @@ def test_thousands_of_blocked_clients_follow_their_keys_to_sixteen_shards(launch
     assert len({shard.port() for shard in service.shards}) == 16
 
 
-@pytest.mark.long
 def test_users_stay_small_enough_for_all_shards(launch):
     service = launch(Sharded, "hobbyist", 1, ["--unrestricted", "--memory", 1024])
     client = service.client()
