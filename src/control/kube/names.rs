@@ -7,6 +7,8 @@
 pub const CLIENT_PORT: u16 = 6379;
 /// The port for other nodes and admin clients.
 pub const PEER_PORT: u16 = 7379;
+/// The port at which the other shards accept the clients of shard 0, while that has no primary.
+pub const DIVERTED_PORT: u16 = 7380;
 /// The port of `/metrics`.
 pub const METRICS_PORT: u16 = 9121;
 /// The port of `/readyz` and `/livez`.
@@ -90,6 +92,8 @@ pub mod reason {
     pub const FAILOVER: &str = "Failover";
     /// The primary handed over to another node.
     pub const SWITCHOVER: &str = "Switchover";
+    /// Shard 0 has no primary, so its Service leads to the other shards.
+    pub const DIVERTED: &str = "ClientsDiverted";
     /// A step in the replacement of a node.
     pub const REPLACEMENT: &str = "Replacement";
     /// A node was added, removed or restarted to match the spec.

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow};
+use kube::ResourceExt;
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
 use serde_json::json;
@@ -19,8 +20,10 @@ use pontoon_net::tls::files::{self, Pair};
 use pontoon_net::tls::peer::{Credentials, Files};
 
 use crate::context::{names, now_s};
-use crate::owned::{Data, OwnSecret, digest};
+use crate::owned::{Data, Kind, OwnSecret, digest};
 use crate::reconcile::Pass;
+use crate::services::external_address;
+use crate::shards;
 
 /// How long a new CA is in the connection Secret before nodes use a certificate signed by it. The
 /// kubelet updates a pod's mounted Secrets within about 90 seconds.
@@ -203,7 +206,10 @@ impl Pass<'_> {
         let (host, replica_host) = crate::context::hosts(self.cache);
         let mut all = vec![host, replica_host];
         all.push(format!("*.{}", names.host(&names.nodes())));
-        for service in [names.primary(), names.replica(), names.fallback()] {
+
+        // A shard also serves the clients that are diverted from shard 0.
+        let own = [names.primary(), names.replica(), names.fallback()];
+        for service in own.into_iter().chain(self.cache.spec.shard_of.clone()) {
             let host = names.host(&service);
             all.push(format!("{service}.{}", names.namespace));
             all.extend([format!("{host}.cluster.local"), host, service]);
@@ -211,6 +217,14 @@ impl Pass<'_> {
 
         all.extend(self.endpoints.external.clone());
         all.extend(self.endpoints.external_replica.clone());
+        if shards::is_derived(self.cache)
+            && let Some(Some(first)) = self.ctx.shards_of(self.cache).first()
+        {
+            let service = self.ctx.watched(first, Kind::Service, &first.name_any());
+            all.extend(service.as_deref().and_then(external_address));
+            all.push(crate::context::hosts(first).0);
+        }
+
         // Names that end in `.pontoon` are reserved for node identities. They would occur in a
         // namespace named pontoon.
         all.retain(|name| !name.ends_with(".pontoon"));

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use pontoon_kube::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, PROBE_PORT, label};
+use pontoon_kube::names::{CLIENT_PORT, DIVERTED_PORT, METRICS_PORT, PEER_PORT, PROBE_PORT, label};
 
 use crate::context::names;
 use crate::nodes::labelled;
@@ -92,14 +92,19 @@ impl Pass<'_> {
             },
         });
 
+        let mut client_ports = vec![json!({ "port": CLIENT_PORT })];
+        if shards::is_derived(self.cache) {
+            client_ports.push(json!({ "port": DIVERTED_PORT }));
+        }
+
         let mut ingress = Vec::new();
-        for (port, from) in [
-            (CLIENT_PORT, access.clients_from),
-            (METRICS_PORT, access.metrics_from),
+        for (ports, from) in [
+            (client_ports, access.clients_from),
+            (vec![json!({ "port": METRICS_PORT })], access.metrics_from),
         ] {
             // A rule without sources admits everybody, so admitting nobody means having no rule.
             if !from.as_ref().map_or(options.default_deny, Vec::is_empty) {
-                ingress.push(json!({ "ports": [{ "port": port }], "from": from }));
+                ingress.push(json!({ "ports": ports, "from": from }));
             }
         }
         ingress.push(json!({

@@ -238,6 +238,7 @@ impl Pass<'_> {
         self.memory.is_refused = result
             .as_ref()
             .is_err_and(|error| !owned::is_conflict(error));
+        result = result.and(self.divert_clients().await);
         if self.observed.primary().is_some() && is_derived {
             // Its primary copies the users and settings from shard 0.
             self.state.configured = self.state.cluster.clone();

@@ -1,8 +1,8 @@
 //! Manages a cache's Services, EndpointSlices and PodDisruptionBudget.
 //!
-//! Invariant: the operator never adds an address to an EndpointSlice; the nodes do that. The
-//! operator sets the slice's cluster ID annotation, which prevents the nodes of any earlier cluster
-//! from writing the slice.
+//! Invariant: the operator never adds the address of a cache's own pod to its EndpointSlices; the
+//! nodes do that. The operator sets the slice's cluster ID annotation, which prevents the nodes of
+//! any earlier cluster from writing the slice.
 
 use std::sync::Arc;
 
@@ -47,6 +47,13 @@ fn port(name: &str, port: u16) -> Value {
     json!({ "name": name, "port": port })
 }
 
+/// The address of a Service's load balancer.
+pub(crate) fn external_address(service: &DynamicObject) -> Option<String> {
+    let ingress = &service.data["status"]["loadBalancer"]["ingress"][0];
+    let address = ingress["hostname"].as_str().or(ingress["ip"].as_str());
+    address.map(String::from)
+}
+
 impl Pass<'_> {
     /// Creates the Services and their slices.
     pub(crate) async fn ensure_services(&mut self) -> anyhow::Result<Endpoints> {
@@ -87,16 +94,11 @@ impl Pass<'_> {
         let annotation = |key: &str| published.annotations().get(key);
         let term = annotation(slice::TERM).and_then(|term| term.parse().ok());
         let term = term.unwrap_or(0);
-        let address = |service: &DynamicObject| {
-            let ingress = &service.data["status"]["loadBalancer"]["ingress"][0];
-            let address = ingress["hostname"].as_str().or(ingress["ip"].as_str());
-            address.map(String::from)
-        };
 
         let primary_id = annotation(slice::PRIMARY).filter(|_| term > 0);
         Ok(Endpoints {
-            external: address(&primary),
-            external_replica: address(&replica),
+            external: external_address(&primary),
+            external_replica: external_address(&replica),
             primary: primary_id.and_then(|id| id.parse().ok()),
             term,
             retiring: standbys.annotations().get(slice::RETIRING).cloned(),

@@ -2,6 +2,7 @@
 //! shard, which is reconciled like any other.
 //!
 //! - `directory` gives the nodes the addresses of all shards.
+//! - `diversion` keeps the service URI available while shard 0 has no primary.
 //! - `reshard` changes their number.
 //! - `restore` restores all shards in place.
 //! - `report` combines their statuses.
@@ -11,6 +12,7 @@
 //! and settings. Once shard 0 has served, a shard that has lost its volumes is never created again.
 
 mod directory;
+mod diversion;
 mod report;
 mod reshard;
 mod restore;

@@ -3,6 +3,7 @@
 //! Invariant: the probes and the Kubernetes client have a thread of their own, so a busy node does
 //! not delay them, and they do not delay Raft.
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,14 @@ use pontoon_common::clock::Clock;
 use pontoon_config as config;
 use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Origin;
-use pontoon_kube::names::PROBE_PORT;
+use pontoon_kube::names::{DIVERTED_PORT, PROBE_PORT};
 use pontoon_net::transport::{BoxFuture, Dial, Listen};
 use pontoon_node::env::{Env, SystemEnv};
 use pontoon_raft::ext::VoteGateExt;
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
+use pontoon_server::shards::diversion;
 
 use crate::addresses::{AddressBook, WithBook};
 use crate::pod::Pod;
@@ -80,7 +82,9 @@ pub fn run() -> anyhow::Result<()> {
 
 async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> {
     let signal = pontoon_term::shutdown_signal();
+    let pod = &shared.pod;
     let env = PodEnv {
+        diverted_addr: pod.launch.is_shard.then(|| pod.listen_addr(DIVERTED_PORT)),
         system: SystemEnv::default(),
         addresses: shared.addresses.clone(),
         group: Arc::default(),
@@ -187,6 +191,8 @@ async fn check_liveness(health: Arc<Health>, group: Arc<SetOnce<Arc<Group>>>) {
 struct PodEnv {
     system: SystemEnv,
     addresses: AddressBook,
+    /// Where a shard listens for the clients that the operator diverts from shard 0.
+    diverted_addr: Option<SocketAddr>,
     /// Set when the node starts to serve.
     group: Arc<SetOnce<Arc<Group>>>,
 }
@@ -232,7 +238,20 @@ impl Env for PodEnv {
         config: &'a config::Node,
         server: &'a Arc<Server>,
     ) -> BoxFuture<'a, anyhow::Result<Pool>> {
-        self.system.clients(config, server)
+        Box::pin(async move {
+            let pool = self.system.clients(config, server).await?;
+            let Some(addr) = self.diverted_addr else {
+                return Ok(pool);
+            };
+
+            // A sidecar that uses the port must not keep the shard from serving its own clients.
+            diversion::set_port(server, addr.port());
+            match TcpListener::bind(addr).await {
+                Ok(listener) => drop(tokio::spawn(pool.clone().accept(listener, false))),
+                Err(error) => tracing::warn!(%addr, %error, "cannot listen for diverted clients"),
+            }
+            Ok(pool)
+        })
     }
 
     fn serving(&self, group: &Arc<Group>, _: &Arc<Server>) {

@@ -1,31 +1,32 @@
-//! The gateway's listeners, its worker threads and the life cycle of a connection.
+//! The gateway's listeners and its worker threads.
 //!
 //! One thread accepts connections and distributes them to one worker per core. Each worker has its
-//! own single-threaded runtime, so a connection's data never moves between threads. A table indexes
-//! the connections by node, so that all connections to a failed node can be closed at once. The
-//! service endpoint and the replica endpoint share the workers, the table and the connection limit.
+//! own single-threaded runtime, so a connection's data never moves between threads. `connection`
+//! serves each one, and `table` closes those of a failed node. All endpoints share the workers, the
+//! table and the connection limit.
 
-use std::collections::HashMap;
+mod connection;
+mod table;
+
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable};
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use pontoon_admin_client::topology::{GRACE, SILENCE, Topology};
-use pontoon_net::socket::tune;
+use pontoon_admin_client::topology::Topology;
 use pontoon_net::tls::proxy::Key;
 
-use super::handoff::{Closed, Handoff};
-use super::proxy;
-use super::routing::{self, CutOff, Endpoint};
+use self::connection::serve;
+use self::table::{Table, close_lost_connections};
+use super::diversion::{self, Shard, Targets};
+use super::handoff::Handoff;
+use super::routing::Endpoint;
 use crate::limits;
 
 /// The configuration of a gateway.
@@ -68,11 +69,20 @@ pub struct Gateway {
     addr: SocketAddr,
     replica_addr: Option<SocketAddr>,
     state: Arc<State>,
+    workers: Arc<Workers>,
     tasks: JoinSet<()>,
 }
 
 /// An accepted connection and the endpoint at which it arrived, as sent to a worker thread.
 type Accepted = (std::net::TcpStream, Endpoint);
+
+/// The queues of the worker threads, which exit when this is dropped.
+struct Workers {
+    queues: Vec<mpsc::Sender<Accepted>>,
+    /// A round-robin counter that spreads connections over the workers.
+    turn: AtomicUsize,
+    state: Arc<State>,
+}
 
 struct State {
     topology: watch::Receiver<Topology>,
@@ -83,16 +93,10 @@ struct State {
     turn: AtomicUsize,
     table: Mutex<Table>,
     handoff: Option<Handoff>,
+    other_shards: Targets,
     /// Set when the gateway is dropped, so that connections whose sockets were handed off to a node
     /// are left open.
     stopping: AtomicBool,
-}
-
-/// The abort handles of the routed connections, by node and endpoint.
-#[derive(Default)]
-struct Table {
-    next: u64,
-    by_node: HashMap<(u64, Endpoint), HashMap<u64, AbortHandle>>,
 }
 
 impl Gateway {
@@ -135,28 +139,28 @@ impl Gateway {
             connections: AtomicUsize::new(0),
             turn: AtomicUsize::new(0),
             table: Mutex::default(),
+            other_shards: Targets::default(),
             stopping: AtomicBool::new(false),
         });
-        let workers = (0..threads)
-            .map(|n| spawn_worker(n, state.clone()))
-            .collect::<io::Result<Vec<_>>>()?;
+        let queues = (0..threads).map(|n| spawn_worker(n, state.clone()));
+        let workers = Arc::new(Workers {
+            queues: queues.collect::<io::Result<_>>()?,
+            turn: AtomicUsize::new(0),
+            state: state.clone(),
+        });
 
         let mut tasks = JoinSet::new();
         if let Some(replica) = replica {
-            tasks.spawn(accept(
-                replica,
-                Endpoint::Replica,
-                workers.clone(),
-                state.clone(),
-            ));
+            tasks.spawn(accept(replica, Endpoint::Replica, workers.clone()));
         }
-        tasks.spawn(accept(listener, Endpoint::Primary, workers, state.clone()));
+        tasks.spawn(accept(listener, Endpoint::Primary, workers.clone()));
         tasks.spawn(close_lost_connections(state.clone()));
 
         Ok(Gateway {
             addr,
             replica_addr,
             state,
+            workers,
             tasks,
         })
     }
@@ -182,18 +186,50 @@ impl Gateway {
     }
 }
 
+/// Lets a gateway divert clients to the shards in the file `directory`, and accept those of shard 0.
+/// The file need not exist yet. This has no effect without a cluster ID and a key for PROXY headers.
+pub fn join_shards(gateway: &mut Gateway, directory: PathBuf) {
+    let state = gateway.state.clone();
+    let (Some(cluster), Some(_)) = (&state.options.cluster, &state.options.proxy_key) else {
+        return;
+    };
+
+    if let Some(listener) = diversion::listen(cluster) {
+        let workers = gateway.workers.clone();
+        let admit = move |stream| {
+            let workers = workers.clone();
+            async move { workers.admit(stream, Endpoint::Diverted).await }
+        };
+        let topology = state.topology.clone();
+        gateway
+            .tasks
+            .spawn(diversion::receive(listener, topology, admit));
+    }
+
+    let shard = Shard {
+        cluster: cluster.clone(),
+        directory,
+        topology: state.topology.clone(),
+    };
+    gateway.tasks.spawn(async move {
+        // The clients that reconnect to the service URI get a shard that has a primary.
+        let on_outage = |can_divert| {
+            let mut table = state.table.lock();
+            table.close_endpoint(Endpoint::Diverted);
+            if can_divert {
+                table.close_endpoint(Endpoint::Primary);
+            }
+        };
+        shard.follow_outages(&state.other_shards, on_outage).await;
+    });
+}
+
 impl Drop for Gateway {
     fn drop(&mut self) {
         self.state.stopping.store(true, Ordering::Relaxed);
-        // The workers exit when the accept tasks have dropped their senders.
+        // The workers exit when the tasks have dropped their queues too.
         self.tasks.abort_all();
-        let mut table = self.state.table.lock();
-        table
-            .by_node
-            .values()
-            .flat_map(HashMap::values)
-            .for_each(AbortHandle::abort);
-        table.by_node.clear();
+        self.state.table.lock().close_all();
     }
 }
 
@@ -210,41 +246,35 @@ fn bind(addr: SocketAddr, shared: bool) -> io::Result<tokio::net::TcpListener> {
     tokio::net::TcpListener::from_std(socket.into())
 }
 
-async fn accept(
-    listener: tokio::net::TcpListener,
-    endpoint: Endpoint,
-    workers: Vec<mpsc::Sender<Accepted>>,
-    state: Arc<State>,
-) {
-    let mut next = 0;
+async fn accept(listener: tokio::net::TcpListener, endpoint: Endpoint, workers: Arc<Workers>) {
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        match listener
+            .accept()
+            .await
+            .and_then(|(stream, _)| stream.into_std())
+        {
+            Ok(stream) => workers.admit(stream, endpoint).await,
             Err(error) => {
                 // If the process is out of file descriptors or memory, the connection stays in the
                 // backlog, so a retry without a pause would spin.
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(20)).await;
-                continue;
             }
-        };
-
-        if state.connections.load(Ordering::Relaxed) >= state.options.connections_max {
-            tracing::warn!(
-                max = state.options.connections_max,
-                "connection limit reached; closed a new connection"
-            );
-            continue;
         }
-        let Ok(stream) = stream.into_std() else {
-            continue;
-        };
+    }
+}
 
-        state.connections.fetch_add(1, Ordering::Relaxed);
-        next = (next + 1) % workers.len();
-        if workers[next].send((stream, endpoint)).await.is_err() {
-            return;
+impl Workers {
+    /// Gives a new connection to a worker, or closes it at the connection limit.
+    async fn admit(&self, stream: std::net::TcpStream, endpoint: Endpoint) {
+        let max = self.state.options.connections_max;
+        if self.state.connections.load(Ordering::Relaxed) >= max {
+            return tracing::warn!(max, "connection limit reached; closed a new connection");
         }
+
+        self.state.connections.fetch_add(1, Ordering::Relaxed);
+        let next = self.turn.fetch_add(1, Ordering::Relaxed) % self.queues.len();
+        let _ = self.queues[next].send((stream, endpoint)).await;
     }
 }
 
@@ -279,217 +309,5 @@ struct CountGuard(Arc<State>);
 impl Drop for CountGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// How a client is served by a node.
-enum Route {
-    /// The socket was handed off to the node.
-    HandedOff(Closed),
-    /// The gateway copies data to and from this connection to the node.
-    Proxied(TcpStream),
-}
-
-/// Routes a client to a node, and returns when the connection closes.
-async fn serve(
-    client: std::net::TcpStream,
-    endpoint: Endpoint,
-    state: &Arc<State>,
-) -> io::Result<()> {
-    let mut client = TcpStream::from_std(client)?;
-    tune(&client, limits::PEER_SILENCE_SECONDS)?;
-
-    let routing = tokio::time::timeout(state.options.wait, route_client(state, endpoint, &client));
-    let (node, route) = tokio::select! {
-        routed = routing => routed.map_err(|_| {
-            io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a primary")
-        })?,
-        // A client that disconnects while it waits must not count against the limit.
-        () = wait_for_disconnect(&client) => return Err(io::ErrorKind::ConnectionAborted.into()),
-    };
-
-    let (handle, registration) = AbortHandle::new_pair();
-    let _entry = TableEntry::new(state, (node, endpoint), handle);
-    // If the node failed (see `Topology::lost`) before this connection was added to the table,
-    // `close_lost_connections` has missed the connection. Check for that here.
-    let is_lost = {
-        let topology = state.topology.borrow();
-        !topology
-            .lost(std::iter::once(node), Instant::now())
-            .is_empty()
-    };
-    let lost = || io::Error::new(io::ErrorKind::ConnectionReset, "the node is unreachable");
-
-    match route {
-        Route::HandedOff(closed) => {
-            // Deregister the socket from tokio, so that the client's requests do not wake this
-            // thread.
-            let client = client.into_std()?;
-            if !is_lost && Abortable::new(closed, registration).await.is_ok()
-                || state.stopping.load(Ordering::Relaxed)
-            {
-                return Ok(());
-            }
-
-            // Shut the socket down. Closing our descriptor would not disconnect the client, because
-            // the node has its own descriptor.
-            client.shutdown(std::net::Shutdown::Both)?;
-            Err(lost())
-        }
-        Route::Proxied(_) if is_lost => Err(lost()),
-        Route::Proxied(mut upstream) => {
-            tune(&upstream, limits::PEER_SILENCE_SECONDS)?;
-            if let Some(key) = &state.options.proxy_key {
-                let from = client.peer_addr()?;
-                let to = upstream.peer_addr()?;
-                // The node checks the header's timestamp against its own clock. Use that clock, or
-                // a node with clock skew would reject every client.
-                let node_time_ms = state.topology.borrow().wall_ms(node, Instant::now());
-                let header = match node_time_ms {
-                    Some(now_ms) => key.header_at(from, to, now_ms),
-                    None => key.header(from, to),
-                };
-                upstream.write_all(&header).await?;
-            }
-
-            Abortable::new(proxy::proxy(&mut client, &mut upstream), registration)
-                .await
-                .unwrap_or_else(|_| Err(lost()))
-        }
-    }
-}
-
-/// Connects a client to a node that can serve `endpoint`, and returns the node's ID and the route.
-/// Retries indefinitely, so the caller must apply a timeout.
-async fn route_client(state: &State, endpoint: Endpoint, client: &TcpStream) -> (u64, Route) {
-    let mut topology = state.topology.clone();
-    let turn = match endpoint {
-        Endpoint::Primary => 0,
-        Endpoint::Replica => state.turn.fetch_add(1, Ordering::Relaxed),
-    };
-
-    loop {
-        let targets = routing::targets(
-            &topology.borrow_and_update(),
-            endpoint,
-            turn,
-            Instant::now(),
-        );
-        for (id, addr) in targets {
-            if let Some(handoff) = &state.handoff
-                && let Some(closed) = handoff.hand_off(id, client).await
-            {
-                return (id, Route::HandedOff(closed));
-            }
-
-            match tokio::time::timeout(limits::GATEWAY_CONNECT_MAX, TcpStream::connect(&addr)).await
-            {
-                Ok(Ok(stream)) => return (id, Route::Proxied(stream)),
-                Ok(Err(error)) => {
-                    tracing::debug!(node = id, addr, %error, "cannot connect to the node")
-                }
-                Err(_) => {
-                    tracing::debug!(node = id, addr, "connection to the node timed out")
-                }
-            }
-        }
-
-        // Retry when the topology changes, or after a short pause.
-        let pause = Duration::from_millis(50);
-        if let Ok(Err(_)) = tokio::time::timeout(pause, topology.changed()).await {
-            tokio::time::sleep(pause).await;
-        }
-    }
-}
-
-/// Returns when the client disconnects without having sent any data.
-async fn wait_for_disconnect(client: &TcpStream) {
-    let mut byte = [0; 1];
-    loop {
-        match client.peek(&mut byte).await {
-            Ok(0) | Err(_) => return,
-            // `peek` cannot see a disconnect behind unread data. The proxy or the node detects the
-            // disconnect later.
-            Ok(_) => std::future::pending().await,
-        }
-    }
-}
-
-/// Keeps a connection in the [`Table`] until dropped.
-struct TableEntry<'a> {
-    state: &'a State,
-    key: (u64, Endpoint),
-    number: u64,
-}
-
-impl<'a> TableEntry<'a> {
-    fn new(state: &'a State, key: (u64, Endpoint), handle: AbortHandle) -> TableEntry<'a> {
-        let mut table = state.table.lock();
-        table.next += 1;
-        let number = table.next;
-        table.by_node.entry(key).or_default().insert(number, handle);
-        TableEntry { state, key, number }
-    }
-}
-
-impl Drop for TableEntry<'_> {
-    fn drop(&mut self) {
-        let mut table = self.state.table.lock();
-        if let Some(handles) = table.by_node.get_mut(&self.key) {
-            handles.remove(&self.number);
-            if handles.is_empty() {
-                table.by_node.remove(&self.key);
-            }
-        }
-    }
-}
-
-/// Closes all connections to lost nodes: those that are unreachable, are no longer members, or
-/// still act as the primary of an older term. Also closes the replica endpoint's connections to
-/// nodes that are cut off from the primary.
-///
-/// The check runs whenever the topology changes, and also periodically, to notice timeouts.
-async fn close_lost_connections(state: Arc<State>) {
-    let mut topology = state.topology.clone();
-    let mut cut_off = CutOff::default();
-    loop {
-        let now = Instant::now();
-        let recheck_soon = {
-            let topology = topology.borrow_and_update();
-            let mut table = state.table.lock();
-            let lost = topology.lost(table.by_node.keys().map(|(id, _)| *id), now);
-            let replicas = table
-                .by_node
-                .keys()
-                .filter(|(_, endpoint)| *endpoint == Endpoint::Replica);
-            let stale = cut_off.update(&topology, replicas.map(|(id, _)| *id), now);
-
-            table.by_node.retain(|&(node, endpoint), handles| {
-                let connections = handles.len();
-                if lost.contains(&node) {
-                    tracing::warn!(node, connections, "closing connections to a lost node");
-                } else if endpoint == Endpoint::Replica && stale.contains(&node) {
-                    tracing::warn!(
-                        node,
-                        connections,
-                        "closing connections to a cut-off standby"
-                    );
-                } else {
-                    return true;
-                }
-                handles.values().for_each(AbortHandle::abort);
-                false
-            });
-
-            // A node other than the primary can time out without any change of the topology, so
-            // check again soon if such a node has connections.
-            let primary = topology.primary.map(|(id, _)| id);
-            table.by_node.keys().any(|(id, _)| Some(*id) != primary)
-        };
-
-        let pause = if recheck_soon { GRACE / 4 } else { SILENCE };
-        if let Ok(Err(_)) = tokio::time::timeout(pause, topology.changed()).await {
-            return;
-        }
     }
 }

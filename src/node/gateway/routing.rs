@@ -14,11 +14,13 @@ use pontoon_admin_client::{ObservedNode, Topology};
 /// are closed. It is longer than an election plus the status reports that follow it.
 const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One of the gateway's listeners.
+/// Where a client has connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Endpoint {
     Primary,
     Replica,
+    /// The service endpoint of shard 0, whose gateway has passed the client to this one.
+    Diverted,
 }
 
 /// Returns the IDs and client addresses of the nodes to try, in order. `turn` is a round-robin

@@ -54,6 +54,8 @@ pub struct Client {
     /// The connection of this admin session goes on as a link for routed sessions.
     pub(crate) becomes_link: AtomicBool,
     pub(crate) uses_replica_endpoint: AtomicBool,
+    /// The client has connected to shard 0, which had no primary.
+    pub(crate) is_diverted: AtomicBool,
     pub(crate) durability: ClientDurability,
 }
 
@@ -458,6 +460,7 @@ impl Clients {
             routed_by: AtomicU64::new(0),
             becomes_link: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),
+            is_diverted: AtomicBool::new(false),
             durability: ClientDurability::default(),
         });
         all.insert(id, client.clone());

@@ -198,6 +198,8 @@ struct Capabilities {
     capa_shards: bool,
     /// See [`Client::routed_by`]. Only a shard's router sets it.
     routed_by: u64,
+    /// See [`Client::is_diverted`].
+    is_diverted: bool,
 }
 
 impl Capabilities {
@@ -209,6 +211,7 @@ impl Capabilities {
             exposed: client.durability.is_exposed(),
             capa_shards: client.capa_shards.load(Relaxed),
             routed_by: 0,
+            is_diverted: client.is_diverted.load(Relaxed),
         }
     }
 
@@ -217,6 +220,7 @@ impl Capabilities {
     fn grant(self, client: &Client) {
         client.capa_shards.fetch_or(self.capa_shards, Relaxed);
         client.routed_by.fetch_max(self.routed_by, Relaxed);
+        client.is_diverted.fetch_or(self.is_diverted, Relaxed);
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
         client
             .uses_replica_endpoint

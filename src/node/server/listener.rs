@@ -30,6 +30,7 @@ use super::{ClusterView, Server, Session};
 use crate::clients::footprint::CONNECTION_BYTES;
 use crate::limits::HANDSHAKES_MAX;
 use crate::memory_guard;
+use crate::shards::diversion;
 
 /// The reply to a client that exceeds maxclients.
 pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -241,6 +242,7 @@ async fn serve(
                 fd: -1,
                 tls_version: None,
                 is_replica_endpoint: false,
+                is_diverted: false,
             };
             admit(stream, origin, server).await;
         }
@@ -302,6 +304,7 @@ struct Origin {
     fd: i32,
     tls_version: Option<rustls::ProtocolVersion>,
     is_replica_endpoint: bool,
+    is_diverted: bool,
 }
 
 impl Origin {
@@ -312,6 +315,7 @@ impl Origin {
             fd: tcp.as_raw_fd(),
             tls_version: None,
             is_replica_endpoint: false,
+            is_diverted: false,
         }
     }
 }
@@ -384,6 +388,7 @@ async fn serve_tls(
             let endpoints = server.live.endpoints();
             origin.tls_version = session.protocol_version();
             origin.is_replica_endpoint = endpoints.is_replica(port, session.server_name());
+            origin.is_diverted = diversion::is_port(&server, port);
             admit(stream, origin, server).await;
         }
         Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
@@ -440,6 +445,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     client
         .uses_replica_endpoint
         .store(origin.is_replica_endpoint, Relaxed);
+    client.is_diverted.store(origin.is_diverted, Relaxed);
     let mut session = Session::new(client);
     // Use the server's copy of the users: waiting for the engine lock would stall this whole
     // thread.

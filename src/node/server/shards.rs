@@ -4,6 +4,7 @@
 //!   clients to other shards.
 //! - `maps` spreads the slot map, and `moves` changes it.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
+//! - `diversion` serves the clients of shard 0 while that has no primary.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
 //! Shards talk over a `link`, an admin session on another shard's primary, where `requests`
@@ -12,6 +13,7 @@
 //! Invariants: shards send each other only committed state. A shard serves its slots whether or not
 //! it reaches the others.
 
+pub mod diversion;
 mod link;
 mod maps;
 mod messages;
@@ -39,6 +41,7 @@ use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Spec;
 use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
+use pontoon_net::tls::proxy::DIVERTED_PORT;
 
 pub use self::link::{Connector, TlsConnector};
 use self::messages::Outbox;
@@ -79,6 +82,8 @@ pub(crate) struct Shards {
     listed: AtomicU16,
     /// Another shard has sent a map that divides the slots, although this one has none.
     has_heard_map: AtomicBool,
+    /// The port by which diverted clients are recognized.
+    diverted_port: AtomicU16,
     /// Notifies the tasks of a change of the directory, or of this shard's [`Ownership`].
     changed: watch::Sender<()>,
     /// The messages for each shard, by its number.
@@ -107,6 +112,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         listed: AtomicU16::new(directory.shards.len().try_into()?),
         directory: ArcSwap::from_pointee(directory),
         has_heard_map: AtomicBool::new(false),
+        diverted_port: AtomicU16::new(DIVERTED_PORT),
         changed: watch::Sender::new(()),
         outboxes: (0..SHARDS_MAX).map(|_| Outbox::default()).collect(),
         rules: rules::State::default(),

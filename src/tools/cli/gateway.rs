@@ -10,7 +10,9 @@ use anyhow::{Context, anyhow, ensure};
 use pontoon_admin_client::{Address, Watcher};
 use pontoon_common::{input, preflight, telemetry};
 use pontoon_config as config;
+use pontoon_gateway::listen::join_shards;
 use pontoon_gateway::{Gateway, Options};
+use pontoon_net::shard_directory;
 use pontoon_net::tls::check;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
@@ -207,8 +209,13 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .build()?;
     runtime.block_on(async {
         let watch = Watcher::for_gateway(credentials, operator, nodes);
-        let gateway = Gateway::start_with_replica(options, args.replica_listen, watch.view())
+        let mut gateway = Gateway::start_with_replica(options, args.replica_listen, watch.view())
             .context("cannot start the gateway")?;
+        join_shards(
+            &mut gateway,
+            args.ca.with_file_name(shard_directory::FILE_NAME),
+        );
+
         let replica_addr = gateway.replica_addr().map(tracing::field::display);
         tracing::info!(addr = %gateway.addr(), replica_addr, connections_max, "gateway listening");
         shutdown_signal().await

@@ -1,14 +1,19 @@
 """A Cache with shards is created, resharded, spread, restored, forked and deleted as one."""
 
 import math
+import os
 import re
+import signal
+import socket
+import ssl
 import time
 from collections import Counter
 
 import pytest
+import redis
 
 from kube.api import ApiError, wait_for
-from kube.caches import cache_resource
+from kube.caches import CLIENT_PORT, cache_resource
 
 from .test_restores import timestamp
 
@@ -52,7 +57,29 @@ def assert_messages_cross(cache):
         assert wait_for("a message", arrives)["data"] == cache.name
 
 
-def test_shards_share_their_settings_and_are_restored_to_one_time(namespace):
+def assert_clients_are_diverted(kube, cache, value):
+    """The URI leads to shard 1 while the only node of shard 0 is suspended."""
+    pid = kube.pid_of(cache.pods()[cache.primary()])
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        cache.wait_event("ClientsDiverted")
+        assert wait_for("shard 1", lambda: cache.client(socket_timeout=2).get(KEYS[1])) == value
+
+        address = cache.namespace.get("services", cache.name)["spec"]["clusterIP"]
+        connection = cache.connection()
+        context = ssl.create_default_context(cadata=connection["ca.crt"])
+        with socket.create_connection((address, CLIENT_PORT), 30) as plain:
+            context.wrap_socket(plain, server_hostname=connection["host"]).close()
+        with pytest.raises(redis.exceptions.ClusterDownError, match="shard 0 had no primary"):
+            cache.client().execute_command("SYNC")
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+    cache.wait_routed()
+    assert cache.command("MGET", *KEYS) == [value] * 2
+
+
+def test_shards_share_their_settings_and_are_restored_to_one_time(kube, namespace):
     settings = {"maxmemoryPolicy": "allkeys-lfu"}
     spec = {"shards": 2, "settings": settings, "backup": namespace.backup_store()}
     cache = namespace.new_cache("wide", "startup", **spec)
@@ -71,6 +98,7 @@ def test_shards_share_their_settings_and_are_restored_to_one_time(namespace):
     cache.restore(time=moment)
     assert values(cache) == ["before"] * 2
     assert_messages_cross(cache)
+    assert_clients_are_diverted(kube, cache, "before")
 
     cache.change(shards=3)
     cache.wait_ready(lambda status: len(status["shards"]) == 3 and not status.get("reshardingTo"))

@@ -3,15 +3,13 @@
 import contextlib
 import functools
 import itertools
-import os
-import signal
 import threading
 
 import pytest
 import redis
 
 from harness import pontoon, wait_for
-from shards import CLUSTER_PROTOCOL, KEYS, Sharded
+from shards import CLUSTER_PROTOCOL, KEYS, Sharded, suspended
 
 
 @pytest.fixture(scope="module")
@@ -23,17 +21,6 @@ def service(tmp_path_factory):
         yield sharded
     finally:
         sharded.stop()
-
-
-@contextlib.contextmanager
-def suspended(shard):
-    pid = shard.primary()["pid"]
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
-        shard.wait_healthy()
 
 
 def subscribe(shard, channel):

@@ -126,10 +126,10 @@ class Service:
         tls = {"ssl": True, "ssl_ca_certs": status["ca"], "password": status["password"]}
         return connect(self.port(node), **{**tls, **options})
 
-    def socket(self, node=None):
+    def socket(self, node=None, source="127.0.0.1"):
         """A TLS socket that has not authenticated yet."""
         context = ssl.create_default_context(cafile=self.status()["ca"])
-        plain = socket.create_connection(("127.0.0.1", self.port(node)), 60)
+        plain = socket.create_connection(("127.0.0.1", self.port(node)), 60, (source, 0))
         return context.wrap_socket(plain, server_hostname="localhost")
 
     def admin(self, verb, *args):

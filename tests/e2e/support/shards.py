@@ -1,12 +1,15 @@
 """A service with shards under `pontoon dev`."""
 
+import contextlib
 import json
+import os
 import random
+import signal
 import socket
 
 from redis.cluster import RedisCluster
 
-from harness import Cluster, Service, pontoon
+from harness import Cluster, Service, pontoon, wait_for
 from ports import given
 
 # A key of each of three shards.
@@ -31,6 +34,32 @@ def free_ports_in_a_row(count):
     raise AssertionError(f"no {count} ports in a row are free")
 
 
+def wait_for_shard(shard):
+    """Waits until the shard is healthy, and none of its gateways diverts clients."""
+
+    def diverts(log):
+        text = log.read_text()
+        return text.rfind("diverting clients to") > text.rfind("no longer diverting clients")
+
+    shard.wait_healthy()
+    logs = list(shard.dir.glob("gateway/gateway-*.log"))
+    wait_for("the end of the diversion", lambda: not any(map(diverts, logs)))
+
+
+@contextlib.contextmanager
+def suspended(shard, nodes=None):
+    """Suspends some `nodes` of a shard, by default its primary."""
+    pids = [node["pid"] for node in nodes or [shard.primary()]]
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+        wait_for_shard(shard)
+
+
 class Sharded(Cluster):
     """As a Cluster, this is shard 0. `shards` has a Service for each shard."""
 
@@ -52,7 +81,7 @@ class Sharded(Cluster):
 
     def wait_healthy(self):
         for shard in self.shards:
-            shard.wait_healthy()
+            wait_for_shard(shard)
 
     def manage(self, verb, *args, **options):
         """Runs `pontoon cluster VERB` on the service and returns its JSON output."""

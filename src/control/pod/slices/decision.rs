@@ -11,6 +11,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlic
 use kube::ResourceExt as _;
 
 use pontoon_kube::launch::Restored;
+use pontoon_kube::names::CLIENT_PORT;
 use pontoon_kube::names::slice::{CLUSTER, PRIMARY, PROGRESS, RESTORED, TERM};
 
 use crate::pod::Pod;
@@ -122,6 +123,11 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
         }
         _ => return None,
     }
+
+    // The operator changes the port while it diverts clients to other shards.
+    for port in next.ports.iter_mut().flatten() {
+        port.port = Some(CLIENT_PORT.into());
+    }
     (next != *slice).then_some(next)
 }
 
@@ -206,6 +212,21 @@ mod tests {
         emptied.endpoints.clear();
         let repaired = decide(&emptied, &pod, &primary(&pod, 3));
         assert_eq!(repaired, Some(written_by(&pod, 3)));
+    }
+
+    #[test]
+    fn only_a_primary_ends_a_diversion() {
+        let pod = node(1);
+        let mut other_shard = written_by(&node(9), 3).endpoints;
+        other_shard[0].target_ref.as_mut().unwrap().name = Some("shop-shard-1-1".into());
+        let mut diverted = written_by(&pod, 3);
+        diverted.endpoints = other_shard;
+        diverted.ports = serde_json::from_str(r#"[{ "port": 7380 }]"#).unwrap();
+        assert_eq!(decide(&diverted, &pod, &Claim::OwnAddress), None);
+
+        let slice = decide(&diverted, &pod, &primary(&pod, 3)).unwrap();
+        assert!(lists(&slice, &pod) && !lists(&slice, &node(9)));
+        assert_eq!(slice.ports.unwrap()[0].port, Some(6379));
     }
 
     #[test]

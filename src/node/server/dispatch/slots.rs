@@ -26,7 +26,7 @@ use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
 use super::{DispatchResult, Request, Stop};
-use crate::shards::{self, Shards, router, survey};
+use crate::shards::{self, Shards, diversion, router, survey};
 use crate::{Server, Session};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
@@ -158,7 +158,13 @@ impl Request<'_> {
     #[inline]
     pub(super) fn check_slots(&mut self) -> Result<(), Stop> {
         let live = &self.server.live;
-        if let Some(own) = Ownership::of(&self.core.ks.system) {
+        let own = Ownership::of(&self.core.ks.system);
+        if self.session.client.is_diverted.load(Relaxed) {
+            let own = own.map(Arc::as_ref);
+            diversion::check(self.server, own, self.session, self.spec, self.args)?;
+        }
+
+        if let Some(own) = own {
             let result = self.check_ownership(own);
             return self.limit_wait(result);
         }

@@ -159,8 +159,11 @@ impl Topology {
             .position(|(number, _)| *number == all.number)
             .unwrap_or(0);
         let shards: Vec<Shard> = shown.into_iter().map(shard).collect();
-        let own_nodes = &shards[own_number].nodes;
-        let is_replica = exec.session.client.uses_replica_endpoint.load(Relaxed);
+
+        let client = &exec.session.client;
+        let is_diverted = client.is_diverted.load(Relaxed);
+        let own_nodes = &shards[if is_diverted { 0 } else { own_number }].nodes;
+        let is_replica = client.uses_replica_endpoint.load(Relaxed);
         let own_node = own_nodes
             .get(usize::from(is_replica))
             .unwrap_or(&own_nodes[0]);

@@ -1,0 +1,73 @@
+//! Three gateways of one service, and a mock node of shard 2.
+
+use std::path::Path;
+use std::time::Instant;
+
+use tokio::net::TcpListener;
+
+use pontoon_net::shard_directory::Entry;
+use pontoon_net::tls::proxy::{self, DIVERTED_PORT, Key};
+
+use super::*;
+use crate::listen::join_shards;
+use crate::testing::{node, topology};
+use crate::{Gateway, Options};
+
+fn cluster(number: u8) -> String {
+    format!("diversion-{}-{number}", std::process::id())
+}
+
+/// Starts the gateway of a shard that has no primary.
+fn start(number: u8, directory: &Path) -> (Gateway, watch::Sender<Topology>) {
+    let options = Options {
+        threads: 1,
+        wait: Duration::from_secs(60),
+        cluster: Some(cluster(number)),
+        proxy_key: Some(Key::of(&[number; 32])),
+        ..Options::default()
+    };
+    let (sender, receiver) = watch::channel(Topology::default());
+    let mut gateway = Gateway::start(options, receiver).unwrap();
+    join_shards(&mut gateway, directory.into());
+    (gateway, sender)
+}
+
+#[tokio::test]
+async fn a_client_of_shard_0_stays_at_another_shard_only_while_that_has_a_primary() {
+    let entry = |number| Entry {
+        cluster_id: cluster(number),
+        ..Entry::default()
+    };
+    let directory = Directory {
+        shards: (0..3).map(entry).collect(),
+        is_converted: false,
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    serde_json::to_writer(&file, &directory).unwrap();
+
+    let started = Instant::now();
+    let gateways = [0, 1, 2].map(|number| start(number, file.path()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let third = &gateways[2].1;
+    third.send_replace(topology([(1, node(&address, "primary", 1))]));
+
+    // In two turns, the shard without a primary would come first once.
+    let mut connections = Vec::new();
+    for _ in 0..2 {
+        let client = TcpStream::connect(gateways[0].0.addr()).await.unwrap();
+        let (mut upstream, _) = listener.accept().await.unwrap();
+        let header = proxy::read(&Key::of(&[2; 32]), &mut upstream).await;
+        let header = header.unwrap().unwrap();
+        assert_eq!(header.client, client.local_addr().unwrap());
+        assert_eq!(header.destination_port, DIVERTED_PORT);
+        connections.push((client, upstream));
+    }
+    assert!(started.elapsed() >= OUTAGE_MIN);
+
+    third.send_replace(Topology::default());
+    for (client, _) in &mut connections {
+        let closed = timeout(Duration::from_secs(60), client.read_u8()).await;
+        assert!(closed.expect("the connection is still open").is_err());
+    }
+}
