@@ -178,6 +178,31 @@ class Client:
         return line
 
 
+class SteadyClient:
+    """A client of a service with several nodes, for commands that may be repeated.
+
+    A stall of the machine's disk can cost a primary its lease, which closes its connections. The command is then sent again, but only once
+    the console has reported such an interruption.
+    """
+
+    def __init__(self, console, id, at=None):
+        self.console, self.id, self.at, self.client = console, id, at, None
+        self.connection = console.service(id)["connection"]
+        self.seen = self.interruptions()
+
+    def interruptions(self):
+        return {e["id"] for e in self.console.events(self.id) if e["kind"] in ("outage", "failover")}
+
+    def do(self, *args):
+        while True:
+            try:
+                self.client = self.client or Client(self.connection, timeout=60, at=self.at)
+                return self.client.do(*args)
+            except OSError as error:
+                self.client = None
+                self.seen |= until(f"an event that explains {error!r}", lambda: self.interruptions() - self.seen, 180)
+
+
 class Asker(threading.Thread):
     """Connects again and again, and counts what it is told."""
 
