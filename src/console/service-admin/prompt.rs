@@ -17,6 +17,7 @@ use utoipa::ToSchema;
 
 use pontoon_console_base::Error;
 use pontoon_console_state::Services;
+use pontoon_control::shards::{ids_of, service_of};
 use pontoon_resp::Value;
 use pontoon_resp_client::Error as ClientError;
 
@@ -76,10 +77,8 @@ impl PendingCommand {
         input: CommandInput,
     ) -> Result<PendingCommand, Error> {
         let words = input.into_words()?;
-        let mut session = BoundedSession::open(services, id).await?;
-        if let Some(owner) = other_owner(services, id, &mut session, &words).await? {
-            session = BoundedSession::open(services, &owner).await?;
-        }
+        let shard = shard_for(services, id, &words).await?;
+        let mut session = BoundedSession::open(services, &shard).await?;
 
         let with_subcommand = words[..words.len().min(2)].join(&b'|');
         let lookup: [&[u8]; 4] = [b"COMMAND", b"INFO", &with_subcommand, &words[0]];
@@ -164,23 +163,24 @@ impl ApprovedCommand {
     }
 }
 
-/// Returns the shard that owns a command's first key, unless that is `id`. A command without keys
-/// runs on `id`.
-async fn other_owner(
-    services: &Services,
-    id: &str,
-    session: &mut BoundedSession,
-    words: &[Vec<u8>],
-) -> Result<Option<String>, Error> {
-    if services.shard_count(id)? == 1 {
-        return Ok(None);
+/// Returns the shard that owns a command's first key. A command without keys runs on `id`.
+async fn shard_for(services: &Services, id: &str, words: &[Vec<u8>]) -> Result<String, Error> {
+    let count = services.shard_count(id)?;
+    if count == 1 {
+        return Ok(id.into());
     }
+
+    // Any shard can find the keys, so an outage of `id` need not stop the command.
+    let mut shards = ids_of(service_of(id), count).into_iter();
+    let available = shards.find(|shard| services.primary_access(shard).is_ok());
+    let mut session = BoundedSession::open(services, available.as_deref().unwrap_or(id)).await?;
 
     let request = [&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()][..], words].concat();
     let keys = session.ask(&request).await?;
-    let key = keys.as_slice().and_then(|keys| keys.first()?.as_bytes());
-    let owner = key.map(|key| owner_of(services, id, key)).transpose()?;
-    Ok(owner.filter(|owner| owner != id))
+    match keys.as_slice().and_then(|keys| keys.first()?.as_bytes()) {
+        Some(key) => Ok(owner_of(services, id, key)?),
+        None => Ok(id.into()),
+    }
 }
 
 /// Asks the node whether a client may run a command. Returns the error reply if it may not.

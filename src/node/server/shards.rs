@@ -41,7 +41,6 @@ use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Spec;
 use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
-use pontoon_net::tls::proxy::DIVERTED_PORT;
 
 pub use self::link::{Connector, TlsConnector};
 use self::messages::Outbox;
@@ -82,12 +81,11 @@ pub(crate) struct Shards {
     listed: AtomicU16,
     /// Another shard has sent a map that divides the slots, although this one has none.
     has_heard_map: AtomicBool,
-    /// The port by which diverted clients are recognized.
-    diverted_port: AtomicU16,
     /// Notifies the tasks of a change of the directory, or of this shard's [`Ownership`].
     changed: watch::Sender<()>,
     /// The messages for each shard, by its number.
     outboxes: Vec<Outbox>,
+    diversion: diversion::State,
     rules: rules::State,
     pub moves: moves::State,
     links: router::Links,
@@ -112,9 +110,9 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         listed: AtomicU16::new(directory.shards.len().try_into()?),
         directory: ArcSwap::from_pointee(directory),
         has_heard_map: AtomicBool::new(false),
-        diverted_port: AtomicU16::new(DIVERTED_PORT),
         changed: watch::Sender::new(()),
         outboxes: (0..SHARDS_MAX).map(|_| Outbox::default()).collect(),
+        diversion: diversion::State::default(),
         rules: rules::State::default(),
         moves: moves::State::default(),
         links: router::Links::default(),

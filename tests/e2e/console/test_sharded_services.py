@@ -15,7 +15,7 @@ import redis
 from test_data import Browser
 
 from harness import BIN, REPOSITORY, pontoon, stop_process, wait_for
-from shards import KEYS
+from shards import KEYS, suspended
 
 pytestmark = pytest.mark.long_lease
 
@@ -138,6 +138,14 @@ def test_shards_are_managed_and_browsed_as_one_service(new_console, tmp_path):
     (alert,) = wait_for("an alert", lambda: service.texts("alert"))
     assert alert.startswith("shard 2: ")
     assert service.call("GET")["firing_alerts"] == ["memory"]
+
+    with suspended(service.shards[0]):
+        wait_for("the outage", lambda: not service.shards[0].nodes("primary"))
+        request = {"command": f"GET {KEYS[1]}"}
+        assert "typed" in str(
+            wait_for("a reply", lambda: service.call("POST", "/data/command", request))
+        )
+        assert wait_for("the URI", lambda: service.client().get(KEYS[1])) == b"typed"
 
 
 def test_shards_are_restored_forked_and_undeleted_to_one_time(new_console):

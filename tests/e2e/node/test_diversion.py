@@ -4,7 +4,7 @@ import pytest
 import redis
 from redis.exceptions import ClusterDownError, MovedError
 
-from harness import wait_for
+from harness import pontoon, wait_for
 from shards import CLUSTER_PROTOCOL, KEYS, Sharded, suspended
 
 NOT_SHARD_0 = "shard 0 had no primary"
@@ -71,18 +71,30 @@ def test_a_cluster_driver_starts_from_the_uri_and_never_takes_another_shard_for_
     first, second, _ = service.shards
     service.cluster_client().mset_nonatomic(dict.fromkeys(KEYS, "kept"))
     slots = first.client().execute_command("CLUSTER SLOTS")
+    file = service.dir.with_suffix(".rdb")
+    pontoon("export", file, "--dir", service.dir, "--shard", 1)
 
     with suspended(first):
-        idle = diverted_client(service)
-        assert idle.execute_command("CLUSTER SLOTS") == slots
-        nodes = idle.execute_command("CLUSTER NODES")
+        client = diverted_client(service)
+        assert client.execute_command("CLUSTER SLOTS") == slots
+        nodes = client.execute_command("CLUSTER NODES")
         assert "myself" in nodes[f"localhost:{first.port()}"]["flags"]
+        assert client.info().keys() & {"role", "db0", "used_memory"} == {"role"}
         with pytest.raises(MovedError, match=f"localhost:{second.port()}"):
-            idle.get(KEYS[1])
+            client.get(KEYS[1])
 
         driver = service.cluster_client()
         assert [driver.get(key) for key in KEYS[1:]] == [b"kept"] * 2
-        for request in ["GET", KEYS[0]], ["DBSIZE"], ["SCAN", 0], ["FLUSHALL"], ["SUBSCRIBE", "x"]:
+        for request in ["GET", KEYS[0]], ["DBSIZE"], ["SCAN", 0], ["FLUSHALL"]:
             assert_refused_and_closed(service, *request)
 
+        ask(client.connection, "SUBSCRIBE", "news")
+        diverted_client(service).publish("news", "during")
+        assert client.connection.read_response() == [b"message", b"news", b"during"]
+
+        error = pontoon("import", file, "--flush", "--dir", service.dir, check=False).stderr
+        assert "shard 0 is unavailable" in error and "deleted" not in error
+
+    with pytest.raises(redis.ConnectionError, match="closed"):
+        client.connection.read_response()
     assert [driver.get(key) for key in KEYS] == [b"kept"] * 3

@@ -14,6 +14,7 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{Exec, Handler};
+use crate::shards::diversion;
 
 pub use memory::Memory;
 pub use sections::replication_id;
@@ -71,7 +72,8 @@ fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     for (name, title, is_default, write) in SECTIONS {
         let named = has(name) || *name == "modules" && has("module_list");
         let is_default = *is_default || *name == "tiering" && is_tiered;
-        if !(all || named || default && is_default) {
+        let is_wanted = all || named || default && is_default;
+        if !is_wanted || diversion::hides_info(exec.server, exec.session, name) {
             continue;
         }
 

@@ -230,6 +230,10 @@ impl Shards {
 
         let mut link = opened.ok()?;
         self.note_primary(number, link.term);
+        if number == 0 {
+            self.end_diversion();
+        }
+
         outbox.send(&mut link).await.ok()?;
         Some(link)
     }

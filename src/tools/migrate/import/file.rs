@@ -14,7 +14,7 @@ mod scratch;
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use pontoon_keyspace::rdb::Item;
 use pontoon_psync::Conn;
@@ -190,6 +190,19 @@ fn report_extent(part: &Part, extent: &Extent, report: &mut Report) {
     }
 }
 
+/// Connects to every shard, and makes sure that each can serve its data before any is changed.
+fn open_all(shards: &[Service]) -> anyhow::Result<Vec<Conn>> {
+    let open = |(number, shard): (usize, &Service)| {
+        let opened = shard
+            .open()
+            .and_then(|mut conn| conn.ask(&[b"DBSIZE"]).map(|_| conn));
+        opened.with_context(|| {
+            format!("an import needs all shards, but shard {number} is unavailable")
+        })
+    };
+    shards.iter().enumerate().map(open).collect()
+}
+
 /// Imports the files that the options name.
 pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report> {
     let mut report = Report::new(options.names().join(", "));
@@ -197,10 +210,7 @@ pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report
     let shards = options.service.shards(&mut service)?;
     let mut connections = match &shards[..] {
         [] => vec![service],
-        _ => shards
-            .iter()
-            .map(Service::open)
-            .collect::<anyhow::Result<_>>()?,
+        _ => open_all(&shards)?,
     };
 
     for service in &mut connections {
