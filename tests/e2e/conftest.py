@@ -15,6 +15,9 @@ from ports import LONG_LEASE, STEADY
 pytest_plugins = ["failure_logs", "guest_kernel", "installs", "resume", "scheduler"]
 
 AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
+# Every new node fills a spare log segment with zeros. At the default size, those writes stall the
+# disk under the nodes of other tests.
+SMALL_SEGMENTS = [f"log_segment_bytes={8 << 20}"]
 
 
 def pytest_addoption(parser):
@@ -37,12 +40,19 @@ def pytest_runtest_setup(item):
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
 
-    # Tests that overlap can stall each other's nodes for longer than the default lease.
     os.environ.pop("PONTOON_NODE_SETTINGS", None)
-    if item.get_closest_marker("long_lease"):
-        os.environ["PONTOON_NODE_SETTINGS"] = " ".join(LONG_LEASE)
-    elif not (item.get_closest_marker("alone") or item.get_closest_marker("quiet")):
-        os.environ["PONTOON_NODE_SETTINGS"] = " ".join(STEADY)
+    if settings := node_settings({marker.name for marker in item.iter_markers()}):
+        os.environ["PONTOON_NODE_SETTINGS"] = " ".join(settings)
+
+
+def node_settings(markers):
+    """Tests that overlap can stall each other's nodes for longer than the default lease."""
+    lease = LONG_LEASE if "long_lease" in markers else STEADY
+    if markers & {"alone", "quiet"}:
+        return lease if lease is LONG_LEASE else []
+
+    writes_much = "long" in markers or ("heavy" in markers and "console" not in markers)
+    return lease if writes_much else lease + SMALL_SEGMENTS
 
 
 @pytest.hookimpl(wrapper=True)

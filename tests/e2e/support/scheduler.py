@@ -211,7 +211,7 @@ class Scheduler:
 
     def finish(self, worker, total):
         self.running.remove(worker)
-        seconds, cpu_seconds = worker.wait()
+        seconds, cpu_seconds, written_bytes = worker.wait()
         worker.fail_unfinished_tests()
         if not worker.has_failed:
             self.durations[worker.job.name] = round(seconds), round(cpu_seconds)
@@ -220,8 +220,8 @@ class Scheduler:
         elapsed = time.monotonic() - self.started
         progress = f"[{self.finished_tests}/{total} after {elapsed:.0f} s]"
         outcome = "FAILED" if worker.has_failed else "ok"
-        times = f"{seconds:.0f} s, {cpu_seconds:.0f} s of CPU"
-        self.print(f"{progress} {worker.job.name}: {outcome}, {times}")
+        costs = f"{seconds:.0f} s, {cpu_seconds:.0f} s of CPU, {written_bytes >> 20} MiB written"
+        self.print(f"{progress} {worker.job.name}: {outcome}, {costs}")
 
     def interrupt_workers(self):
         """Waits until they have stopped their servers."""

@@ -21,6 +21,8 @@ import pytest
 
 CLONE_NEWNET = 0x40000000
 PR_SET_CHILD_SUBREAPER = 36
+# The unit in which getrusage counts writes.
+BLOCK_BYTES = 512
 # The plugins that act on reports. They run only in the parent process.
 REPORTERS = ("terminalreporter", "recorder")
 
@@ -125,12 +127,13 @@ class Worker:
             os.killpg(self.pid, signal.SIGINT)
 
     def wait(self):
-        """Returns the job's seconds and CPU seconds."""
+        """Returns the job's seconds, its CPU seconds and the bytes that it has written to disks."""
         _, _, usage = os.wait4(self.pid, 0)
         self.pipe.close()
         if not self.has_failed:
             shutil.rmtree(self.directory, ignore_errors=True)
-        return time.monotonic() - self.started, usage.ru_utime + usage.ru_stime
+        seconds = time.monotonic() - self.started
+        return seconds, usage.ru_utime + usage.ru_stime, usage.ru_oublock * BLOCK_BYTES
 
 
 class Terminal:
