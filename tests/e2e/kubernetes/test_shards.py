@@ -12,6 +12,7 @@ from collections import Counter
 import pytest
 import redis
 
+import harness
 from kube.api import ApiError, wait_for
 from kube.caches import CLIENT_PORT, cache_resource
 
@@ -63,7 +64,11 @@ def assert_clients_are_diverted(kube, cache, value):
     os.kill(pid, signal.SIGSTOP)
     try:
         cache.wait_event("ClientsDiverted")
-        assert wait_for("shard 1", lambda: cache.client(socket_timeout=2).get(KEYS[1])) == value
+        # Until kube-proxy has the new address, connections hang at the suspended node.
+        assert (
+            harness.wait_for("shard 1", lambda: cache.client(socket_timeout=2).get(KEYS[1]))
+            == value
+        )
 
         address = cache.namespace.get("services", cache.name)["spec"]["clusterIP"]
         connection = cache.connection()
@@ -71,7 +76,7 @@ def assert_clients_are_diverted(kube, cache, value):
         with socket.create_connection((address, CLIENT_PORT), 30) as plain:
             context.wrap_socket(plain, server_hostname=connection["host"]).close()
         with pytest.raises(redis.exceptions.ClusterDownError, match="shard 0 had no primary"):
-            cache.client().execute_command("SYNC")
+            cache.client(socket_connect_timeout=30).execute_command("SYNC")
     finally:
         os.kill(pid, signal.SIGCONT)
 
