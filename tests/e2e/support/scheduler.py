@@ -10,7 +10,8 @@ Kubernetes cluster. A stand-alone script is a job of its own. Each job runs in a
 
 Most tests wait about as much as they compute, so the first phase has two workers for each core.
 Beyond one more than there are cores, they start only while there is idle time. More workers would
-finish no sooner, but would lengthen every round trip and starve low-priority work.
+finish no sooner, but would lengthen every round trip and starve low-priority work. A job that
+keeps many servers running counts as heavy, because they use CPU time for as long as it lasts.
 """
 
 import argparse
@@ -73,6 +74,8 @@ def job_of(item):
         return item.nodeid, kind
 
     name = "kubernetes" if "kube" in item.fixturenames else item.nodeid.partition("::")[0]
+    if name == "kubernetes" and kind == "ordinary":
+        return name, "heavy"
     return name if kind == "ordinary" else f"{name} ({kind})", kind
 
 
