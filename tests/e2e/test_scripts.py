@@ -85,7 +85,7 @@ SCRIPTS = [
     script("sessions", "e2e/node/sessions", "quiet"),
     script("transfers", "e2e/node/transfers", "alone"),
     script("rot", "e2e/node/rot"),
-    script("hostile", "e2e/node/hostile", "ci quiet"),
+    script("hostile", "e2e/node/hostile", "ci alone"),
     script("connections", "e2e/node/connections 1000", "heavy"),
     script("connections", "e2e/node/connections 10000", "heavy long"),
     script("console", "e2e/console/console", "heavy"),
