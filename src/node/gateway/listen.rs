@@ -186,8 +186,8 @@ impl Gateway {
     }
 }
 
-/// Lets a gateway divert clients to the shards in the file `directory`, and accept those of shard 0.
-/// The file need not exist yet. This has no effect without a cluster ID and a key for PROXY headers.
+/// Lets a gateway divert clients to the shards in `directory`, and accept those of shard 0. That
+/// file need not exist yet. This has no effect without a cluster ID and a key for PROXY headers.
 pub fn join_shards(gateway: &mut Gateway, directory: PathBuf) {
     let state = gateway.state.clone();
     let (Some(cluster), Some(_)) = (&state.options.cluster, &state.options.proxy_key) else {
