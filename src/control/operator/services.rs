@@ -47,6 +47,18 @@ fn port(name: &str, port: u16) -> Value {
     json!({ "name": name, "port": port })
 }
 
+/// The Raft term of the primary that has written a slice, or 0.
+pub(crate) fn term_of(slice: &DynamicObject) -> u64 {
+    let term = slice.annotations().get(slice::TERM);
+    term.and_then(|term| term.parse().ok()).unwrap_or(0)
+}
+
+pub(crate) fn endpoints_of(slice: &DynamicObject) -> &[Value] {
+    slice.data["endpoints"]
+        .as_array()
+        .map_or(&[], Vec::as_slice)
+}
+
 /// The address of a Service's load balancer.
 pub(crate) fn external_address(service: &DynamicObject) -> Option<String> {
     let ingress = &service.data["status"]["loadBalancer"]["ingress"][0];
@@ -92,8 +104,7 @@ impl Pass<'_> {
         let standbys = self.ensure_slice(&replica).await?;
         let published = self.ensure_slice(&primary).await?;
         let annotation = |key: &str| published.annotations().get(key);
-        let term = annotation(slice::TERM).and_then(|term| term.parse().ok());
-        let term = term.unwrap_or(0);
+        let term = term_of(&published);
 
         let primary_id = annotation(slice::PRIMARY).filter(|_| term > 0);
         Ok(Endpoints {
@@ -229,9 +240,7 @@ impl Pass<'_> {
     /// Removes the endpoints of deleted pods from a slice, because unrelated pods may reuse their
     /// IP addresses. The primary normally does this, but there may be no primary.
     async fn drop_stale_endpoints(&self, slice: &DynamicObject) -> anyhow::Result<()> {
-        let listed = slice.data["endpoints"]
-            .as_array()
-            .map_or(&[][..], Vec::as_slice);
+        let listed = endpoints_of(slice);
         let has_pod = |endpoint: &&Value| {
             let name = endpoint["targetRef"]["name"].as_str().unwrap_or_default();
             let key = ObjectRef::new(name).within(names(self.cache).namespace);

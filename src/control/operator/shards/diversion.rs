@@ -3,27 +3,15 @@
 //! Invariant: the end of a diversion needs no operator. The next primary of shard 0 replaces the
 //! addresses and the port in the same write with which it publishes itself.
 
-use kube::ResourceExt;
-use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use pontoon_kube::names::{CLIENT_PORT_NAME, DIVERTED_PORT, reason, slice};
+use pontoon_kube::names::{CLIENT_PORT_NAME, DIVERTED_PORT, reason};
 
 use crate::context::names;
 use crate::observe::NodeObjects;
 use crate::owned::Kind;
 use crate::reconcile::Pass;
-
-fn term_of(slice: &DynamicObject) -> u64 {
-    let term = slice.annotations().get(slice::TERM);
-    term.and_then(|term| term.parse().ok()).unwrap_or(0)
-}
-
-fn endpoints_of(slice: &DynamicObject) -> &[Value] {
-    slice.data["endpoints"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
-}
+use crate::services::{endpoints_of, term_of};
 
 impl Pass<'_> {
     /// At shard 0, starts a diversion or updates its addresses.
