@@ -1,5 +1,7 @@
 """While shard 0 has no primary, the service URI leads to the other shards."""
 
+import ssl
+
 import pytest
 import redis
 from redis.exceptions import ClusterDownError, MovedError
@@ -58,7 +60,8 @@ def test_plain_clients_keep_the_other_slots_while_shard_0_has_no_majority(launch
         assert_refused_and_closed(service, "PSYNC", "?", "-1")
 
         # The other shard applies the allow-list to the client's address, not to a gateway's.
-        with pytest.raises(OSError):
+        service.socket(source="127.0.0.1").close()
+        with pytest.raises((ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError)):
             service.socket(source="127.0.0.2")
 
     wait_for("all slots", lambda: client.mget(own, other) == [b"before", b"during"])
