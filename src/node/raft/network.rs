@@ -236,8 +236,12 @@ async fn with_timeout<T>(
 ) -> Result<T, Status> {
     match tokio::time::timeout(timeout, call).await {
         Ok(reply) => reply,
-        Err(_) => Err(Status::deadline_exceeded("request timed out")),
+        Err(_) => Err(timed_out()),
     }
+}
+
+fn timed_out() -> Status {
+    Status::deadline_exceeded("request timed out")
 }
 
 impl RaftNetworkV2<Config> for Client {
@@ -264,7 +268,11 @@ impl RaftNetworkV2<Config> for Client {
         }
 
         let started = Instant::now();
-        let reply = with_timeout(timeout, self.grpc.append_once(request)).await;
+        let call = self.grpc.append_once(request);
+        let reply = self
+            .shared
+            .heartbeat_reply(self.target, timeout, call)
+            .await;
         let mut promise_ms = u64::MAX;
         if let Ok(reply) = &reply {
             self.shared
@@ -501,6 +509,26 @@ impl Drop for TransferGuard<'_> {
 }
 
 impl Shared {
+    /// Waits for the reply to a heartbeat, for as long as it could still renew the lease. With only
+    /// `timeout`, which is less than the heartbeat interval, a distant or busy follower would never
+    /// renew the lease, however long that is. Each `timeout` that passes counts as a failed request.
+    async fn heartbeat_reply<T>(
+        &self,
+        target: NodeId,
+        timeout: Duration,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let deadline = Instant::now() + Duration::from_millis(self.lease.length_ms());
+        let mut call = std::pin::pin!(call);
+        loop {
+            match tokio::time::timeout(timeout, &mut call).await {
+                Ok(reply) => return reply,
+                Err(_) if Instant::now() >= deadline => return Err(timed_out()),
+                Err(_) => self.events.request_finished(target, Some(&timed_out())),
+            }
+        }
+    }
+
     /// Returns the follower's maximum election timeout from the [`PROMISE`] metadata of its reply,
     /// and warns if it differs from this node's. Older builds send none. They are assumed to use
     /// the same timeouts, and get `u64::MAX`.

@@ -626,4 +626,4 @@ async fn receive(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use openraft::EntryPayload;
+use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::AppendError;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
@@ -50,6 +51,7 @@ struct MockRaft(Arc<Mutex<MockState>>);
 struct MockState {
     grant: bool,
     conflict_at: Option<u64>,
+    heartbeat_delay: Duration,
     /// The files of each snapshot installed, with their bytes.
     installed: Vec<Vec<(String, Vec<u8>)>>,
 }
@@ -70,6 +72,11 @@ impl MockRaft {
 
 impl RaftHandle for MockRaft {
     async fn append(&self, request: AppendEntriesRequest<Config>) -> Result<AppendReply, String> {
+        let delay = self.0.lock().heartbeat_delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+
         let result = self.handle_append(&request);
         Ok(result.map_err(AppendError::from).into())
     }
@@ -230,8 +237,9 @@ impl Admin for MockAdmin {
 }
 
 /// A listening node 2, and the certificate authority for its callers.
-struct Fixture {
-    dir: TempDir,
+pub(crate) struct Fixture {
+    /// Has the files of the certificate authority, whose cluster is `c`.
+    pub dir: TempDir,
     authority: Authority,
     addr: String,
     raft: MockRaft,
@@ -256,7 +264,7 @@ fn lease(node_id: NodeId) -> Arc<Lease> {
 }
 
 impl Fixture {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         Self::start_gated(VoteGate::open).await
     }
 
@@ -330,7 +338,7 @@ impl Fixture {
         (Factory::new(1, false, self.peers(1), lease.clone()), lease)
     }
 
-    fn member(&self) -> Member {
+    pub(crate) fn member(&self) -> Member {
         Member {
             peer_addr: self.addr.clone(),
             data: true,
@@ -369,6 +377,13 @@ impl Fixture {
     async fn client(&self) -> (Client, Arc<Lease>) {
         let (mut factory, lease) = self.factory();
         (factory.new_client(2, &self.member()).await, lease)
+    }
+
+    /// A client of `member`, whose heartbeats time out after about `lease_length`.
+    async fn client_with_lease(&self, member: &Member, lease_length: Duration) -> Client {
+        let lease = Lease::new(1, lease_length, lease_length, Clock::system());
+        let mut factory = Factory::new(1, false, self.peers(1), lease);
+        factory.new_client(2, member).await
     }
 
     fn raw_client(&self, node_id: NodeId) -> PeerClient<Channel> {
@@ -456,6 +471,30 @@ async fn appends_are_answered_in_order_and_feed_the_lease() {
     );
     assert!(lease.valid(), "node 2 is the other half of the quorum");
     assert!(lease.remaining_ms() <= 45_000, "longer than it promises");
+}
+
+#[tokio::test]
+async fn a_heartbeat_that_is_slower_than_its_interval_renews_the_lease() {
+    let interval = Duration::from_millis(10);
+    let fixture = Fixture::start().await;
+    fixture.raft.0.lock().heartbeat_delay = 10 * interval;
+    let (mut client, lease) = fixture.client().await;
+    lease.begin(2, &group());
+
+    let reply = client.append_entries(request(1, &[]), RPCOption::new(interval));
+    reply.await.unwrap().unwrap();
+    assert!(lease.valid());
+}
+
+#[tokio::test]
+async fn a_heartbeat_times_out_once_it_cannot_renew_the_lease() {
+    let length = Duration::from_millis(100);
+    let fixture = Fixture::start().await;
+    fixture.raft.0.lock().heartbeat_delay = TIMEOUT;
+    let mut client = fixture.client_with_lease(&fixture.member(), length).await;
+
+    let reply = client.append_entries(request(1, &[]), RPCOption::new(length / 10));
+    assert!(matches!(reply.await, Err(RPCError::Timeout(_))));
 }
 
 #[tokio::test]
@@ -948,9 +987,11 @@ async fn a_request_to_an_unreachable_peer_fails_quickly() {
         peer_addr: silent.local_addr().unwrap().to_string(),
         ..fixture.member()
     };
-    let mut client = factory.new_client(2, &mute).await;
-    let soon = RPCOption::new(Duration::from_millis(40));
-    let answer = client.append_entries(request(1, &[1]), soon).await;
+    let soon = Duration::from_millis(40);
+    let mut client = fixture.client_with_lease(&mute, soon).await;
+    let answer = client
+        .append_entries(request(1, &[1]), RPCOption::new(soon))
+        .await;
     assert!(
         matches!(answer, Err(openraft::error::RPCError::Timeout(_))),
         "{answer:?}"
