@@ -1,13 +1,17 @@
 //! The proposer: takes each executed batch from the engine and hands it to Raft.
 //!
-//! Invariants: batches are proposed in the order of their execution. If Raft rejects an entry, the
+//! Invariants: batches are proposed in the order of their execution. An entry is proposed again
+//! only if Raft has appended neither it nor a later one. If Raft rejects an entry for good, the
 //! engine closes the epoch in which the batch was executed, and undoes its uncommitted writes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use futures_util::FutureExt as _;
 use openraft::alias::InstantOf;
+use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::rt::{Instant as _, WatchReceiver as _};
 use tokio::sync::Semaphore;
@@ -47,7 +51,7 @@ impl Group {
                 if self.store.is_backlog_full() {
                     self.store.wait_for_room().await;
                 }
-                self.wait_for_majority().await;
+                let has_majority = self.wait_for_majority().await;
                 if among_clients {
                     self.yield_to_ready_requests().await;
                 }
@@ -58,7 +62,7 @@ impl Group {
                         debug_assert!(last_batch < batch, "batches are proposed in order");
                         last_batch = batch;
 
-                        if self.submit(proposal).await.is_none() {
+                        if self.submit(proposal, has_majority).await.is_none() {
                             return;
                         }
                     }
@@ -104,8 +108,9 @@ impl Group {
         }
     }
 
-    /// Hands a batch's entries to Raft. Returns `None` if Raft has stopped.
-    async fn submit(self: &Arc<Self>, proposal: Proposal) -> Option<()> {
+    /// Hands a batch's entries to Raft. `has_majority` is the result of the wait that preceded the
+    /// batch. Returns `None` if Raft has stopped.
+    async fn submit(self: &Arc<Self>, proposal: Proposal, mut has_majority: bool) -> Option<()> {
         let now_ms = self.clock.boottime_ms();
         self.last_proposal_ms.store(now_ms, Ordering::Relaxed);
 
@@ -116,7 +121,7 @@ impl Group {
         for (part, payload) in proposal.payloads.into_iter().enumerate() {
             let permit = window.clone().acquire_owned().await.ok()?;
             if part > 0 {
-                self.wait_for_majority().await;
+                has_majority = self.wait_for_majority().await;
             }
             if self.engine.era() != era {
                 // The epoch has ended. Stopping here is safe, because all nodes skip a batch whose
@@ -124,23 +129,22 @@ impl Group {
                 break;
             }
 
-            let (responder, done) = ProgressResponder::complete_only();
-            if proposal.batch.is_multiple_of(25) && fault_injection::staged("refused-proposal") {
+            self.factory.follower_delay().entry_proposed();
+            let is_refused =
+                proposal.batch.is_multiple_of(25) && fault_injection::staged("refused-proposal");
+            let committed = if is_refused {
                 // This failpoint imitates Raft rejecting one entry, and accepting the next before
                 // it reports the rejection.
-                tokio::spawn(async move {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                    drop(responder);
-                });
+                let reported = tokio::time::sleep(Duration::from_millis(20));
+                reported.map(|()| false).left_future()
             } else {
-                let write = self.raft.client_write_ff(Payload(payload), Some(responder));
-                write.await.ok()?;
-            }
+                let written = self.write_entry(payload, era, has_majority).await?;
+                written.right_future()
+            };
 
-            self.factory.follower_delay().entry_proposed();
             let group = self.clone();
             tokio::spawn(async move {
-                let is_committed = matches!(done.await, Ok(Ok(_)));
+                let is_committed = committed.await;
                 group.factory.follower_delay().entry_finished();
                 drop(permit);
                 if !is_committed {
@@ -149,6 +153,47 @@ impl Group {
             });
         }
         Some(())
+    }
+
+    /// Hands one entry to Raft, and returns a future that reports whether it was committed. Returns
+    /// `None` if Raft has stopped.
+    ///
+    /// The lease can expire after the proposer has checked it, because the engine's lock or Raft
+    /// itself may keep the entry waiting. With `may_retry`, such an entry is proposed again if the
+    /// followers renew the lease in time.
+    async fn write_entry(
+        &self,
+        payload: Bytes,
+        era: u64,
+        may_retry: bool,
+    ) -> Option<impl Future<Output = bool> + use<>> {
+        loop {
+            let (responder, mut done) = ProgressResponder::complete_only();
+            let entry = Payload(payload.clone());
+            let write = self.raft.client_write_ff(entry, Some(responder));
+            write.await.ok()?;
+
+            // Raft handles requests in order, so its reply to this one follows any rejection.
+            if !self.lease.is_sole_voter() {
+                self.raft.with_raft_state(|_| ()).await.ok()?;
+            }
+            let early_result = (&mut done).now_or_never();
+
+            let has_expired = matches!(&early_result, Some(Ok(Err(e))) if is_lease_expiry(e));
+            let retries = has_expired
+                && may_retry
+                && self.wait_for_majority().await
+                && self.engine.era() == era;
+            if !retries {
+                return Some(async move {
+                    let result = match early_result {
+                        Some(result) => result,
+                        None => done.await,
+                    };
+                    matches!(result, Ok(Ok(_)))
+                });
+            }
+        }
     }
 
     async fn close_rejected_epoch(&self, era: u64) {
@@ -163,8 +208,8 @@ impl Group {
 
     /// Waits for the followers to renew an expired lease, for at most `election_timeout_max`, after
     /// which they may have elected another leader. Raft would reject a batch that is proposed
-    /// meanwhile, which would disconnect every waiting client.
-    async fn wait_for_majority(&self) {
+    /// meanwhile, which would disconnect every waiting client. Returns whether a majority has replied.
+    async fn wait_for_majority(&self) -> bool {
         let deadline = Instant::now() + self.options.election_timeout_max;
         while self.lease.awaits_renewal() && self.engine.leading() && Instant::now() < deadline {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;
@@ -173,13 +218,15 @@ impl Group {
         // A follower's reply renews the lease slightly before Raft processes the reply. Wait for
         // Raft too, because it rejects entries until then.
         let recently = self.options.election_timeout_min;
-        if !self.lease.is_sole_voter() && !self.has_quorum_ack(recently) {
-            let recent = InstantOf::<Config>::now() - recently;
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            let wait = self.raft.wait(Some(timeout));
-            let heard = wait.leader_with_quorum_acked(Some(recent), "late answers");
-            let _ = heard.await;
+        if self.lease.is_sole_voter() || self.has_quorum_ack(recently) {
+            return true;
         }
+
+        let recent = InstantOf::<Config>::now() - recently;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let wait = self.raft.wait(Some(timeout));
+        let heard = wait.leader_with_quorum_acked(Some(recent), "late answers");
+        heard.await.is_ok()
     }
 
     /// Lets this thread read and execute the requests that have already arrived.
@@ -194,4 +241,10 @@ impl Group {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Whether Raft rejected an entry, without appending it, only because the followers' replies were
+/// late.
+fn is_lease_expiry(error: &ClientWriteError<Config>) -> bool {
+    matches!(error, ClientWriteError::ForwardToLeader(e) if e.reason == ForwardReason::LeaseExpired)
 }

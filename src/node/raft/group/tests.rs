@@ -11,6 +11,7 @@ use tonic::Request;
 
 mod flush;
 mod lease;
+mod stalls;
 
 use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
@@ -88,6 +89,16 @@ async fn start_with(
     voters: &[NodeId],
     log_options: wal::Options,
 ) -> Arc<Group> {
+    start_with_timeout(dir, cluster, voters, log_options, ELECTION_TIMEOUT_MAX).await
+}
+
+async fn start_with_timeout(
+    dir: &Path,
+    cluster: &str,
+    voters: &[NodeId],
+    log_options: wal::Options,
+    election_timeout_max: Duration,
+) -> Arc<Group> {
     claim(dir, cluster).unwrap();
     let ca = dir.join(format!("ca-{cluster}"));
     std::fs::create_dir_all(&ca).unwrap();
@@ -123,13 +134,12 @@ async fn start_with(
     )
     .unwrap();
 
-    let max = ELECTION_TIMEOUT_MAX;
     let options = Options {
         id: 1,
         cluster_id: cluster.into(),
         heartbeat: Duration::from_millis(100),
-        election_timeout_min: Duration::from_millis(300),
-        election_timeout_max: max,
+        election_timeout_min: election_timeout_max * 3 / 4,
+        election_timeout_max,
         log_keep_bytes: u64::MAX,
         log_cap_bytes: u64::MAX,
         witness: false,
@@ -139,7 +149,7 @@ async fn start_with(
 
     let dial = TlsDial {
         credentials,
-        time: max,
+        time: election_timeout_max,
     };
     let peers = Peers::new(Arc::new(dial)).expect("peers");
     let incoming = dir.join("incoming");
