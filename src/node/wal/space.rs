@@ -147,7 +147,14 @@ pub(super) fn create_ballast(shared: &Shared) {
     // The length differs if the setting has changed or a power failure interrupted the creation.
     let exists = || fs::metadata(&path).is_ok_and(|metadata| metadata.len() == len);
     // The ballast itself must not push free space below the threshold, or keep it there.
-    if len == 0 || shared.options.space.room() <= len + len / 8 || exists() {
+    let fits = || shared.options.space.room() > len + len / 8;
+    if len == 0 || !fits() || exists() {
+        return;
+    }
+
+    // The writer may just have deleted the file, and not yet published how little space is free.
+    check(shared);
+    if !fits() {
         return;
     }
 

@@ -216,6 +216,27 @@ fn deletes_may_use_the_space_of_the_ballast() {
 }
 
 #[test]
+fn a_deleted_ballast_is_not_recreated_from_an_outdated_measurement() {
+    let (dir, disk) = setup();
+    let ballast = dir.path().join("ballast");
+    let mut with_ballast = options(&disk);
+    with_ballast.ballast_len = 128 * 1024;
+    let log = Log::open(dir.path(), with_ballast).unwrap();
+    wait_until("the ballast", || {
+        ballast.metadata().is_ok_and(|b| b.len() == 128 * 1024)
+    });
+    disk.free.store(128 * 1024, Ordering::SeqCst);
+    wait_until("the alarm", || log.space() == Space::Low);
+    assert!(!ballast.exists());
+
+    // This is what another thread sees until the one that deleted the file has measured again.
+    log.shared.options.space.set(Space::Ok);
+    log.shared.options.space.set_room(1 << 40);
+    space::create_ballast(&log.shared);
+    assert!(!ballast.exists());
+}
+
+#[test]
 fn purged_segments_are_deleted_on_a_full_disk() {
     let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
