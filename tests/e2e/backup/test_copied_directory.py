@@ -9,6 +9,7 @@ import pytest
 
 from harness import pontoon
 from ports import free_port
+from suspension import suspend
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ def test_a_copy_is_refused_until_it_is_made_a_fork(new_cluster):
     pid = original.primary()["pid"]
     processes = (original.process.pid, pid)
     for process in processes:
-        os.kill(process, signal.SIGSTOP)
+        suspend(process)
     try:
         copy = copy_of(original.dir, "copy")
     finally:

@@ -13,6 +13,7 @@ import redis
 
 from harness import BIN, Cluster, pontoon, wait_for
 from pause_relay import PauseRelay
+from suspension import suspend
 
 CHECKPOINT = "pontoon:import"
 LIBRARY = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
@@ -441,7 +442,7 @@ def test_a_killed_cut_over_does_not_leave_the_source_paused(service, new_peer, f
 
     # The cut-over cannot finish while the service is suspended.
     node = service.primary()["pid"]
-    with contextlib.closing(PauseRelay(peer.port, lambda: os.kill(node, signal.SIGSTOP))) as relay:
+    with contextlib.closing(PauseRelay(peer.port, lambda: suspend(node))) as relay:
         running = follow(relay.uri, source, service, "--pause", 600, "--samples", 20000)
         try:
             running.process.send_signal(signal.SIGUSR1)

@@ -17,6 +17,7 @@ import redis
 from datasets import FAR, assert_same, fill, raw
 from harness import BIN, PEERS, Cluster, Peer, pontoon, wait_for
 from ports import free_port
+from suspension import suspend
 
 long = pytest.mark.long
 
@@ -277,7 +278,7 @@ def test_a_field_expires_only_when_the_source_says_so(service, new_peer, follow,
     source.hpexpire("h", 3000, "extended")
     source.hpexpire("h", 3001, "expired")
     synchronize(peer, service)
-    running.process.send_signal(signal.SIGSTOP)
+    suspend(running.process.pid)
     source.hpexpireat("h", FAR, "extended")
     wait_for("the field to expire", lambda: not source.hexists("h", "expired"))
     assert target.hlen("h") == 2

@@ -23,6 +23,7 @@ from cgroups import memory_limit
 from harness import BIN, Cluster, pontoon, wait_for
 from ports import free_port
 from resp import encode
+from suspension import suspend
 
 MIB = 1 << 20
 DATA_MIB = int(os.environ.get("PONTOON_DATA_MIB", "256"))
@@ -134,7 +135,7 @@ def size_of(directory):
 def write_without(cluster, standby):
     """Keeps the standby down until the primary has twice had reason to purge its log."""
     primary = cluster.primary()
-    cluster.process.send_signal(signal.SIGSTOP)
+    suspend(cluster.process.pid)
     try:
         os.kill(standby["pid"], signal.SIGKILL)
         wait_for("the alarm", lambda: "no standby" in cluster.report("status", primary)["state"])

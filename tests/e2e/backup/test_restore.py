@@ -18,6 +18,7 @@ import redis
 
 from harness import Cluster, pontoon, wait_for
 from ports import free_port
+from suspension import suspend
 
 ALLOW_LIST = "127.0.0.1/32"
 OUTSIDER = "127.0.0.2"
@@ -188,7 +189,7 @@ def test_recovery_from_a_disk_that_lags_keeps_the_current_rules(new_console):
     service = managed.service
     survivor = service.standby()
     wait_for("equal data on all nodes", lambda: service.admin("digest")["same"])
-    os.kill(survivor["pid"], signal.SIGSTOP)
+    suspend(survivor["pid"])
     try:
         managed.change_rules()
         destroy([node for node in service.status()["nodes"] if node["id"] != survivor["id"]])

@@ -14,6 +14,7 @@ from test_pages import Session
 from test_webhooks import received
 
 from harness import pontoon, wait_for
+from suspension import suspend
 
 HIDDEN = "s3cret-path"
 NAME = "<img src=x> On-call"
@@ -224,7 +225,7 @@ def test_every_metric_raises_its_alert(new_console):
         return True
 
     standby = service.standby()["pid"]
-    os.kill(standby, signal.SIGSTOP)
+    suspend(standby)
     try:
         wait_for("the alerts", all_fire)
     finally:

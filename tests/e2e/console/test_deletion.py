@@ -9,6 +9,7 @@ import pytest
 from test_pages import Session
 
 from harness import pontoon, stop_process, wait_for
+from suspension import suspend
 
 
 def write_keys(console, service_id):
@@ -138,7 +139,7 @@ def test_a_write_that_only_the_witness_still_has_is_archived(new_cluster, backup
     client = cluster.client(primary)
     client.set("early", 1)
     backup("create", "--dir", cluster.dir)
-    os.kill(standby["pid"], signal.SIGSTOP)
+    suspend(standby["pid"])
     client.set("late", 1)
 
     cluster.process.kill()

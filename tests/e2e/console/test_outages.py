@@ -8,6 +8,7 @@ import time
 import pytest
 
 from harness import wait_for
+from suspension import suspend
 
 
 def now_ms():
@@ -17,7 +18,7 @@ def now_ms():
 @contextlib.contextmanager
 def paused(*nodes):
     for node in nodes:
-        os.kill(node["pid"], signal.SIGSTOP)
+        suspend(node["pid"])
     try:
         yield
     finally:

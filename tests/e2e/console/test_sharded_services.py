@@ -16,6 +16,7 @@ from test_data import Browser
 
 from harness import BIN, REPOSITORY, pontoon, stop_process, wait_for
 from shards import KEYS, suspended
+from suspension import suspend
 
 pytestmark = pytest.mark.long_lease
 
@@ -75,7 +76,7 @@ def lose_directory(shard, target):
     pids = {supervisor, *(process["pid"] for process in recorded)}
 
     for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     shard.dir.rename(target)
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
@@ -305,7 +306,7 @@ def test_an_empty_shard_without_a_primary_stays_until_it_is_archived(new_console
 
     service.call("POST", "/reshard", {"shards": 1})
     wait_for("the removal", lambda: "removing the empty shards" in str(service.call("GET")))
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         wait_for("the refusal", lambda: "retrying after" in str(service.call("GET")), 120)
         assert service.shards[1].dir.exists() and service.values() == ["kept"] * 3

@@ -12,6 +12,7 @@ import pytest
 
 from harness import pontoon, wait_for
 from ports import free_port
+from suspension import suspend
 
 NAME = "<!channel> & <b>"
 
@@ -67,7 +68,7 @@ def test_a_switchover_is_told_from_a_failover(new_console, receiver):
     service.wait_healthy()
     primary = service.primary()["pid"]
     # A node that hangs still looks healthy for a moment.
-    os.kill(primary, signal.SIGSTOP)
+    suspend(primary)
     try:
         wait_for("the failover's webhook", lambda: len(changes()) > 1, 60)
     finally:

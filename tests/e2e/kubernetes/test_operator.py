@@ -10,6 +10,7 @@ import pytest
 
 from kube.api import name_of, wait_for
 from kube.operator import LEASE, count_requests
+from suspension import suspend
 
 from .forms import both_forms
 
@@ -79,7 +80,7 @@ def test_another_replica_takes_over_from_a_leader_that_hangs(kube, operator, nam
         assert operator.metrics(other)["pontoon_operator_leader"] == 0
         assert writes_in(operator.requests(other)) == {}
         pid, started = kube.pid_of(old), time.monotonic()
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             wait_for("the other replica to hold the Lease", lambda: name_of(other) in holder())
             figure(f"took over after {time.monotonic() - started:.0f} s")

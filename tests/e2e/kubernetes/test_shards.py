@@ -15,6 +15,7 @@ import redis
 import harness
 from kube.api import ApiError, wait_for
 from kube.caches import CLIENT_PORT, cache_resource
+from suspension import suspend
 
 from .test_restores import timestamp
 
@@ -61,7 +62,7 @@ def assert_messages_cross(cache):
 def assert_clients_are_diverted(kube, cache, value):
     """The URI leads to shard 1 while the only node of shard 0 is suspended."""
     pid = kube.pid_of(cache.pods()[cache.primary()])
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         cache.wait_event("ClientsDiverted")
         # Until kube-proxy has the new address, connections hang at the suspended node.

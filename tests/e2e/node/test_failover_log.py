@@ -7,6 +7,7 @@ import signal
 from pathlib import Path
 
 from harness import wait_for
+from suspension import suspend
 
 # Lines of the Raft and HTTP/2 libraries, Rust debug output, and warnings about routine retries.
 NOISE = re.compile(
@@ -46,7 +47,7 @@ def frozen(cluster, *nodes):
     """Suspends nodes, and waits until the supervisor has noticed, which takes many heartbeats."""
     try:
         for node in nodes:
-            os.kill(node["pid"], signal.SIGSTOP)
+            suspend(node["pid"])
         ids = {node["id"] for node in nodes}
         wait_for("a timeout", lambda: ids <= {node["id"] for node in cluster.nodes("unknown")})
         yield
@@ -131,7 +132,7 @@ def test_a_primary_does_not_wait_for_a_switchover_to_standbys_that_have_exited(n
     standbys = cluster.nodes("standby")
 
     # A suspended supervisor cannot restart the standbys.
-    cluster.process.send_signal(signal.SIGSTOP)
+    suspend(cluster.process.pid)
     try:
         for standby in standbys:
             os.kill(standby["pid"], signal.SIGKILL)

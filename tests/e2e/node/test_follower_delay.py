@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import metrics, wait_for
+from suspension import suspend
 
 WRITERS = 4
 PIPELINE = 8
@@ -51,7 +52,7 @@ def test_writes_wait_and_stalls_with_a_delayed_standby(new_cluster):
         try:
             for node in standbys:
                 wait_for("a delayed standby", one_is_delayed)
-                os.kill(node["pid"], signal.SIGSTOP)
+                suspend(node["pid"])
                 try:
                     wait_for_writes()
                 finally:

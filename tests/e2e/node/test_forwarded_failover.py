@@ -13,6 +13,7 @@ import rq
 
 from harness import wait_for
 from resp import CLOSED, Connections, encode, listed
+from suspension import suspend
 
 MIB = 1 << 20
 
@@ -32,7 +33,7 @@ def connections(cluster):
 def suspended(*pids):
     try:
         for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
+            suspend(pid)
         yield
     finally:
         for pid in pids:

@@ -11,6 +11,7 @@ import pytest
 
 from harness import metrics, pontoon, wait_for
 from resp import encode
+from suspension import suspend
 
 
 def admin_session(cluster, node):
@@ -43,7 +44,7 @@ def test_sessions_are_released(new_cluster):
     before = connections()
 
     for node in others:
-        os.kill(node["pid"], signal.SIGSTOP)
+        suspend(node["pid"])
     try:
         # The first write stays in flight, so the primary keeps its epoch open.
         for session in client, *leaving:
@@ -78,7 +79,7 @@ def test_a_membership_change_returns(new_cluster):
                 # The primary contacts the new node just before it proposes the change.
                 with new_node.accept()[0]:
                     for node in others:
-                        os.kill(node["pid"], signal.SIGSTOP)
+                        suspend(node["pid"])
 
             assert "cannot reach a majority" in adding.result(30).stderr
         finally:

@@ -10,6 +10,7 @@ import pytest
 
 from harness import Cluster, wait_for
 from resp import Connections, encode
+from suspension import suspend
 
 pytestmark = pytest.mark.long_lease
 
@@ -72,7 +73,7 @@ def test_wait_counts_neither_a_witness_nor_a_stopped_standby(new_cluster):
     with contextlib.closing(Connections(cluster)) as connections:
         primary, [standby] = writer(connections, "SYNC"), readers(connections)
         pid = cluster.standby()["pid"]
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             assert primary.call("SET", "key", "first") == "+OK"
             assert primary.call("WAIT", 1, 100) == ":0"

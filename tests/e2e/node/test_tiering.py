@@ -10,6 +10,7 @@ import redis
 
 from harness import metrics, pontoon, wait_for
 from ports import free_port
+from suspension import suspend
 from tiered_data import (
     assert_filled,
     assert_within_memory,
@@ -182,7 +183,7 @@ def test_a_corrupt_value_is_never_a_miss(new_tiered):
     wait_for("the values to leave memory", lambda: tiering(client)["keys_on_disk"] == 200)
 
     node = cluster.primary()
-    cluster.process.send_signal(signal.SIGSTOP)
+    suspend(cluster.process.pid)
     try:
         assert sum(damage(path, content(150)) for path in Path(node["dir"]).rglob("*.sst"))
         with pytest.raises(redis.ConnectionError):

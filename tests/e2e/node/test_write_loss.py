@@ -20,6 +20,7 @@ import redis
 
 from harness import pontoon, wait_for
 from resp import CLOSED, Connection, encode
+from suspension import suspend
 
 # The default of async-lag-ms.
 LAG_LIMIT_MS = 100
@@ -174,7 +175,7 @@ def kill_while_replication_stalls(cluster):
     with contextlib.ExitStack() as stack:
         for standby in cluster.nodes("standby"):
             stack.callback(os.kill, standby["pid"], signal.SIGCONT)
-            os.kill(standby["pid"], signal.SIGSTOP)
+            suspend(standby["pid"])
         time.sleep(3 * LAG_LIMIT_MS / 1000)
         os.kill(primary["pid"], signal.SIGKILL)
 

@@ -11,6 +11,7 @@ from redis.cluster import RedisCluster
 
 from harness import Cluster, Service, pontoon, wait_for
 from ports import given
+from suspension import suspend
 
 # A key of each of three shards.
 KEYS = ["b", "d", "a"]
@@ -51,7 +52,7 @@ def suspended(shard, nodes=None):
     """Suspends some `nodes` of a shard, by default its primary."""
     pids = [node["pid"] for node in nodes or [shard.primary()]]
     for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     try:
         yield
     finally:

@@ -30,6 +30,7 @@ from release_data import (
     read_rules,
     unpack,
 )
+from suspension import suspend
 
 PASSWORD = "password-of-the-release-fixtures"
 PASSWORD_HASH = (
@@ -77,7 +78,7 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
 
     # The witness continues its log: with the primary it is a majority.
     standby = cluster.standby()
-    os.kill(standby["pid"], signal.SIGSTOP)
+    suspend(standby["pid"])
     try:
         assert cluster.client().incr("shared:counter") == 3
     finally:

@@ -11,6 +11,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from suspension import suspend
+
 from .api import TRANSIENT, Api, has_condition, name_of, wait_for
 from .writer import LABEL, Writer
 
@@ -262,7 +264,7 @@ class Cache:
         cluster = self.namespace.cluster
         volume = self.namespace.get("persistentvolumeclaims", name)["spec"]["volumeName"]
         pid = cluster.pid_of(self.pods()[name])
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         cluster.run("find", cluster.state.volumes / volume, "-mindepth", 1, "-delete")
         os.kill(pid, signal.SIGKILL)
 

@@ -5,6 +5,8 @@ import os
 import signal
 import uuid
 
+from suspension import suspend
+
 from .api import name_of
 from .caches import is_ours
 from .layout import PROVISIONER
@@ -46,7 +48,7 @@ class Snapshot:
 
         pids = [cluster.pid_of(pod) for pod in cache.pods().values()]
         for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
+            suspend(pid)
         try:
             claims = self.objects["persistentvolumeclaims"]
             self.volumes = [self.copy_volume(cluster, claim) for claim in claims]
