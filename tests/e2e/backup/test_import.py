@@ -383,13 +383,15 @@ def test_resume_restores_keys_that_expired_meanwhile(service, new_peer, follow, 
     source.set("session", 1000, px=60_000)
     running = follow(peer.uri, source, service)
     assert not expires(target)
-    source.pexpire("session", 4000)
+    source.pexpire("session", 8000)
     synchronize(source, target)
     before = target.get(CHECKPOINT)
     synchronize(source, target)
     wait_for("a later checkpoint", lambda: target.get(CHECKPOINT) != before)
-    running.process.send_signal(how)
-    if how != signal.SIGSTOP:
+    if how == signal.SIGSTOP:
+        suspend(running.process.pid)
+    else:
+        running.process.send_signal(how)
         running.process.wait()
     source.pipeline().incr("session").pexpire("session", 600_000).execute()
     wait_for("keys to expire", lambda: expires(target), seconds)

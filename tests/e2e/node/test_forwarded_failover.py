@@ -78,7 +78,6 @@ def test_requests_in_flight_when_the_primary_is_lost(cluster, connections, fault
     wait_blocked(admin, writer)
 
     with suspended(second["pid"]):
-        wait_for("the primary to stop", lambda: is_stopped(second["pid"]))
         reads = ["GET key", "PING", "MULTI", "STRLEN key", "EXEC"]
         reader.write(b"".join(encode(*read.split()) for read in reads))
         # A round trip at the forwarding node, which has passed the reads on in the meantime.
@@ -96,14 +95,6 @@ def test_requests_in_flight_when_the_primary_is_lost(cluster, connections, fault
         assert admin.call("XADD", "events", "1-1", "field", "value") == "1-1"
         assert stream_reader.reply() == [["events", [["1-1", ["field", "value"]]]]]
         assert admin.call("GET", "counter") is None, "the write was sent a second time"
-
-
-def is_stopped(pid):
-    def state(thread):
-        with open(f"/proc/{pid}/task/{thread}/stat") as stat:
-            return stat.read().rsplit(")", 1)[1].split()[0]
-
-    return all(state(thread) == "T" for thread in os.listdir(f"/proc/{pid}/task"))
 
 
 def test_forwarded_session_is_closed_when_no_primary_is_elected(cluster, connections):
