@@ -21,6 +21,10 @@ def needs(is_present, what):
 
 def release_of(program):
     """The first three releases all report 0.1.0, and differ in their subcommands."""
+    reported = subprocess.check_output([program, "--version"], text=True).split()[1]
+    if reported != "0.1.0":
+        return reported
+
     for release, words in ("0.3.0", ["service", "sso"]), ("0.2.0", ["operator"]):
         if subprocess.run([program, *words, "--help"], capture_output=True).returncode == 0:
             return release
@@ -35,5 +39,6 @@ def needs_release(release):
 needs_first_release = needs_release("0.1.0")
 needs_second_release = needs_release("0.2.0")
 needs_third_release = needs_release("0.3.0")
+needs_fourth_release = needs_release("0.4.0")
 needs_rdb_corpus = needs(RDB_CORPUS, "a directory of RDB files in PONTOON_RDB_CORPUS")
 needs_redis_checkout = needs(REDIS_CHECKOUT, "a checkout of Redis 7.2.6 in REDIS_CHECKOUT")
