@@ -20,6 +20,7 @@ use pontoon_console_base::{Error, now_ms};
 use pontoon_console_core::control_loop::LoopContext;
 use pontoon_console_db::shards::is_in_joint_restore;
 use pontoon_control::model::{RecoveryOption, Service};
+use pontoon_kube::shards::needed_count;
 use pontoon_kube::status::condition;
 
 use crate::api::ApiError;
@@ -277,11 +278,12 @@ impl Remote {
             cluster.api.create_cache(&cache).await?;
         }
 
-        let registered = wait_for_restore(cluster, &fork.id).await.and_then(|point| {
-            self.store
-                .add_kubernetes_shards(&fork, true, shards as u16)?;
-            Ok(point)
-        });
+        let registered = wait_for_restore(cluster, &fork.id)
+            .await
+            .and_then(|(point, shards)| {
+                self.store.add_kubernetes_shards(&fork, true, shards)?;
+                Ok(point)
+            });
         match registered {
             Ok(RestorePoint { index, time_ms }) => Ok(Forked {
                 service: fork,
@@ -300,8 +302,8 @@ impl Remote {
     }
 }
 
-/// Waits for the outcome of a new cache's `spec.restore`.
-async fn wait_for_restore(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
+/// Waits for the outcome of a new cache's `spec.restore`. Also returns its number of shards.
+async fn wait_for_restore(cluster: &Cluster, id: &str) -> Result<(RestorePoint, u16), Error> {
     let mut progress = String::new();
     let mut progressed = Instant::now();
     while progressed.elapsed() < FORK_TIMEOUT {
@@ -320,13 +322,21 @@ async fn wait_for_restore(cluster: &Cluster, id: &str) -> Result<RestorePoint, E
         let Some(report) = &cache.status.restore else {
             continue;
         };
+        // Only the archive shows how many shards the source had. Nothing has been created yet.
+        if let Some(count) = report.error.as_deref().and_then(needed_count) {
+            if count != cache.shard_count() {
+                let patch = json!({ "spec": { "shards": count } });
+                cluster.api.patch_cache(id, &patch).await?;
+            }
+            continue;
+        }
         if let Some(error) = &report.error {
             return Err(Error::Conflict(error.clone()));
         }
         if let Some(index) = report.index {
             let time_ms = report.time.as_deref().and_then(|time| millis(time).ok());
             let time_ms = time_ms.unwrap_or(0);
-            return Ok(RestorePoint { index, time_ms });
+            return Ok((RestorePoint { index, time_ms }, cache.shard_count()));
         }
     }
 

@@ -165,7 +165,7 @@ pub struct Restore {
 }
 
 /// The point that a restore or a recovery reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
     /// The index of the last restored log entry.
@@ -175,6 +175,9 @@ pub struct Restored {
     /// The number of damaged files in the archive, without which the restore succeeded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub damaged_files: usize,
+    /// For the data of a shard, an encoded [`pontoon_backup::shards::coverage::RestoredShard`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots: Option<String>,
 }
 
 fn is_zero(count: &usize) -> bool {

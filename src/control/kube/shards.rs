@@ -12,6 +12,19 @@ use crate::{Cache, names};
 /// Maximum length of the name of a cache with shards, so that those of its shards are valid too.
 pub(crate) const NAME_LEN_MAX: usize = names::NAME_LEN_MAX - INFIX.len() - 2;
 
+const COUNT_REFUSAL: &str = "the backups need spec.shards: ";
+
+/// The error of a new cache whose backups have `count` shards, and not the number in its spec.
+pub fn count_refusal(count: usize) -> String {
+    format!("{COUNT_REFUSAL}{count}; delete this Cache, and create it with that number")
+}
+
+/// If `error` is a [`count_refusal`], returns its number of shards.
+pub fn needed_count(error: &str) -> Option<u16> {
+    let (count, _) = error.strip_prefix(COUNT_REFUSAL)?.split_once(';')?;
+    count.parse().ok()
+}
+
 /// The position of a cache among the shards of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shard<'a> {

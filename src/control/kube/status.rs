@@ -81,8 +81,11 @@ impl CacheStatus {
 pub struct ShardReport {
     /// The Cache that runs the shard.
     pub cache: String,
-    /// The number of hash slots that it serves, or will serve once slots have moved.
+    /// The number of hash slots that it serves.
     pub slots: u16,
+    /// The number that it will serve once the number of shards has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub planned_slots: Option<u16>,
     /// The phase of this shard alone.
     pub phase: String,
     /// The operation in progress, or the problem that blocks it.
@@ -222,4 +225,6 @@ pub struct RestoreReport {
     pub error: Option<String>,
     /// The generation of the spec when the restore started or was refused.
     pub generation: Option<i64>,
+    /// The slot map of a shard's restored data, in a form that only the operator reads.
+    pub slots: Option<String>,
 }

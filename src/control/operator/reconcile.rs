@@ -211,6 +211,7 @@ impl Pass<'_> {
         self.observed.poll(cluster, credentials, term).await;
         self.observe_durability().await;
         self.note_primary().await?;
+        self.check_restored_slots().await?;
         self.note_loss().await?;
         if self.undo_failed_restore().await? {
             self.observed = Observed::default();

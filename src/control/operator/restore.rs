@@ -62,6 +62,7 @@ impl Pass<'_> {
 
         let text = describe(&restore);
         self.report_restore(None);
+        self.plan_slot_check(true);
         self.state.start_cluster();
         let volume = self.volume();
         self.state
@@ -145,6 +146,7 @@ impl Pass<'_> {
         };
 
         self.report_restore(None);
+        self.plan_slot_check(!shard_restores.is_empty());
         self.state.shard_restores.extend(shard_restores);
         let is_intact = |node: &&NodeRecord| {
             let loss = &self.observed.objects[&node.id].loss;
@@ -278,7 +280,7 @@ impl Pass<'_> {
         is_complete.then_some(survivor.id)
     }
 
-    async fn warn_of_failure(&self, text: String) {
+    pub(crate) async fn warn_of_failure(&self, text: String) {
         // Emit the event under both reasons: alerts written for earlier releases match only
         // `Problem`.
         for reason in [reason::RESTORE_FAILED, reason::PROBLEM] {
@@ -330,11 +332,12 @@ impl Pass<'_> {
     /// Records that a restore has completed, and returns the message for the `Restored` event.
     pub(crate) fn finish_restore(&mut self) -> String {
         self.state.previous = None;
-        let restored = self.endpoints.restored;
+        let restored = self.endpoints.restored.as_ref();
         let time = restored.filter(|r| r.time_ms > 0).map(|r| stamp(r.time_ms));
         let report = self.state.restore.get_or_insert_default();
         report.index = restored.map(|r| r.index);
         report.time = time.clone();
+        report.slots = restored.and_then(|r| r.slots.clone());
         report.error = None;
 
         let index = restored.map_or(String::new(), |r| format!(" to log index {}", r.index));

@@ -1,6 +1,7 @@
 //! Runs a cache with shards. The user's `Cache` is shard 0, and owns one `Cache` for each other
 //! shard, which is reconciled like any other.
 //!
+//! - `coverage` checks that restored shards have all slots.
 //! - `directory` gives the nodes the addresses of all shards.
 //! - `diversion` keeps the service URI available while shard 0 has no primary.
 //! - `reshard` changes their number.
@@ -11,6 +12,7 @@
 //! Invariants: all shards have the CA and the password of shard 0, which alone applies passwords
 //! and settings. Once shard 0 has served, a shard that has lost its volumes is never created again.
 
+mod coverage;
 mod directory;
 mod diversion;
 mod report;
@@ -28,6 +30,7 @@ use serde_json::{Value, json};
 use pontoon_kube::Cache;
 use pontoon_kube::names::{INITIAL_ALLOW_LIST, Names, label, request};
 
+pub(crate) use self::coverage::SlotCheck;
 pub(crate) use self::reshard::{Layout, Memory, Primary, as_it_exists};
 pub(crate) use self::restore::ShardRestore;
 use crate::context::{Context, names};

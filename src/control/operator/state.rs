@@ -79,6 +79,9 @@ pub(crate) struct State {
     /// Why the last restore in place has left out another shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard_failure: Option<String>,
+    /// Set until the restored shards are known to cover all slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot_check: Option<crate::shards::SlotCheck>,
     /// The cluster that `settings` were applied to.
     pub configured: String,
     pub settings: BTreeMap<String, AppliedSetting>,

@@ -79,7 +79,7 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
             continue;
         };
         let own = Backend::of(&shared.pod);
-        shared.slices.claim_primary(term, own, restored);
+        shared.slices.claim_primary(term, own, restored.clone());
         shared.health.note_caught_up();
 
         let deposed = async {

@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use pontoon_backup::rules::{self, Installed, Replacement, Report, SavedRules};
+use pontoon_backup::shards::coverage::RestoredShard;
 use pontoon_backup::{Error, Repository, events};
 use pontoon_common::{background, data_dir, fs, memory};
 use pontoon_config as config;
@@ -22,7 +23,7 @@ use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_kube::launch::{Restore, Restored, path};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
-use pontoon_node::restore::{Capacity, NewNode, Request, restore_node};
+use pontoon_node::restore::{Capacity, NewNode, Request, restore_shard};
 use pontoon_raft::force_recover::Survivor;
 use pontoon_raft::types::Member;
 
@@ -172,7 +173,7 @@ async fn restore_backup(
         sleep(STORE_RETRY_DELAY).await;
     };
 
-    volume::record(&staging, &pod.launch.cluster, restored)?;
+    volume::record(&staging, &pod.launch.cluster, restored.clone())?;
     let dir = pod.data_dir();
     fs::put(&staging, &dir).with_context(|| format!("cannot create {}", dir.display()))?;
     Ok((restored, installed))
@@ -215,15 +216,22 @@ async fn stage(
         shift_expiry: restore.shift_expiry,
         seen: restore.source.seen,
     };
-    let (done, installed, inventory) = restore_node(repository, request, staging, &node).await?;
+    let ((done, installed, inventory), slots) =
+        restore_shard(repository, request, staging, &node).await?;
     if let Some(damage) = inventory.damage() {
         tracing::warn!("{}", events::damaged(&restore.source.timeline, &damage));
     }
 
+    let shard = RestoredShard {
+        own: slots.own,
+        has_keys: slots.has_keys,
+        time_ms: done.time_ms,
+    };
     let restored = Restored {
         index: done.index,
         time_ms: done.time_ms,
         damaged_files: inventory.problems().len(),
+        slots: (pod.launch.is_shard || shard.own.is_some()).then(|| shard.encode()),
     };
     Ok((restored, installed))
 }
@@ -268,8 +276,9 @@ fn recover(
         index: survivor.last.index,
         time_ms: survivor.time_ms,
         damaged_files: 0,
+        slots: None,
     };
-    volume::record(dir, cluster, restored)?;
+    volume::record(dir, cluster, restored.clone())?;
     Ok((restored, installed))
 }
 

@@ -3,6 +3,8 @@
 //! Invariant: every one of those archives holds the list before its first backup, so any of them
 //! leads to the whole service, and none passes for the archive of a service without shards.
 
+pub mod coverage;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};

@@ -20,6 +20,7 @@ use pontoon_common::time::{millis, stamp};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Restore, Target};
 use pontoon_kube::names::reason;
+use pontoon_kube::shards::count_refusal;
 use pontoon_kube::spec::{Point, RestoreFrom};
 
 use super::access::Access;
@@ -113,10 +114,7 @@ async fn own_timeline(
         .shard()
         .map_or((0, 1), |shard| (shard.number, shard.count));
     if names.len() != usize::from(count) {
-        return Err(Refused(format!(
-            "the backups need spec.shards: {}; delete this Cache, and create it with that number",
-            names.len()
-        )));
+        return Err(Refused(count_refusal(names.len())));
     }
     Ok(names.swap_remove(number.into()))
 }

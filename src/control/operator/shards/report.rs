@@ -7,11 +7,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
 use pontoon_common::time::millis;
+use pontoon_kube::shards::Shard;
 use pontoon_kube::status::{BackupReport, RequestReport, ShardReport, condition};
 use pontoon_kube::{Cache, CacheStatus};
 use pontoon_resp::slot;
 
-use super::is_derived;
+use super::{SlotCheck, is_derived};
 use crate::reconcile::Pass;
 
 /// The phases in which one shard can put its cache, from the least to the most important.
@@ -33,22 +34,56 @@ impl Pass<'_> {
     /// At shard 0, makes `status` cover all shards. `old` is the status that was last written.
     pub(crate) fn add_shards(&self, old: &CacheStatus, status: &mut CacheStatus) {
         status.resharding_to = self.state.layout.goal();
-        let Some(own) = self.cache.shard().filter(|_| !is_derived(self.cache)) else {
+        let own = self.cache.shard().filter(|_| !is_derived(self.cache));
+        if let Some(own) = own {
+            self.merge_shards(own, status);
+        }
+
+        if let Some(SlotCheck::Failed(why)) = &self.state.slot_check {
+            let restore = status.restore.get_or_insert_default();
+            restore.index = None;
+            restore.error.get_or_insert_with(|| why.clone());
+            if self.should_run() {
+                status.phase = "Down".into();
+                status.message.clone_from(why);
+            }
+        } else if own.is_none() {
             return;
-        };
-        let goal = status.resharding_to.unwrap_or(own.count);
+        }
+        self.update_conditions(old, status);
+    }
+
+    fn merge_shards(&self, own: Shard<'_>, status: &mut CacheStatus) {
+        let planned = status.resharding_to.map(slot::layout);
+        let observed = self.memory.resharding.owners.as_deref();
+        let owners = observed.unwrap_or(slot::layout(self.state.layout.serving()));
 
         let shards = self.ctx.shards_of(self.cache);
         let others = shards
             .iter()
             .skip(1)
             .map(|shard| self.status_of(shard.as_deref()));
-        let others: Vec<CacheStatus> = others.collect();
+        let mut others: Vec<CacheStatus> = others.collect();
+        for (shard, other) in shards.iter().skip(1).zip(&mut others) {
+            let created = shard
+                .as_ref()
+                .and_then(|shard| shard.metadata.creation_timestamp.as_ref());
+            if let Some(Time(created)) = created {
+                extend_window(other, created.as_millisecond().cast_unsigned(), status);
+            }
+        }
+
         let report = |((number, cache), shard): ((u16, String), &CacheStatus)| {
-            let slots = slot::ranges_of(slot::layout(goal), number);
+            let count = |owners: &[u8]| {
+                slot::ranges_of(owners, number)
+                    .into_iter()
+                    .flatten()
+                    .count() as u16
+            };
             ShardReport {
                 cache,
-                slots: slots.into_iter().flatten().count() as u16,
+                slots: count(owners),
+                planned_slots: planned.map(count),
                 phase: shard.phase.clone(),
                 message: shard.message.clone(),
                 primary: shard.primary.clone(),
@@ -63,7 +98,9 @@ impl Pass<'_> {
                 merge(status, number, shard);
             }
         }
+        let is_unchecked = self.state.slot_check == Some(SlotCheck::Due);
         if let Some(restore) = &mut status.restore {
+            restore.index = restore.index.filter(|_| !is_unchecked);
             restore.error = restore.error.take().or(self.state.shard_failure.clone());
             if !self.state.shard_restores.is_empty() {
                 restore.index = None;
@@ -72,9 +109,12 @@ impl Pass<'_> {
         }
 
         let is_complete = status.shards.iter().all(|shard| shard.phase == "Running");
-        if is_complete && !self.state.shard_restores.is_empty() {
+        if is_complete && (is_unchecked || !self.state.shard_restores.is_empty()) {
             status.phase = "Restoring".into();
         }
+    }
+
+    fn update_conditions(&self, old: &CacheStatus, status: &mut CacheStatus) {
         for condition in &mut status.conditions {
             follow_phase(condition, &status.phase, &status.message);
             condition.observed_generation = self.cache.metadata.generation;
@@ -110,6 +150,21 @@ impl Pass<'_> {
         };
         status.phase = phase.into();
         status
+    }
+}
+
+/// If a `shard` was added within the recovery window of shard 0, makes its window start with that
+/// one, because a fork to an earlier time does not need the shard.
+fn extend_window(shard: &mut CacheStatus, created_ms: u64, first: &CacheStatus) {
+    let window = first
+        .backup
+        .as_ref()
+        .and_then(|b| b.recovery_window.as_ref());
+    if let Some(window) = window.filter(|w| millis(&w.from).is_ok_and(|from| from < created_ms)) {
+        let own = &mut shard.backup.get_or_insert_default().recovery_window;
+        own.get_or_insert_with(|| window.clone())
+            .from
+            .clone_from(&window.from);
     }
 }
 

@@ -22,8 +22,9 @@ use pontoon_kube::Cache;
 use pontoon_kube::names::{label, reason, request};
 use pontoon_net::shard_status::{Status, Survey};
 use pontoon_net::tls::peer::Credentials;
+use pontoon_resp::slot;
 
-use super::is_derived;
+use super::{SlotCheck, is_derived};
 use crate::context::names;
 use crate::owned::Kind;
 use crate::reconcile::Pass;
@@ -64,6 +65,8 @@ pub(crate) struct Memory {
     refusal: Option<(Option<i64>, String)>,
     /// The value of the last request to archive, and when it was made.
     archive_request: Option<(String, Instant)>,
+    /// The owner of each slot, as a shard has last reported it.
+    pub(super) owners: Option<Vec<u8>>,
 }
 
 /// Where a shard's primary accepts admin sessions.
@@ -92,6 +95,28 @@ impl Layout {
             others: count.saturating_sub(1),
             change,
             changed_ms: None,
+        }
+    }
+
+    /// Makes a cache without shards discard the slot map in its restored data, which is from the
+    /// start or the end of a change. Its node serves nothing until then.
+    pub(super) fn expect_slot_map(&mut self) {
+        if self.is_default() {
+            self.change = Some(Change {
+                goal: 1,
+                established: 1,
+                is_converted: false,
+                moved_ms: None,
+            });
+        }
+    }
+
+    /// The number of shards that have slots, unless some are moving.
+    pub(super) fn serving(&self) -> u16 {
+        match self.change {
+            Some(change) if change.moved_ms.is_some() => change.goal,
+            Some(change) => change.established,
+            None => self.count(),
         }
     }
 
@@ -154,7 +179,8 @@ impl Pass<'_> {
         let layout = self.state.layout.clone();
         let goal = layout.goal().unwrap_or(layout.count());
         let is_idle = layout.change.is_none() && goal == self.wanted_shards;
-        if is_derived(self.cache) || is_idle || !self.should_run() {
+        let lacks_slots = matches!(self.state.slot_check, Some(SlotCheck::Failed(_)));
+        if is_derived(self.cache) || is_idle || lacks_slots || !self.should_run() {
             self.memory.resharding = Memory::default();
             return Ok(());
         }
@@ -332,6 +358,7 @@ impl Pass<'_> {
         }
 
         let mut sessions = self.sessions().await;
+        self.observe_owners(&mut sessions[0]).await;
         if change.established < change.goal {
             let new = sessions.iter().take(change.goal.into());
             if let Some(number) = new
@@ -366,9 +393,25 @@ impl Pass<'_> {
             }
             Progress::Done => {
                 change.moved_ms = Some(now_ms());
+                self.memory.resharding.owners = None;
                 self.state.layout.change = Some(change);
                 Ok(Some("all slots have moved".into()))
             }
+        }
+    }
+
+    /// Reads the owners of the slots from shard 0, for the status.
+    async fn observe_owners(&mut self, session: &mut Option<AdminSession>) {
+        let Some(open) = session else {
+            return;
+        };
+        let owners = &mut self.memory.resharding.owners;
+        match reshard::status(open).await.map(|status| status.map) {
+            Ok(Some(map)) => *owners = Some(map.owners()),
+            Ok(None) => {
+                owners.get_or_insert_with(|| slot::layout(self.state.layout.serving()).to_vec());
+            }
+            Err(_) => *session = None,
         }
     }
 

@@ -270,6 +270,7 @@ mod tests {
                 index: 7,
                 time_ms: 8,
                 damaged_files: 0,
+                slots: None,
             }),
         };
         let slice = decide(&slice, &pod, &claim).unwrap();

@@ -411,7 +411,12 @@ impl Job {
         std::fs::create_dir_all(dir).with_context(unusable)?;
         std::fs::rename(dir, &staging).with_context(unusable)?;
 
-        let result = self.restore(&staging, &node).await;
+        let result = self.restore(&staging, &node).await.and_then(|restored| {
+            if self.archive.shard.is_none() {
+                slots::check(&[&restored])?;
+            }
+            Ok(restored)
+        });
         let ((restored, installed, inventory), _) = result.inspect_err(|_| discard(&staging))?;
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {

@@ -70,7 +70,7 @@ pub(super) async fn create(
         outcomes.push(finish(dir, &own_dir, &cluster.spec.cluster_id, restored));
     }
     outcomes.truncate(layout.count.into());
-    layout.apply(dir).await?;
+    slots::apply(&layout, dir).await?;
     shards::end_restore(dir)?;
     Ok(outcomes)
 }
@@ -154,7 +154,7 @@ pub(super) async fn replace(jobs: &mut [Job], root: &Path) -> anyhow::Result<Vec
     }
 
     if let Some(layout) = layout.filter(|_| has_several) {
-        layout.apply(root).await?;
+        slots::apply(&layout, root).await?;
         shards::end_restore(root)?;
     }
     Ok(outcomes)
