@@ -10,6 +10,7 @@
   // The console sends an event every five seconds. A longer silence means that it is unreachable.
   const SILENCE_MAX_MS = 12000;
   const RETRY_MS = 3000;
+  const SECRETS_REFRESH_MS = 5000;
 
   const all = (selector, within = document) => [...within.querySelectorAll(selector)];
   const setText = (element, text) => {
@@ -18,30 +19,64 @@
 
   // Passwords
 
-  let isRevealed = document.querySelector("[name=reveal]")?.value === "no";
+  const secretsIn = (page) =>
+    new Map(all("[data-secret]", page).map((secret) => [secret.dataset.secret, secret.textContent]));
+  // The console records this request as a read of the password.
+  const fetchSecrets = async () => {
+    const path = document.querySelector("[data-reveal]").form.action;
+    const signal = AbortSignal.timeout(SILENCE_MAX_MS);
+    const response = await fetch(`${path}?reveal=yes`, { signal });
+    const secrets = secretsIn(new DOMParser().parseFromString(await response.text(), "text/html"));
+    if (!secrets.size) throw new Error("the console did not send the password");
+    return secrets;
+  };
+
+  // The secrets by name, while they are shown.
+  let revealed = document.querySelector("[name=reveal]")?.value === "no" ? secretsIn() : null;
   const applyMask = (within) => {
     for (const secret of all("[data-secret]", within)) {
-      setText(secret, isRevealed ? secret.dataset.secret : secret.dataset.masked);
+      setText(secret, revealed?.get(secret.dataset.secret) ?? secret.dataset.masked);
     }
     for (const button of all("[data-reveal]", within)) {
-      setText(button, isRevealed ? "Hide password" : "Show password");
+      setText(button, revealed ? "Hide password" : "Show password");
     }
   };
-  document.addEventListener("click", (click) => {
-    if (!click.target.closest("[data-reveal]")) return;
+  document.addEventListener("click", async (click) => {
+    const button = click.target.closest("[data-reveal]");
+    if (!button) return;
     click.preventDefault();
-    isRevealed = !isRevealed;
-    applyMask(document);
+    try {
+      revealed = revealed ? null : await fetchSecrets();
+      applyMask(document);
+    } catch {
+      // The resulting page shows the cause, such as an expired session.
+      button.form.submit();
+    }
   });
+  // Live updates carry no password, so they do not show that it was changed.
+  setInterval(async () => {
+    if (!revealed || document.hidden) return;
+    const current = await fetchSecrets().catch(() => null);
+    revealed &&= current;
+    applyMask(document);
+  }, SECRETS_REFRESH_MS);
 
   // Copy buttons
 
+  const copySecret = async (name) => {
+    const text = fetchSecrets().then((secrets) => secrets.get(name) ?? Promise.reject());
+    if (!window.ClipboardItem) return navigator.clipboard.writeText(await text);
+    // Safari allows a write only during the click, but accepts its content later.
+    const blob = text.then((content) => new Blob([content], { type: "text/plain" }));
+    await Promise.all([blob, navigator.clipboard.write([new ClipboardItem({ "text/plain": blob })])]);
+  };
   document.addEventListener("click", async (click) => {
-    const button = click.target.closest("[data-copy]");
+    const button = click.target.closest("[data-copy], [data-copy-secret]");
     if (!button) return;
     let result = "Copied";
     try {
-      await navigator.clipboard.writeText(button.dataset.copy);
+      if (button.dataset.copySecret) await copySecret(button.dataset.copySecret);
+      else await navigator.clipboard.writeText(button.dataset.copy);
     } catch {
       result = "Copy failed";
     }

@@ -54,7 +54,7 @@ class Page:
         return value, self.find(rf'id="{field_id}-error"[^>]*>([^<]*)')
 
     def snippet(self, name):
-        return self.find(rf'<summary>{name}</summary>.*?data-copy="([^"]*)"')
+        return self.find(rf"<summary>{name}</summary>.*?<pre><span[^>]*>([^<]*)")
 
 
 class Session:
@@ -107,15 +107,15 @@ def test_a_service_page(new_console, tmp_path):
 
     # The password is masked, and the snippets run with the downloaded certificate.
     connection, overview = state()["connection"], me.get(path)
-    assert connection["password"] not in overview.text
-    assert overview.find(r'data-copy="([^"]*)"') == connection["uri"]
-    assert connection["uri"] in me.get(path + "?reveal=yes").text
+    assert connection["password"] not in overview.source
+    revealed = me.get(path + "?reveal=yes")
+    assert connection["uri"] in revealed.text
     assert "This machine" in overview.text and "AWS" not in overview.text
     download, file_name = me.get(path + "/ca.pem"), f"img-src-x-id-{service_id}-ca.pem"
     assert download.headers["Content-Disposition"] == f'attachment; filename="{file_name}"'
     (tmp_path / file_name).write_text(download.source)
     for shell, name, reply in (("sh", "redis-cli", "PONG"), (sys.executable, "Python", "True")):
-        command = [shell, "-c", overview.snippet(name)]
+        command = [shell, "-c", revealed.snippet(name)]
         output = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=30)
         assert output.strip() == reply
 

@@ -1,7 +1,7 @@
 //! A service's connection details: the Connect card and the download of its CA certificate.
 //!
-//! Invariant: the password is not in the page's text until the user asks for it. Copy buttons
-//! always copy the real value.
+//! Invariant: the password is sent to the browser, and recorded as read, only when the user reveals
+//! or copies it. Copy buttons always copy the real value.
 
 use axum::extract::Path;
 use axum::http::header;
@@ -19,8 +19,8 @@ const MASK: &str = "••••••••";
 /// Maximum number of characters of a service's name that are used in its CA file's name.
 const FILE_NAME_PREFIX_LEN: usize = 30;
 
-/// Renders the Connect card. With `is_revealed`, the password is rendered unmasked, which is how
-/// "Show password" works without JavaScript.
+/// Renders the Connect card. With `is_revealed`, the password is rendered unmasked. `live.js`
+/// fetches that version to show or copy a secret, and finds each by its `data-secret` name.
 pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Markup {
     let Some(connection) = &overview.connection else {
         return html! {
@@ -39,7 +39,9 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
         };
     };
 
-    caller.operations.note_password_read(overview);
+    if is_revealed {
+        caller.operations.note_password_read(overview);
+    }
 
     let id = &overview.service.id;
     let ca_file = ca_file_name(&overview.service);
@@ -52,12 +54,20 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
         .is_ok_and(|count| count > 1);
     let examples = snippets::all(connection, &ca_file).into_iter();
     let examples = examples.zip(snippets::all(&masked, &ca_file));
-    let text = |real: &str, masked: &str| {
+    let text = |name: &str, real: &str, masked: &str| {
         html! {
             @if real == masked { (real) } @else {
-                span data-secret=(real) data-masked=(masked) {
+                span data-secret=(name) data-masked=(masked) {
                     (if is_revealed { real } else { masked })
                 }
+            }
+        }
+    };
+    let copy = |name: &str, real: &str, masked: &str| {
+        html! {
+            @if real == masked { (copy_button(real, name)) } @else {
+                button.plain.small.copy type="button" data-copy-secret=(name)
+                    aria-label={ "Copy " (name) } { "Copy" }
             }
         }
     };
@@ -84,7 +94,7 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
             dl.connection {
                 @for ((name, real), (_, masked)) in rows {
                     dt { (name) }
-                    dd { code { (text(&real, &masked)) } (copy_button(&real, name)) }
+                    dd { code { (text(name, &real, &masked)) } (copy(name, &real, &masked)) }
                 }
                 dt { "CA certificate" }
                 dd {
@@ -98,8 +108,9 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
                     details.snippet name="snippet" open[i == 0] {
                         summary { (name) }
                         div {
-                            pre { (text(&real, &masked)) }
-                            (copy_button(&real, &format!("the {name} example")))
+                            @let name = format!("the {name} example");
+                            pre { (text(&name, &real, &masked)) }
+                            (copy(&name, &real, &masked))
                         }
                     }
                 }
