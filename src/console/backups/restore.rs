@@ -60,15 +60,7 @@ impl Backups {
                 "a restore is already in progress; try again when it has finished".into(),
             ));
         }
-        if self.store.resharding(id)?.is_some()
-            || self.time_before_resharding(id, choice)?.is_some()
-        {
-            return Err(Error::Conflict(
-                "the number of shards has changed since then, or is changing; fork the service \
-                 to get that state"
-                    .into(),
-            ));
-        }
+        self.check_same_shards(id, choice)?;
 
         let mut warning = self.unchanged_warning(id, choice).await;
 
@@ -99,6 +91,20 @@ impl Backups {
         self.store.set_joint_restore(id, &choice.name())?;
         self.services.status_cache.wake(id);
         Ok(warning)
+    }
+
+    /// Fails if the service `id` may have had other shards in the chosen state.
+    pub fn check_same_shards(&self, id: &str, choice: &RestoreChoice) -> Result<(), Error> {
+        if self.store.resharding(id)?.is_some()
+            || self.time_before_resharding(id, choice)?.is_some()
+        {
+            return Err(Error::Conflict(
+                "the number of shards has changed since then, or is changing; fork the service \
+                 to get that state"
+                    .into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Refuses data that is known to be too large for the service, whose log was just archived.

@@ -117,10 +117,13 @@ impl Backups {
             return Ok(None);
         }
 
-        let ends = ids.iter().map(|id| self.complete_ms(id));
-        let ends: Vec<_> = ends.collect::<anyhow::Result<_>>()?;
+        // A shard has no writes from before it was added.
+        let ends = self.store.shards(id)?.into_iter().map(|shard| {
+            let created_ms = shard.created_ms.cast_unsigned();
+            Ok(self.complete_ms(&shard.id)?.unwrap_or(created_ms))
+        });
+        let ends: Vec<u64> = ends.collect::<anyhow::Result<_>>()?;
         let (end, number) = ends.into_iter().zip(0..).min().unwrap_or_default();
-        let end = end.unwrap_or(0);
         if end >= started_ms.cast_unsigned() {
             return Ok(None);
         }

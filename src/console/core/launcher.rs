@@ -27,6 +27,7 @@ pub(crate) struct Launcher {
     /// The ports reserved for forks that are not in the database yet.
     pub reserved: Mutex<BTreeSet<u16>>,
     pub resharding: Arc<resharding::Tasks>,
+    pub observers: Arc<resharding::progress::Observers>,
 }
 
 impl Launcher {
@@ -41,6 +42,7 @@ impl Launcher {
             zone,
             reserved: Mutex::default(),
             resharding: Arc::default(),
+            observers: Arc::default(),
         }
     }
 
@@ -49,6 +51,9 @@ impl Launcher {
         let store = &self.context.store;
         for shard in store.shards(id)? {
             self.start_shard(shard)?;
+        }
+        if store.resharding(id)?.is_some() {
+            self.observers.start(self.context.clone(), id);
         }
         if store.is_in_kubernetes(id)? {
             return Ok(());
@@ -103,6 +108,7 @@ impl Launcher {
         for added in store.begin_resharding(id, change, port)? {
             self.start_shard(store.existing_service(&added)?)?;
         }
+        self.observers.start(self.context.clone(), id);
         if is_local {
             self.resharding.start(self.context.clone(), id);
         }

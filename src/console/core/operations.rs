@@ -51,7 +51,7 @@ use pontoon_control::tiering::TieringStatus;
 use pontoon_proto::transfer_request;
 
 use crate::console::Console;
-use crate::shards::ShardStatus;
+use crate::shards::{ReshardProgress, ShardStatus};
 pub use create::CreateOptions;
 pub use idempotency::RequestKey;
 pub use plan_change::PlanChange;
@@ -86,6 +86,8 @@ pub struct DetailedOverview {
     /// The shards; empty if the service has none. With shards, `health`, `doing` and
     /// `firing_alerts` cover all, and `nodes`, `left`, `durability` and `tiering` only shard 0.
     pub shards: Vec<ShardStatus>,
+    /// The progress of a change of the number of shards; null if there is none.
+    pub resharding: Option<ReshardProgress>,
 }
 
 /// Console operations, authorized for one caller.
@@ -200,6 +202,10 @@ impl Operations {
     /// Completes an overview for a reply, and records that the caller gets its password.
     pub fn with_details(&self, overview: Overview) -> DetailedOverview {
         self.note_password_read(&overview);
+        self.add_details(overview)
+    }
+
+    fn add_details(&self, overview: Overview) -> DetailedOverview {
         let id = &overview.service.id;
         let firing = self.console.firing_alerts(id).into_iter();
         let firing: BTreeSet<_> = firing.map(|(_, alert)| alert.metric).collect();
@@ -208,6 +214,7 @@ impl Operations {
             deletion_protection: self.is_protected(service_of(id)).unwrap_or(true),
             firing_alerts: firing.into_iter().collect(),
             shards: self.console.shards(id),
+            resharding: self.console.reshard_progress(id),
             durability: self.console.services.durabilities.get(&overview.service.id),
             tiering: self.console.services.tierings.get(&overview.service.id),
             deletion_blocked: self.console.deletions.blocker(&overview.service.id),

@@ -4,6 +4,8 @@
 //! Invariants: every step follows from the database and from what the shards report, so a console
 //! that was killed continues. A shard gives up slots only once their new owner's archive has them.
 
+pub(crate) mod progress;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,10 +154,7 @@ impl Task {
                 self.report(format!(
                     "archiving the keys that shard {target} has received"
                 ));
-                context
-                    .backups
-                    .back_up(&id_of(&self.id, target), Base::No)
-                    .await?;
+                archive_for_handover(&context, &self.id, target).await?;
                 if let Some(session) = &mut self.sessions[usize::from(source)] {
                     reshard::confirm_archive(session, epoch).await?;
                 }
@@ -233,4 +232,16 @@ impl Task {
         }
         Ok(())
     }
+}
+
+/// Archives what a restore needs once the shard `target` of the service `id` has slots: its log, a
+/// first backup of each shard before it, and the list of shards in the archive of shard 0.
+async fn archive_for_handover(context: &LoopContext, id: &str, target: u16) -> anyhow::Result<()> {
+    for number in (0..=target).rev() {
+        let shard = id_of(id, number);
+        if number == target || number == 0 || context.store.timelines(&shard)?.is_empty() {
+            context.backups.back_up(&shard, Base::No).await?;
+        }
+    }
+    Ok(())
 }

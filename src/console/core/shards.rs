@@ -9,9 +9,12 @@ use pontoon_console_monitoring::alerts::rule::AlertMetric;
 use pontoon_console_monitoring::alerts::thresholds::AlertStatus;
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::shards::{self, service_of};
+use pontoon_control::tiering::TieringStatus;
 use pontoon_resp::slot;
 
 use crate::console::Console;
+use crate::resharding::progress::Distribution;
+pub use crate::resharding::progress::ReshardProgress;
 
 /// The states in which one shard can put its service, from the least to the most important.
 const PRECEDENCE: [Health; 7] = [
@@ -31,8 +34,10 @@ pub struct ShardStatus {
     pub number: u16,
     /// The ID under which the routes for nodes, logs, metrics and recovery reach this shard.
     pub id: String,
-    /// The number of hash slots that the shard serves, or will serve once slots have moved.
+    /// The number of hash slots that the shard serves.
     pub slots: usize,
+    /// The number that it will serve once the number of shards has changed; null without a change.
+    pub planned_slots: Option<usize>,
     pub health: Health,
     /// The operation in progress, or the problem that blocks it; empty if there is none.
     pub doing: String,
@@ -40,6 +45,8 @@ pub struct ShardStatus {
     pub operations: Option<f64>,
     /// The metrics whose threshold alerts are firing.
     pub firing_alerts: Vec<AlertMetric>,
+    /// The size of the data and the memory; null unless the shard is tiered and has a primary.
+    pub tiering: Option<TieringStatus>,
     pub nodes: Vec<Node>,
 }
 
@@ -93,19 +100,44 @@ impl Console {
     /// The shards of the service to which `id` belongs; none if it has no shards.
     pub fn shards(&self, id: &str) -> Vec<ShardStatus> {
         let all = self.shard_overviews(id).unwrap_or_default();
-        let change = self.store.resharding(id).ok().flatten();
-        let count = change.map_or(all.len() as u16, |change| change.goal);
+        if all.is_empty() {
+            return Vec::new();
+        }
+        let moving = self.distribution(id);
+        let planned = moving.as_ref().map(|moving| slot::layout(moving.goal));
+        let settled = slot::layout(all.len() as u16);
+        let owners = moving.as_ref().map_or(settled, |moving| &moving.owners);
 
-        let describe = |(number, overview): (u16, Overview)| {
+        let describe = |(number, mut overview): (u16, Overview)| {
             let id = overview.service.id;
-            let slots = slot::ranges_of(slot::layout(count), number);
-            let has_primary = overview.nodes.iter().any(|node| node.role == "primary");
+            let count = |owners: &[u8]| {
+                slot::ranges_of(owners, number)
+                    .into_iter()
+                    .flatten()
+                    .count()
+            };
+
+            // The nodes of different shards report at different times, between which keys move.
+            let keys = moving
+                .as_ref()
+                .and_then(|moving| *moving.keys.get(usize::from(number))?);
+            let primary = overview
+                .nodes
+                .iter_mut()
+                .find(|node| node.role == "primary");
+            let has_primary = primary.is_some();
+            if let Some((primary, keys)) = primary.zip(keys) {
+                primary.keys = keys;
+            }
+
             let sample = self.monitoring.samples(&id).pop().filter(|_| has_primary);
             let firing = self.monitoring.thresholds.firing(&id);
             ShardStatus {
                 number,
+                tiering: self.services.tierings.get(&id),
                 id,
-                slots: slots.into_iter().flatten().count(),
+                slots: count(owners),
+                planned_slots: planned.map(count),
                 health: overview.health,
                 doing: overview.doing,
                 operations: sample.map(|sample| sample.operations),
@@ -114,6 +146,16 @@ impl Console {
             }
         };
         (0..).zip(all).map(describe).collect()
+    }
+
+    /// The progress of the service to which `id` belongs, if its number of shards is changing.
+    pub fn reshard_progress(&self, id: &str) -> Option<ReshardProgress> {
+        Some(self.distribution(id)?.progress())
+    }
+
+    fn distribution(&self, id: &str) -> Option<Distribution> {
+        let change = self.store.resharding(id).ok()??;
+        Some(self.launcher.observers.distribution(service_of(id), change))
     }
 
     /// The firing alerts of a service or of one shard. If the service has shards, each comes with

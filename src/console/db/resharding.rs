@@ -23,6 +23,8 @@ const RESHARDED: &str = "resharded";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resharding {
     pub goal: u16,
+    /// The number of shards before the change. [`Store::begin_resharding`] sets it.
+    pub from: Option<u16>,
     /// A cache may evict the keys that do not fit.
     pub may_evict: bool,
     /// All slots have moved, and the shards without any are being removed.
@@ -116,7 +118,8 @@ impl Store {
         };
         let added = (shards.len() as u16..change.goal).map(add);
         let added = added.collect::<anyhow::Result<_>>()?;
-        write(&tx, id, change)?;
+        let from = read(&tx, id)?.map_or(Some(shards.len() as u16), |earlier| earlier.from);
+        write(&tx, id, Resharding { from, ..change })?;
         tx.commit().map_err(anyhow::Error::from)?;
         Ok(added)
     }

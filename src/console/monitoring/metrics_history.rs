@@ -6,6 +6,7 @@
 
 pub mod metric;
 pub(crate) mod store;
+pub(crate) mod total;
 mod unapplied;
 
 use std::collections::HashMap;

@@ -20,7 +20,10 @@ use pontoon_control::planner::ServiceStatus;
 use crate::alerts::thresholds::Thresholds;
 use crate::alerts::{Kind, Record};
 use crate::metrics_history::store::History;
-use crate::metrics_history::{Metrics, Range, Sample, Sampler};
+use crate::metrics_history::{Metrics, Range, Sample, Sampler, total};
+
+/// The number of changes of primary that the history of all shards lists.
+const MARKERS_MAX: usize = 100;
 
 /// The metrics and alerts of all services.
 pub struct Monitoring {
@@ -112,6 +115,29 @@ impl Monitoring {
         let points = points.with_context(|| format!("cannot read the metric history of {id}"))?;
         let markers = self.services.store.primary_changes(id, start_ms)?;
         Ok(Metrics::new(range, start_ms, &points, markers))
+    }
+
+    /// Like [`Monitoring::metrics`], for all shards of the service to which `id` belongs.
+    pub fn total_metrics(&self, id: &str, range: Range) -> anyhow::Result<Metrics> {
+        let store = &self.services.store;
+        let start_ms = range.start_ms(now_ms());
+        let mut histories = Vec::new();
+        let mut markers = Vec::new();
+        for id in store.shard_ids(id)? {
+            let points = self.history.read(&id, range, start_ms);
+            histories
+                .push(points.with_context(|| format!("cannot read the metric history of {id}"))?);
+            markers.extend(store.primary_changes(&id, start_ms)?);
+        }
+
+        markers.sort_by_key(|marker| marker.at_ms);
+        markers.drain(..markers.len().saturating_sub(MARKERS_MAX));
+        Ok(Metrics::new(
+            range,
+            start_ms,
+            &total::of(&histories),
+            markers,
+        ))
     }
 
     /// Updates `record` with the current `conditions` of a service and its nodes, and records an

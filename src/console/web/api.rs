@@ -613,6 +613,7 @@ async fn restore(
     Body(to): Body<RestoreTo>,
 ) -> Result<(StatusCode, Json<RestoreAccepted>), Problem> {
     let accepted = operations.restore_to(&id, &to.choice()?).await?;
+    operations.note_password_read(&accepted.overview.overview);
     Ok((StatusCode::ACCEPTED, Json(accepted)))
 }
 

@@ -12,6 +12,7 @@ mod units;
 
 use std::sync::Arc;
 
+use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router, extract};
 use maud::{Markup, PreEscaped, html};
@@ -173,6 +174,8 @@ pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
 struct Period {
     /// `hour` (the default), `day` or `week`.
     range: Option<String>,
+    /// Combines all shards of the service. By default, the metrics are those of the shard `id`.
+    total: Option<bool>,
 }
 
 /// Returns a service's metrics over the last hour, day or week, and its changes of primary.
@@ -185,7 +188,10 @@ async fn metric_history(
     Query(period): Query<Period>,
 ) -> Result<Json<Metrics>, Problem> {
     let range = Range::parse(period.range.as_deref())?;
-    Ok(Json(operations.all_metrics(&id, range)?))
+    Ok(Json(match period.total {
+        Some(true) => operations.total_metrics(&id, range)?,
+        _ => operations.all_metrics(&id, range)?,
+    }))
 }
 
 async fn page(
@@ -193,14 +199,63 @@ async fn page(
     extract::Path(id): extract::Path<String>,
     extract::Query(period): extract::Query<Period>,
 ) -> PageResult {
-    let page = Range::parse(period.range.as_deref())
-        .and_then(|range| caller.operations.all_metrics(&id, range))
-        .and_then(|metrics| body(&id, &metrics))
-        .and_then(|body| tab_page(&caller, &id, Tab::Metrics, &body));
-    page.map_err(|error| tab_error(&caller, &id, Tab::Metrics, &error))
+    render(&caller, &id, &period).map_err(|error| tab_error(&caller, &id, Tab::Metrics, &error))
 }
 
-fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
+/// What the tab shows.
+#[derive(Clone, Copy, PartialEq)]
+enum Scope {
+    /// A service without shards.
+    Service,
+    AllShards,
+    OneShard,
+}
+
+impl Scope {
+    fn link(self, id: &str, range: Range) -> String {
+        let total = if self == Scope::OneShard {
+            "&total=false"
+        } else {
+            ""
+        };
+        format!("{}?range={}{total}", Tab::Metrics.path(id), range.name())
+    }
+}
+
+fn render(caller: &SessionUser, id: &str, period: &Period) -> Result<Response, Error> {
+    let range = Range::parse(period.range.as_deref())?;
+    let ids = caller.console().store.shard_ids(id)?;
+    let scope = match &ids[..] {
+        [_] => Scope::Service,
+        [first, ..] if first == id && period.total != Some(false) => Scope::AllShards,
+        _ => Scope::OneShard,
+    };
+    let is_total = scope == Scope::AllShards;
+    let metrics = if is_total {
+        caller.operations.total_metrics(id, range)?
+    } else {
+        caller.operations.all_metrics(id, range)?
+    };
+
+    let content = html! {
+        @if scope != Scope::Service {
+            nav.tabs aria-label="Shard" {
+                a href=(Scope::AllShards.link(&ids[0], range))
+                    aria-current=[is_total.then_some("true")] { "All shards" }
+                @for (number, other) in ids.iter().enumerate() {
+                    a href=(Scope::OneShard.link(other, range))
+                        aria-current=[(!is_total && other == id).then_some("true")] {
+                        "Shard " (number)
+                    }
+                }
+            }
+        }
+        (body(id, scope, &metrics)?)
+    };
+    tab_page(caller, id, Tab::Metrics, &content)
+}
+
+fn body(id: &str, scope: Scope, metrics: &Metrics) -> Result<Markup, Error> {
     let has_samples = metrics
         .values(Metric::Operations)
         .iter()
@@ -217,7 +272,7 @@ fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
             h2 { "Metrics" }
             nav.segments aria-label="Time range" {
                 @for range in Range::ALL {
-                    a href={ (Tab::Metrics.path(id)) "?range=" (range.name()) }
+                    a href=(scope.link(id, range))
                         aria-current=[(range == metrics.range).then_some("true")] {
                         "1 " (range.name())
                     }
@@ -229,6 +284,10 @@ fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
                 p.hint {
                     "Times are in UTC, and each point covers " (step) ". To read values, point at "
                     "a chart, touch it, or focus it and use the arrow keys."
+                    @if scope == Scope::AllShards {
+                        " Amounts and rates are sums over the primaries of the current shards. "
+                        "Each p99, lag and used capacity is that of the worst shard."
+                    }
                 }
                 div.charts { @for chart in charts(metrics) { (figure(chart, metrics)?) } }
             } @else {
@@ -311,7 +370,7 @@ mod tests {
     #[test]
     fn the_tab_shows_every_metric_and_keeps_text_as_text() {
         let metrics = hour(&[Some(2048.0), None]);
-        let page = body("s-1", &metrics).unwrap().into_string();
+        let page = body("s-1", Scope::Service, &metrics).unwrap().into_string();
         assert_eq!(page.matches("<svg").count(), charts(&metrics).count());
         assert_eq!(page.matches("data-values").count(), metrics.series.len());
         assert!(page.contains("|2 KiB|\">2 KiB</strong>"), "{page}");
@@ -324,7 +383,11 @@ mod tests {
 
     #[test]
     fn an_old_value_is_not_shown_as_current() {
-        let page = |last| body("s-1", &hour(last)).unwrap().into_string();
+        let page = |last| {
+            body("s-1", Scope::Service, &hour(last))
+                .unwrap()
+                .into_string()
+        };
         let stale = page(&[Some(2048.0), None, None]);
         assert_eq!(stale.matches(">no data<").count(), 23);
         assert!(page(&[]).contains("No metrics were recorded in the last hour."));

@@ -6,10 +6,9 @@
 
 use maud::{Markup, html};
 
-use pontoon_config as config;
 use pontoon_console_base::catalog::{Cloud, Plan, Region, Runtime};
 use pontoon_console_core::Console;
-use pontoon_control::model::{Node, Overview, Service};
+use pontoon_control::model::{Overview, Service};
 
 use super::forms::FormState;
 use super::layout::{bytes, capitalized, count};
@@ -24,18 +23,6 @@ pub(crate) fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
 
 pub(crate) fn mib(mebibytes: u64) -> String {
     bytes(mebibytes.saturating_mul(1 << 20))
-}
-
-/// Formats the memory use of a service's primaries and their `maxmemory`, such as
-/// `12 MiB of 768 MiB`.
-pub(crate) fn memory_used(service: &Service, primaries: &[&Node]) -> String {
-    let used = primaries.iter().map(|node| node.used_memory).sum();
-    let limit = config::maxmemory(service.memory_mib.into(), config::MAXMEMORY_PERCENT);
-    format!(
-        "{} of {}",
-        bytes(used),
-        bytes(limit * primaries.len() as u64)
-    )
 }
 
 pub(crate) fn failover(plan: &Plan) -> &'static str {

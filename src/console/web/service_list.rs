@@ -82,7 +82,7 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
         thead {
             tr {
                 th { "Name" } th { "Status" } th { "Plan" } th.wide { "Location" }
-                th.wide.number { "Memory used" }
+                th.wide.number { "Data size" }
             }
         }
         tbody { @for overview in shown { (row(console, overview)) } }
@@ -109,7 +109,7 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
 fn row(console: &Console, overview: &Overview) -> Markup {
     let service = &overview.service;
     let shards = console.shards(&service.id);
-    let primaries = shards::primaries(overview, &shards);
+    let primaries = shards::primaries(console, overview, &shards);
     let firing = console.firing_alerts(&service.id);
 
     html! {
@@ -125,7 +125,7 @@ fn row(console: &Console, overview: &Overview) -> Markup {
             }
             td.wide { (plans::location(console, overview)) }
             td.wide.number {
-                @if !primaries.is_empty() { (plans::memory_used(service, &primaries)) }
+                @if !primaries.is_empty() { (shards::data_size(service, &primaries)) }
             }
         }
     }

@@ -129,7 +129,8 @@ pub(crate) fn framed(
                 }
             }
         }
-        @if tab.is_per_shard() { (shards::picker(id, &shard_ids, tab)) }
+        // The Metrics tab has its own links, which include the total.
+        @if tab.is_per_shard() && tab != Tab::Metrics { (shards::picker(id, &shard_ids, tab)) }
     };
     let title = format!("{name}: {}", tab.label());
     page_with_heading(&title, Some(caller), &heading, body).into_response()
@@ -139,7 +140,9 @@ pub(crate) fn framed(
 pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
     let console = caller.console();
     let service = &overview.service;
-    let is_troubled = matches!(overview.health, Health::Down | Health::Degraded);
+    let progress = console.reshard_progress(&service.id);
+    let is_stalled = progress.is_some() && overview.doing.contains("stopped: ");
+    let is_troubled = matches!(overview.health, Health::Down | Health::Degraded) || is_stalled;
     let firing = console.firing_alerts(&service.id);
     let (whole, number) = split(&service.id);
 
@@ -156,6 +159,7 @@ pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
         @if !overview.doing.is_empty() {
             p.notice.warning[is_troubled] role="status" { (overview.doing) }
         }
+        @if let Some(progress) = progress { (shards::progress_bar(progress)) }
         @for (shard, alert) in &firing {
             p.notice.warning role="status" {
                 a href=(Tab::Alerts.path(&id_of(whole, shard.unwrap_or(0)))) {

@@ -213,7 +213,8 @@ pub struct Node {
     pub lag: u64,
     /// Number of keys.
     pub keys: u64,
-    /// Memory used by the data, in bytes.
+    /// Memory used by the data, in bytes. A tiered node reports its used capacity instead, scaled
+    /// to `maxmemory`; `tiering` has its sizes.
     pub used_memory: u64,
     /// Plan memory that the node was started with, in MiB.
     pub memory_mib: u64,

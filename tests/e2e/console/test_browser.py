@@ -25,6 +25,7 @@ from selenium.webdriver import ActionChains, Keys
 from chromium import DESKTOP, PHONE, Browser, node_modules
 from harness import REPOSITORY, Console, wait_for
 from ports import free_port
+from shards import unavailable_archive
 
 pytestmark = [
     pytest.mark.browser,
@@ -149,10 +150,6 @@ def test_the_examples_run_as_pasted(me, console, premium):
         me.save_screenshot(Path(SCREENSHOTS, "readme.png"), DESKTOP, "light")
     password = console.service(premium).status()["password"]
     assert password not in me.text() and me.copy("Password") == password
-    me.press("Show password")
-    assert password in me.text(".connection")
-    me.press("Hide password")
-    assert password not in me.text()
     assert download_ca(me).name == f"sessions-{premium}-ca.pem"
 
     environment = {**os.environ, "NODE_PATH": str(node_modules())}
@@ -165,6 +162,29 @@ def test_the_examples_run_as_pasted(me, console, premium):
         options = {"cwd": me.downloads, "env": environment, "text": True, "timeout": 60}
         pasted = me.copy(f"the {name} example")
         assert subprocess.check_output(interpreter, input=pasted, **options) == reply, name
+
+
+def test_the_password_is_read_only_when_it_is_shown_or_copied(me, console, premium):
+    password = console.service(premium).status()["password"]
+
+    def reads():
+        return len(console.api("GET", f"/events?service={premium}&kind=password-read")[1])
+
+    # Each session's reads are recorded separately.
+    me.follow("Sign out")
+    me.sign_in()
+    before = reads()
+    me.follow("sessions")
+    assert me.copy("User") == "default"
+    assert password not in me.driver.page_source and reads() == before
+
+    assert password in me.copy("URI")
+    assert password not in me.driver.page_source and reads() == before + 1
+
+    me.press("Show password")
+    me.sees(password, ".connection")
+    me.press("Hide password")
+    assert password not in me.driver.page_source
 
 
 def test_a_failover_is_shown_without_a_reload_and_marked_in_the_charts(me, console, premium):
@@ -268,6 +288,53 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
     wait_for("the restore", is_done, 120)
     me.sees_status("running")
     assert holds_the_moment()
+
+
+def check_layout(me, name):
+    for width, scheme in ((PHONE, "dark"), (DESKTOP, "light")):
+        if SCREENSHOTS:
+            me.save_screenshot(Path(SCREENSHOTS, f"{name}-{width}-{scheme}.png"), width, scheme)
+        me.emulate(width, scheme)
+        assert me.width() <= width, name
+
+
+def test_a_service_gets_shards_and_is_forked_with_the_slider(me, console):
+    service_id = console.create("startup", "growing")
+    path, service = f"/services/{service_id}", console.service(service_id)
+    assert console.api("POST", path + "/backups", {"base": True})[0] == 200
+    start_ms = console.api("GET", path + "/recovery-window")[1]["from_ms"]
+    wait_for("the window's first second", lambda: time.time() > start_ms / 1000 + 1.5)
+    service.client().mset({f"key:{number}": "x" for number in range(900)})
+
+    with unavailable_archive(console):
+        request = {"shards": 2, "observe_seconds": 0}
+        assert console.api("POST", path + "/reshard", request)[0] == 200
+        me.go(path)
+        me.retry("the copy", lambda: float(me.attribute("progress", "value")) > 50, 120)
+        me.sees("16384 (8192 planned)", "#shard-0")
+        me.sees("Keys\n900\n", "#summary")
+        check_layout(me, "resharding")
+    me.sees_status("running")
+    assert me.text(".resharding") == ""
+
+    me.follow("Metrics")
+    assert me.text("[aria-label=Shard] [aria-current]") == "All shards"
+    check_layout(me, "sharded-metrics")
+    me.follow("Shard 0", "1 day")
+    assert me.text("[aria-label=Shard] [aria-current]") == "Shard 0"
+
+    me.follow("Backups")
+    me.sees("can only be forked")
+    me.with_element("#point-position", lambda slider: slider.send_keys(Keys.HOME))
+    assert me.errors() == []
+    check_layout(me, "sharded-backups")
+    me.fill("#fork-name", "before its keys")
+    me.follow("Fork", "Services", "before its keys")
+    me.sees_status("running")
+    assert connect(me).dbsize() == 0 and me.text("#shards") == ""
+
+    for created in (me.path, path):
+        assert console.api("PATCH", created, {"power": "off"})[0] == 200
 
 
 def test_a_service_is_resized_deleted_and_undeleted(me, console):

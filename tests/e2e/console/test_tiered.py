@@ -1,6 +1,7 @@
 """A service that is created as tiered: its setting, disk, overview and metrics."""
 
 import json
+import re
 
 import pytest
 from test_damaged_backups import Shop
@@ -58,6 +59,8 @@ def test_a_tiered_service_gets_more_disk_and_shows_both_limits(console):
     wait_for("reads from disk", lambda: (status(console, large) or {})["disk_read_percent"] > 0)
     assert status(console, large)["max_data_bytes"] == 512 << 20
     assert "of 512 MiB" in Session(console).get(f"/services/{large}").text
+    listed = re.search(r"([\d.]+) MiB of 512 MiB", Session(console).get("/").text)
+    assert float(listed[1]) == pytest.approx(status(console, large)["data_bytes"] / 2**20, abs=1)
     assert "Tiered data  1" in cli(console, "show", "large")
     alerts = json.loads(cli(console, "alerts", "large", "--set=disk-latency=5ms", "--output=json"))
     thresholds = {alert["metric"]: alert["threshold"] for alert in alerts["alerts"]}

@@ -61,6 +61,19 @@ def suspended(shard, nodes=None):
         wait_for_shard(shard)
 
 
+@contextlib.contextmanager
+def unavailable_archive(console):
+    """Makes a console's backups fail, so a move copies its keys and then waits."""
+    archive = console.dir / "archive"
+    away = archive.rename(archive.with_name("away"))
+    archive.write_text("not a directory")
+    try:
+        yield
+    finally:
+        archive.unlink()
+        away.rename(archive)
+
+
 class Sharded(Cluster):
     """As a Cluster, this is shard 0. `shards` has a Service for each shard."""
 

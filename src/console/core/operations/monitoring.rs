@@ -27,6 +27,12 @@ impl Operations {
         Ok(self.console.monitoring.metrics(&id, range)?)
     }
 
+    /// Like [`Operations::all_metrics`], for all shards of the service together.
+    pub fn total_metrics(&self, id: &str, range: Range) -> Result<Metrics, Error> {
+        let id = self.service(id)?.id;
+        Ok(self.console.monitoring.total_metrics(&id, range)?)
+    }
+
     /// A service's alert rules, with their current values and states.
     pub fn alerts(&self, id: &str) -> Result<ServiceAlerts, Error> {
         self.service(id)?;

@@ -25,6 +25,9 @@ pub struct Restorable {
     pub window: RecoveryWindow,
     /// The latest state, the newest full backup, and what recent restores replaced; newest first.
     pub restore_options: Vec<RestoreOption>,
+    /// Earlier times can be forked but not restored in place, because the number of shards has
+    /// changed since. In Unix milliseconds; null if the window has no such times.
+    pub fork_only_before_ms: Option<u64>,
 }
 
 /// A service whose restore has been requested.
@@ -48,7 +51,8 @@ impl Operations {
             .await
     }
 
-    /// Requests a restore in place.
+    /// Requests a restore in place. A caller that passes the overview on must record that with
+    /// [`Operations::note_password_read`].
     pub async fn restore_to(
         &self,
         id: &str,
@@ -69,7 +73,7 @@ impl Operations {
         self.note(Some(id), "restore", &text);
 
         Ok(RestoreAccepted {
-            overview: self.detailed_overview(id)?,
+            overview: self.add_details(self.overview(id)?),
             target: state.description,
             warning,
         })
@@ -111,11 +115,19 @@ impl Operations {
         for shard in shards.iter().filter(|shard| shard.service.id != id) {
             let files = self.known_backups(&shard.service.id).await?;
             let other = backups.recovery_window(shard, &files)?;
-            window.from_ms = window.from_ms.zip(other.from_ms).map(|(a, b)| a.max(b));
-            window.to_ms = window.to_ms.min(other.to_ms);
-            window.archived_ms = window.archived_ms.min(other.archived_ms);
             window.from_index = None;
             window.to_index = None;
+
+            // A shard that was added within the window is not needed for the times before, and
+            // gets its first backup before its first slots.
+            let created_ms = shard.service.created_ms.cast_unsigned();
+            if window.from_ms.is_none_or(|from| created_ms <= from) {
+                window.from_ms = window.from_ms.zip(other.from_ms).map(|(a, b)| a.max(b));
+            } else if other.to_ms.is_none() {
+                continue;
+            }
+            window.to_ms = window.to_ms.min(other.to_ms);
+            window.archived_ms = window.archived_ms.min(other.archived_ms);
         }
         for shard in &shards {
             let has_primary = shard.nodes.iter().any(|node| node.role == "primary");
@@ -133,7 +145,13 @@ impl Operations {
         }
         // Only the whole service can be restored.
         restore_options.retain(|_| service_of(id) == id);
+
+        let resharded_ms = self.console.store.resharded_ms(service_of(id))?;
+        let fork_only_before_ms = resharded_ms
+            .map(|ms| ms.min(now_ms().cast_unsigned()))
+            .filter(|ms| window.point_in_time && window.from_ms.is_some_and(|from| from < *ms));
         Ok(Restorable {
+            fork_only_before_ms,
             window,
             restore_options,
         })

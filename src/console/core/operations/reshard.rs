@@ -102,7 +102,7 @@ impl Operations {
             let change = Resharding {
                 goal,
                 may_evict,
-                is_ending: false,
+                ..Resharding::default()
             };
             self.console.launcher.reshard(id, change)?;
             let text = format!("change from {current} to {goal} shards requested");

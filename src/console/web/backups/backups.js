@@ -20,7 +20,11 @@
   // The time that the slider chose, until the user edits a form.
   const slid = new Map();
   const keepOnly = (form, kept) => {
-    for (const name of ALTERNATIVES) if (name !== kept) form.elements[name].value = "";
+    for (const name of ALTERNATIVES) {
+      // A service with shards has no field for a log index.
+      const field = form.elements[name];
+      if (field && name !== kept) field.value = "";
+    }
   };
   const showSlid = (form) => {
     const ms = slid.get(form);

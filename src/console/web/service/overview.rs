@@ -104,8 +104,11 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
     let service = &overview.service;
     let path = Tab::Overview.path(&service.id);
     let plan = console.catalog().plan(&service.plan);
-    let primaries = shards::primaries(overview, shards);
-    let tiering = console.services.tierings.get(&service.id);
+    let primaries = shards::primaries(console, overview, shards);
+    let tierings: Vec<_> = primaries
+        .iter()
+        .filter_map(|(_, tiering)| tiering.as_ref())
+        .collect();
     let is_protected = caller.operations.is_protected(&service.id).unwrap_or(true);
     let may_accept_loss = caller.operations.may(Role::Operator).is_ok()
         && console.deletions.blocker(&service.id).is_some();
@@ -118,14 +121,9 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
                 dd { (plans::name(console, service)) ", " (plans::mib(service.memory_mib.into())) }
                 @if !shards.is_empty() { dt { "Shards" } dd { (shards.len()) ", each with this plan" } }
                 @if !primaries.is_empty() {
-                    @match &tiering {
-                        Some(tiering) if shards.is_empty() => (tiering_facts(tiering)),
-                        Some(_) => {
-                            dt { "Capacity used" } dd { (plans::memory_used(service, &primaries)) }
-                        }
-                        None => { dt { "Data size" } dd { (plans::memory_used(service, &primaries)) } }
-                    }
-                    dt { "Keys" } dd { (count(primaries.iter().map(|node| node.keys).sum())) }
+                    dt { "Data size" } dd { (shards::data_size(service, &primaries)) }
+                    @if !tierings.is_empty() { (tiering_facts(&tierings)) }
+                    dt { "Keys" } dd { (count(primaries.iter().map(|(node, _)| node.keys).sum())) }
                 }
                 @if let Some(durability) = console.services.durabilities.get(&service.id) {
                     dt { "Durability" } dd { (capitalized(&durability.mode_text())) }
@@ -204,6 +202,13 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
         _ => "stopped",
     };
     let is_failed = node.lost || (!node.answers && overview.service.wanted == DesiredState::On);
+    // A tiered node reports how full it is, and not a size.
+    let is_tiered = caller
+        .console()
+        .services
+        .tierings
+        .get(&overview.service.id)
+        .is_some();
     let lag = match node.lag {
         0 => "none".to_string(),
         1 => "1 entry".to_string(),
@@ -224,7 +229,10 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
                     dt { "Lag" } dd { (lag) }
                     @if node.role != "witness" {
                         dt { "Data" }
-                        dd { (plural(node.keys, "key")) ", " (bytes(node.used_memory)) }
+                        dd {
+                            (plural(node.keys, "key"))
+                            @if !is_tiered { ", " (bytes(node.used_memory)) }
+                        }
                     }
                 }
                 @if !node.client_addr.is_empty() { dt { "Address" } dd { (node.client_addr) } }
@@ -283,12 +291,20 @@ fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> 
     }
 }
 
-fn tiering_facts(tiering: &TieringStatus) -> Markup {
+/// Renders the facts of a tiered service, which has one status for each shard.
+fn tiering_facts(tierings: &[&TieringStatus]) -> Markup {
+    let memory = tierings
+        .iter()
+        .map(|t| (t.memory_bytes, t.max_memory_bytes));
+    let fullest = tierings
+        .iter()
+        .map(|t| t.capacity_percent)
+        .fold(0.0, f64::max);
+
     html! {
-        dt { "Data size" } dd { (bytes(tiering.data_bytes)) " of " (bytes(tiering.max_data_bytes)) }
-        dt { "In memory" }
-        dd { (bytes(tiering.memory_bytes)) " of " (bytes(tiering.max_memory_bytes)) }
-        dt { "Capacity used" } dd { (format!("{:.0}%", tiering.capacity_percent)) }
-        dt { "Disk reads" } dd { (capitalized(&tiering.reads_text())) }
+        dt { "In memory" } dd { (shards::total(memory)) }
+        dt { "Capacity used" }
+        dd { (format!("{fullest:.0}%")) @if tierings.len() > 1 { " in the fullest shard" } }
+        @if let [only] = tierings { dt { "Disk reads" } dd { (capitalized(&only.reads_text())) } }
     }
 }

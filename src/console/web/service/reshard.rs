@@ -24,6 +24,7 @@ pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> Respons
 fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
     changeable(caller, id)?;
     let count = caller.console().services.shard_count(id)?;
+    let change = caller.console().store.resharding(id)?;
     let path = Tab::Overview.path(id);
 
     let body = html! {
@@ -36,7 +37,7 @@ fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, 
             }
             div.fields {
                 (form.select("shards", "shards", "Number of shards", (1..=SHARDS_MAX).map(|n| (n, n)))
-                    .value(count))
+                    .value(change.map_or(count, |change| change.goal)))
             }
             @if count == 1 {
                 (form.checkbox("force", "force", "Convert the service although requests would fail")
@@ -44,7 +45,7 @@ fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, 
                            only database 0 exists. The service's requests are observed for ten \
                            seconds first, and those that would fail are reported."))
             } @else {
-                (form.checkbox("evict", "evict", "Evict the keys that do not fit in fewer shards")
+                (form.checkbox("evict", "evict", "Evict the keys that do not fit in their new shard")
                     .hint("This needs an eviction policy for all keys."))
             }
             div.actions {

@@ -106,7 +106,11 @@ pub(super) fn format_window(window: &Json) -> String {
 
     // Round the start up and the end down to whole seconds, so that both are valid for --time.
     let from = to_the_second(from.next_multiple_of(1000).min(to));
-    let text = format!("{from} to {}", to_the_second(to));
+    let mut text = format!("{from} to {}", to_the_second(to));
+    if let Some(ms) = window["fork_only_before_ms"].as_u64() {
+        let time = to_the_second(ms.next_multiple_of(1000));
+        text += &format!("; times before {time} can only be forked");
+    }
     match window["grace_until_ms"].as_u64().map(to_the_second) {
         Some(until) => format!("{text}; the previous plan's history is kept until {until}"),
         None => text,
@@ -128,12 +132,19 @@ fn format_shards(overview: &Json) -> String {
         let primary = items(&shard["nodes"]).find(|node| node["role"] == "primary");
         let figure = |key: &str| primary.and_then(|node| node[key].as_u64());
         let known = |figure: Option<String>| figure.unwrap_or_else(|| "-".into());
+        let size = shard["tiering"]["data_bytes"]
+            .as_u64()
+            .or(figure("used_memory"));
+        let slots = match shard["planned_slots"].as_u64() {
+            Some(planned) => format!("{} ({planned} planned)", shard["slots"]),
+            None => shard["slots"].to_string(),
+        };
         vec![
             shard["number"].to_string(),
             str_field(shard, "id").into(),
-            shard["slots"].to_string(),
+            slots,
             known(figure("keys").map(|keys| keys.to_string())),
-            known(figure("used_memory").map(|bytes| mib_text(bytes.div_ceil(1 << 20)))),
+            known(size.map(|bytes| mib_text(bytes.div_ceil(1 << 20)))),
             known(
                 shard["operations"]
                     .as_f64()
@@ -147,7 +158,7 @@ fn format_shards(overview: &Json) -> String {
         "id",
         "slots",
         "keys",
-        "memory",
+        "data",
         "commands/s",
         "health",
     ];
@@ -212,7 +223,9 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
         facts += &format!("Durability  {durability}\n");
     }
     if let Ok(tiering) = serde_json::from_value::<TieringStatus>(overview["tiering"].clone()) {
-        facts += &format!("Tiered data  {tiering}\n");
+        let has_shards = items(&overview["shards"]).next().is_some();
+        let scope = if has_shards { " of this shard" } else { "" };
+        facts += &format!("Tiered data{scope}  {tiering}\n");
     }
     if let Some(window) = window {
         facts += &format!("Recovery window  {window}\n");

@@ -1,0 +1,190 @@
+//! Observes where the slots and keys of a service are while its number of shards changes, also in
+//! Kubernetes.
+//!
+//! Invariant: keys are counted only while all shards agree on the owners, so none counts twice.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use pontoon_admin_client::reshard;
+use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_console_db::resharding::Resharding;
+use pontoon_net::shard_status::{Stage, Status};
+use pontoon_resp::slot;
+
+use crate::control_loop::LoopContext;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The share of a move that counts as done once its keys are copied.
+const COPY_SHARE: f64 = 0.9;
+
+/// The progress of a change of the number of shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+pub struct ReshardProgress {
+    /// The number of shards that the service is being changed to.
+    pub shards: u16,
+    /// The number of slots that have reached their new shard.
+    pub slots_moved: usize,
+    /// The number of slots that the change moves in all.
+    pub slots_total: usize,
+    /// An estimate from 0 to 100, which includes the keys that are being copied.
+    pub percent: u8,
+}
+
+/// The last known distribution of a service's slots and keys.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Distribution {
+    pub goal: u16,
+    /// The owner of each slot.
+    pub owners: Vec<u8>,
+    /// The number of keys that each shard serves, if it has answered.
+    pub keys: Vec<Option<u64>>,
+    slots_total: usize,
+    /// The finished part of the current move, in slots.
+    slots_copied: f64,
+}
+
+impl Distribution {
+    fn new(goal: u16, owners: Vec<u8>) -> Distribution {
+        Distribution {
+            goal,
+            slots_total: misplaced(&owners, goal),
+            owners,
+            keys: Vec::new(),
+            slots_copied: 0.0,
+        }
+    }
+
+    fn update(&mut self, statuses: &[Option<Status>]) {
+        let answers = || statuses.iter().flatten();
+        let Some(newest) = reshard::newest_map(answers()) else {
+            self.keys.clear();
+            return;
+        };
+        let mut maps = answers().filter_map(|status| status.map.as_ref());
+        if maps.any(|map| map.runs != newest.runs) {
+            return;
+        }
+
+        self.owners = newest.owners();
+        self.slots_total = self.slots_total.max(misplaced(&self.owners, self.goal));
+        self.keys = statuses
+            .iter()
+            .map(|status| Some(status.as_ref()?.keys))
+            .collect();
+
+        let mut moves = answers().filter_map(|status| status.moving.as_ref());
+        let current = moves.find(|moving| moving.epoch == newest.epoch);
+        self.slots_copied = current.map_or(0.0, |moving| {
+            let share = match moving.stage {
+                Stage::Copying => moving.keys_copied as f64 / moving.keys_expected.max(1) as f64,
+                _ => 1.0,
+            };
+            f64::from(moving.slots) * share.min(1.0) * COPY_SHARE
+        });
+    }
+
+    pub(crate) fn progress(&self) -> ReshardProgress {
+        let slots_moved = self.slots_total - misplaced(&self.owners, self.goal);
+        let share = match self.slots_total {
+            0 => 1.0,
+            total => (slots_moved as f64 + self.slots_copied) / total as f64,
+        };
+        ReshardProgress {
+            shards: self.goal,
+            slots_moved,
+            slots_total: self.slots_total,
+            percent: (share.min(1.0) * 100.0) as u8,
+        }
+    }
+}
+
+/// The number of slots that must move for the service to have `goal` shards.
+fn misplaced(owners: &[u8], goal: u16) -> usize {
+    let pairs = owners.iter().zip(slot::layout(goal));
+    pairs.filter(|(owner, wanted)| owner != wanted).count()
+}
+
+/// The running observers, by service, with what each has last seen.
+#[derive(Default)]
+pub(crate) struct Observers(Mutex<HashMap<String, Option<Distribution>>>);
+
+impl Observers {
+    /// The distribution in the service `id`, which is undergoing `change`.
+    pub(crate) fn distribution(&self, id: &str, change: Resharding) -> Distribution {
+        let before = || slot::layout(change.from.unwrap_or(change.goal)).to_vec();
+        let seen = self.0.lock().get(id).cloned().flatten();
+        let mut distribution = match seen {
+            Some(seen) if seen.goal == change.goal => seen,
+            Some(seen) => Distribution::new(change.goal, seen.owners),
+            None => Distribution::new(change.goal, before()),
+        };
+
+        if change.is_ending {
+            distribution.owners = slot::layout(change.goal).to_vec();
+        }
+        distribution
+    }
+
+    /// Observes the service `id` until it has no unfinished change.
+    pub(crate) fn start(self: &Arc<Self>, context: Arc<LoopContext>, id: &str) {
+        self.0.lock().entry(id.into()).or_insert_with(|| {
+            tokio::spawn(self.clone().run(context, id.into()));
+            None
+        });
+    }
+
+    async fn run(self: Arc<Self>, context: Arc<LoopContext>, id: String) {
+        let mut sessions = Vec::new();
+        while let Some(change) = self.current(&context, &id) {
+            // The task that carries out the change reports a failure of the database.
+            if let (Ok(change), Ok(ids)) = (change, context.store.shard_ids(&id)) {
+                sessions.resize_with(ids.len(), || None);
+                let mut polls = Vec::new();
+                for (id, session) in ids.iter().zip(&mut sessions) {
+                    polls.push(poll(&context, id, session));
+                }
+                let statuses = join_all(polls).await;
+
+                let mut distribution = self.distribution(&id, change);
+                distribution.update(&statuses);
+                let before = self.0.lock().insert(id.clone(), Some(distribution.clone()));
+                if before.flatten() != Some(distribution) {
+                    context.services.changes.notify();
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the unfinished change. Without one, the observer counts as stopped.
+    fn current(&self, context: &LoopContext, id: &str) -> Option<anyhow::Result<Resharding>> {
+        let mut running = self.0.lock();
+        let change = context.store.resharding(id).transpose();
+        if change.is_none() {
+            running.remove(id);
+        }
+        change
+    }
+}
+
+/// Asks the primary of the shard `id` for its status. The session is `kept` only after an answer.
+async fn poll(context: &LoopContext, id: &str, kept: &mut Option<AdminSession>) -> Option<Status> {
+    let ask = async {
+        let mut session = match kept.take() {
+            Some(session) => session,
+            None => context.services.admin_session(id).await.ok()?,
+        };
+        let status = reshard::status(&mut session).await.ok()?;
+        *kept = Some(session);
+        Some(status)
+    };
+    tokio::time::timeout(POLL_TIMEOUT, ask).await.ok()?
+}

@@ -1,0 +1,93 @@
+"""What a console shows and forks while a service's number of shards changes."""
+
+import time
+from datetime import UTC, datetime
+
+import pytest
+from test_sharded_services import Wide
+
+from harness import wait_for
+from shards import unavailable_archive
+
+pytestmark = pytest.mark.long_lease
+
+DATA = {f"key:{number}": b"%d" % number for number in range(2000)}
+
+
+def filled(console, count):
+    service = Wide(console, console.create("startup", "wide", shards=count))
+    service.client().mset(DATA)
+    service.call("POST", "/backups", {"base": True})
+    return service
+
+
+def start_move(service, goal):
+    """Returns once the first keys are copied, and wait for an archive that is unavailable."""
+    service.call("POST", "/reshard", {"shards": goal, "observe_seconds": 0})
+    failure = "cannot change the number of shards"
+    wait_for("the copy", lambda: failure in str(service.texts("problem")), 120)
+
+
+def assert_fork_is_whole(service, moment):
+    request = {"name": "fork", "plan": "startup"}
+    request["time"] = datetime.fromtimestamp(moment, UTC).isoformat()
+    fork = Wide(service.console, service.call("POST", "/fork", request, 201)["service"]["id"])
+
+    assert fork.client().dbsize() == len(DATA), request
+    assert fork.client().mget(list(DATA)) == list(DATA.values())
+    return fork
+
+
+def test_a_fork_within_a_shrink_keeps_its_shards_until_their_slots_have_moved(new_console):
+    service = filled(new_console(), 3)
+    with unavailable_archive(service.console):
+        start_move(service, 1)
+        moment = time.time()
+
+    assert assert_fork_is_whole(service, moment).call("GET")["shards"] == []
+
+
+def test_a_growing_service_reports_what_its_shards_have_now(new_console):
+    service = filled(new_console(), 1)
+    start_ms = service.call("GET", "/recovery-window")["from_ms"]
+
+    def figures():
+        shards = service.call("GET")["shards"]
+        return [(shard["slots"], shard["nodes"][0]["keys"]) for shard in shards]
+
+    with unavailable_archive(service.console):
+        start_move(service, 2)
+        wait_for("the owners", lambda: figures() == [(16384, len(DATA)), (0, 0)], 30)
+        assert [shard["planned_slots"] for shard in service.call("GET")["shards"]] == [8192] * 2
+        wait_for("the progress", lambda: 0 < service.call("GET")["resharding"]["percent"] < 100)
+
+    service.console.wait_running(service.id)
+    assert service.call("GET")["resharding"] is None
+    window = service.call("GET", "/recovery-window")
+    assert window["from_ms"] == start_ms < window["fork_only_before_ms"]
+
+    def limit(query):
+        series = service.call("GET", "/metrics" + query)["series"]
+        values = next(one["values"] for one in series if one["name"] == "maxmemory")
+        return max(value or 0 for value in values)
+
+    wait_for("the total", lambda: limit("?total=true") == 2 * limit("") > 0)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("count", "goal"), [(3, 1), (1, 3), (3, 2)])
+def test_each_stage_of_a_change_can_be_forked(new_console, count, goal):
+    service = filled(new_console(), count)
+    service.call("POST", "/reshard", {"shards": goal, "observe_seconds": 0})
+    moments = {}
+
+    def has_finished():
+        overview = service.call("GET")
+        slots = tuple(shard["slots"] for shard in overview["shards"])
+        moments.setdefault((slots, "archiving" in overview["doing"]), time.time())
+        return overview["health"] == "running"
+
+    wait_for("the change", has_finished, 300)
+    for moment in [*moments.values(), time.time()]:
+        assert_fork_is_whole(service, moment).call("DELETE", status=202)
