@@ -73,9 +73,9 @@ const PAYLOADS: &[&[u8]] = &[
     b"\x10\x0d\x0d\x00\x00\x00\x02\x00\x81\x66\x02\x81\x76\x02\xff\x0a\x00\x20\xf1\x3d\x44\x23\x54\x08\x9d",
     b"\x13\x01\x10\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x1d\x1d\x00\x00\x00\x0a\x00\x01\x01\x00\x01\x01\x01\x81\x66\x02\x00\x01\x02\x01\x00\x01\x00\x01\x81\x76\x02\x04\x01\xff\x01\x01\x01\x01\x01\x00\x00\x01\x01\x01\x67\x00\x00\x81\xff\xff\xff\xff\xff\xff\xff\xff\x00\x00\x0a\x00\xff\x9a\xd3\x4b\x48\xb2\x68\xce",
 ];
-const SCRIPT: &str = "return {KEYS[1], ARGV[1]}";
+pub(crate) const SCRIPT: &str = "return {KEYS[1], ARGV[1]}";
 const SHA: &str = "d006f1a90249474274c76f5be725b8f5804a346b";
-const LIBRARY: &str = "#!lua name=lib1\nredis.register_function('set1', function(k, a) return redis.call('SET', k[1], a[1] or 'v') end)\nredis.register_function{function_name='get1', callback=function(k) return redis.call('TYPE', k[1]) end, flags={'no-writes'}}";
+pub(crate) const LIBRARY: &str = "#!lua name=lib1\nredis.register_function('set1', function(k, a) return redis.call('SET', k[1], a[1] or 'v') end)\nredis.register_function{function_name='get1', callback=function(k) return redis.call('TYPE', k[1]) end, flags={'no-writes'}}";
 const LIBRARY2: &str =
     "#!lua name=lib2\nredis.register_function('two', function() return {1, 2, {ok='fine'}} end)";
 

@@ -4,6 +4,7 @@
 //! For a given seed and server, the generated commands are always the same. A failing sequence is
 //! shortened before it is shown.
 
+mod combined;
 mod filler;
 mod fixed;
 mod grammar;
@@ -69,6 +70,23 @@ struct Args {
     /// Makes the service tiered, and moves the values of each command's keys to disk before it runs
     #[arg(long)]
     tiered: bool,
+    /// Runs all kinds of client at once on a tiered service whose shards move, fail over and hang;
+    /// needs Valkey as --redis-server
+    #[arg(long, conflicts_with_all = [
+        "commands", "resp", "planted", "family", "nodes", "forwarded", "nearly_full", "tiered", "each",
+    ])]
+    combined: bool,
+    /// With --combined, the time after which a missing reply or message is a difference
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 60,
+        requires = "combined"
+    )]
+    timeout: u64,
+    /// With --combined, starts with this round of the seed
+    #[arg(long, default_value_t = 0, requires = "combined")]
+    round: u64,
     /// Fails if any command was sent fewer times than this
     #[arg(long, default_value_t = 0)]
     each: u64,
@@ -107,6 +125,9 @@ fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
     let seed = args.seed.unwrap_or_else(rand::random);
     println!("differential: seed {seed}");
+    if args.combined {
+        return combined::run(&args, seed);
+    }
 
     let uncovered_commands = grammar::uncovered_commands();
     ensure!(

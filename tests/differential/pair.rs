@@ -276,42 +276,13 @@ impl Pair<'_> {
     /// Compares the type, value, encoding and TTL of every key in the selected database.
     fn compare_data(&mut self, at: usize) -> anyhow::Result<Option<Difference>> {
         let keys = self.redis.words(&["KEYS", "*"])?;
-        let mut reads: Vec<Vec<String>> = vec![vec!["KEYS".into(), "*".into()]];
+        let mut reads: Vec<Request> = vec![vec!["KEYS".into(), "*".into()]];
         for key in &keys.items {
             let key = String::from_utf8_lossy(&key.text).into_owned();
-            let kind = self.redis.words(&["TYPE", &key])?.text;
-            let read: &[&str] = match &kind[..] {
-                b"string" => &["GET"],
-                b"list" => &["LRANGE", "0", "-1"],
-                b"hash" => &["HGETALL"],
-                b"set" => &["SMEMBERS"],
-                b"zset" => &["ZRANGE", "0", "-1", "WITHSCORES"],
-                b"stream" => &["XRANGE", "-", "+"],
-                other => bail!("a key of type {}", other.escape_ascii()),
-            };
-
-            let mut words = vec![read[0].to_owned(), key.clone()];
-            words.extend(read[1..].iter().map(|w| (*w).to_owned()));
-            reads.extend([vec!["TYPE".into(), key.clone()], words]);
-            if kind == b"hash" && self.peer.is_later() {
-                let fields = self.redis.words(&["HKEYS", &key])?.items;
-                let count = fields.len().to_string();
-                let words = ["HPEXPIRETIME", &key, "FIELDS", &count].map(str::to_owned);
-                let names = fields.iter().map(|f| String::from_utf8_lossy(&f.text));
-                reads.push(words.into_iter().chain(names.map(Into::into)).collect());
-            }
-            if kind == b"stream" {
-                // Also compare the stream's consumer groups, their consumers and their pending
-                // entries.
-                let words = ["XINFO", "STREAM", &key, "FULL", "COUNT", "0"];
-                reads.push(words.map(str::to_owned).into());
-            }
-            reads.push(vec!["OBJECT".into(), "ENCODING".into(), key.clone()]);
-            reads.push(vec!["TTL".into(), key]);
+            reads.extend(reads_of_key(&mut self.redis, self.peer, key)?);
         }
 
-        for words in reads {
-            let request: Request = words.into_iter().map(String::into_bytes).collect();
+        for request in reads {
             let pontoon = self.pontoon.call(&request)?;
             let redis = self.redis.call(&request)?;
             if !self.agree(&request, &[], &pontoon, &redis) {
@@ -390,6 +361,46 @@ impl Pair<'_> {
             size = size.div_ceil(2);
         }
     }
+}
+
+/// Returns the requests that read all of a key, for the type that it has in `redis`.
+pub(crate) fn reads_of_key(
+    redis: &mut Conn,
+    peer: Peer,
+    key: String,
+) -> anyhow::Result<Vec<Request>> {
+    let kind = redis.words(&["TYPE", &key])?.text;
+    let read: &[&str] = match &kind[..] {
+        b"none" | b"string" => &["GET"],
+        b"list" => &["LRANGE", "0", "-1"],
+        b"hash" => &["HGETALL"],
+        b"set" => &["SMEMBERS"],
+        b"zset" => &["ZRANGE", "0", "-1", "WITHSCORES"],
+        b"stream" => &["XRANGE", "-", "+"],
+        other => bail!("a key of type {}", other.escape_ascii()),
+    };
+
+    let mut words = vec![read[0].to_owned(), key.clone()];
+    words.extend(read[1..].iter().map(|w| (*w).to_owned()));
+    let mut reads = vec![vec!["TYPE".into(), key.clone()], words];
+    if kind == b"hash" && peer.is_later() {
+        let fields = redis.words(&["HKEYS", &key])?.items;
+        let count = fields.len().to_string();
+        let words = ["HPEXPIRETIME", &key, "FIELDS", &count].map(str::to_owned);
+        let names = fields.iter().map(|f| String::from_utf8_lossy(&f.text));
+        reads.push(words.into_iter().chain(names.map(Into::into)).collect());
+    }
+    if kind == b"stream" {
+        // Also compare the stream's consumer groups, their consumers and their pending
+        // entries.
+        let words = ["XINFO", "STREAM", &key, "FULL", "COUNT", "0"];
+        reads.push(words.map(str::to_owned).into());
+    }
+    reads.push(vec!["OBJECT".into(), "ENCODING".into(), key.clone()]);
+    reads.push(vec!["TTL".into(), key]);
+
+    let to_request = |words: Vec<String>| words.into_iter().map(String::into_bytes).collect();
+    Ok(reads.into_iter().map(to_request).collect())
 }
 
 /// Returns the name of a request's command, in upper case.

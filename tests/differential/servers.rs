@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub(crate) struct Servers {
     redis: Child,
     dir: tempfile::TempDir,
     port: u16,
-    redis_port: u16,
+    pub redis_port: u16,
     /// Whether the test connects to a standby, which forwards each session to the primary.
     forwarded: bool,
     /// Whether Pontoon's memory is kept nearly full with the keys of `filler.rs`.
@@ -45,7 +46,7 @@ impl Drop for Servers {
         let stop = ["dev", "stop", "--dir"];
         let _ = Command::new(binary())
             .args(stop)
-            .arg(self.dir.path().join("p"))
+            .arg(self.cluster_dir())
             .output();
         for child in [&mut self.redis, &mut self.pontoon] {
             let _ = child.kill();
@@ -54,7 +55,7 @@ impl Drop for Servers {
     }
 }
 
-fn binary() -> PathBuf {
+pub(crate) fn binary() -> PathBuf {
     let built = || {
         let this = std::env::current_exe().unwrap_or_default();
         this.with_file_name("pontoon")
@@ -63,12 +64,12 @@ fn binary() -> PathBuf {
 }
 
 /// A free port outside the ephemeral range and the range that `pontoon dev` assigns to nodes, so
-/// that it stays free until a server binds it.
-fn free_port() -> anyhow::Result<u16> {
-    let mut candidates =
-        std::iter::repeat_with(|| rand::random_range(3_650..7_000_u16)).take(1_000);
+/// that it stays free until a server binds it. The next two ports are free too, for shards.
+fn free_port(range: Range<u16>) -> anyhow::Result<u16> {
+    let mut candidates = std::iter::repeat_with(|| rand::random_range(range.clone())).take(1_000);
+    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     candidates
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .find(|port| (*port..port + 3).all(is_free))
         .context("a free port")
 }
 
@@ -84,6 +85,25 @@ fn standby_port(service: &serde_json::Value) -> Option<u16> {
         .ok()
 }
 
+fn connect_tcp(port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
+    let tcp = TcpStream::connect(("127.0.0.1", port))?;
+    tcp.set_nodelay(true)?;
+    tcp.set_read_timeout(Some(timeout))?;
+    Ok(tcp)
+}
+
+/// Connects to a port of the cluster in `dir`, without authenticating.
+pub(crate) fn connect_pontoon(dir: &Path, port: u16, timeout: Duration) -> anyhow::Result<Conn> {
+    let config = tls::trusting(tls::files::roots(&dir.join("ca.pem"))?)?;
+    let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
+    let stream = StreamOwned::new(tls, connect_tcp(port, timeout)?);
+    Ok(Conn::new("pontoon", Box::new(stream)))
+}
+
+pub(crate) fn connect_redis(port: u16, timeout: Duration) -> anyhow::Result<Conn> {
+    Ok(Conn::new("redis", Box::new(connect_tcp(port, timeout)?)))
+}
+
 impl Servers {
     pub(crate) fn start(
         redis_server: &Path,
@@ -91,9 +111,26 @@ impl Servers {
         forwarded: bool,
         nearly_full: bool,
     ) -> anyhow::Result<Servers> {
+        let mut flags = vec!["--plan", if nodes == 1 { "hobbyist" } else { "premium" }];
+        if nearly_full {
+            flags.extend(["--memory", filler::MEMORY_MIB]);
+        }
+        let mut servers = Servers::spawn(redis_server, &flags)?;
+        servers.forwarded = forwarded;
+        servers.nearly_full = nearly_full;
+
+        let mut pontoon = servers.connect(2).context("not started in time")?.pontoon;
+        if nearly_full {
+            filler::fill(&mut pontoon)?;
+        }
+        Ok(servers)
+    }
+
+    /// Starts both servers without waiting for them. The `flags` are for `pontoon dev`.
+    pub(crate) fn spawn(redis_server: &Path, flags: &[&str]) -> anyhow::Result<Servers> {
         let dir = tempfile::tempdir()?;
-        let port = free_port()?;
-        let redis_port = free_port()?;
+        let port = free_port(5_000..6_990)?;
+        let redis_port = free_port(3_650..5_000)?;
 
         let mut redis = Command::new(redis_server);
         redis.args([
@@ -111,38 +148,32 @@ impl Servers {
         }
 
         let mut pontoon = Command::new(binary());
-        pontoon.args([
-            "dev",
-            "--plan",
-            if nodes == 1 { "hobbyist" } else { "premium" },
-            "--unrestricted",
-            "--port",
-            &port.to_string(),
-        ]);
+        pontoon.args(["dev", "--unrestricted", "--port", &port.to_string()]);
         pontoon.arg("--dir").arg(dir.path().join("p"));
-        if nearly_full {
-            pontoon.args(["--memory", filler::MEMORY_MIB]);
-        }
+        pontoon.args(flags);
 
         let quiet = |c: &mut Command| c.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let redis = quiet(redis.current_dir(dir.path())).context("redis-server")?;
         let pontoon = quiet(&mut pontoon).context("pontoon");
-        let servers = Servers {
+        Ok(Servers {
             pontoon: pontoon?,
             redis,
             dir,
             port,
             redis_port,
-            forwarded,
-            nearly_full,
+            forwarded: false,
+            nearly_full: false,
             accepted: RefCell::default(),
-        };
+        })
+    }
 
-        let mut pontoon = servers.connect(2).context("not started in time")?.pontoon;
-        if nearly_full {
-            filler::fill(&mut pontoon)?;
-        }
-        Ok(servers)
+    pub(crate) fn cluster_dir(&self) -> PathBuf {
+        self.dir.path().join("p")
+    }
+
+    /// Keeps the nodes' data and logs after the servers have stopped.
+    pub(crate) fn keep_files(&mut self) {
+        self.dir.disable_cleanup(true);
     }
 
     /// Makes Pontoon tiered, with the values of each command's keys on disk when it arrives.
@@ -199,29 +230,20 @@ impl Servers {
 
     /// Opens an authenticated connection to each server, with this RESP version.
     pub(crate) fn try_connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
-        let tcp = |port| -> anyhow::Result<TcpStream> {
-            let tcp = TcpStream::connect(("127.0.0.1", port))?;
-            tcp.set_nodelay(true)?;
-            tcp.set_read_timeout(Some(REPLY_TIMEOUT))?;
-            Ok(tcp)
-        };
-
-        let dir_path = self.dir.path().join("p");
+        let dir_path = self.cluster_dir();
         let service: serde_json::Value =
             serde_json::from_slice(&std::fs::read(dir_path.join("service.json"))?)?;
         let password = service["password"].as_str().context("no password")?;
-        let config = tls::trusting(tls::files::roots(&dir_path.join("ca.pem"))?)?;
-        let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
         let port = if self.forwarded {
             standby_port(&service).context("no standby")?
         } else {
             self.port
         };
-        let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(port)?)));
+        let mut pontoon = connect_pontoon(&dir_path, port, REPLY_TIMEOUT)?;
         let reply = pontoon.words(&["AUTH", password])?;
         ensure!(reply.kind == b'+', "not let in: {reply:?}");
 
-        let mut redis = Conn::new("redis", Box::new(tcp(self.redis_port)?));
+        let mut redis = connect_redis(self.redis_port, REPLY_TIMEOUT)?;
         for conn in [&mut pontoon, &mut redis] {
             let reply = conn.words(&["HELLO", &resp.to_string()])?;
             ensure!(reply.kind != b'-', "HELLO: {reply:?}");
@@ -253,7 +275,7 @@ impl Servers {
         let mut admin = Command::new(binary());
         admin
             .args(["admin", "digest", "--dir"])
-            .arg(self.dir.path().join("p"));
+            .arg(self.cluster_dir());
 
         let deadline = Instant::now() + START_TIMEOUT;
         loop {

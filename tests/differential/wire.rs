@@ -33,7 +33,7 @@ impl Reply {
     }
 
     /// Whether the reply or any nested item equals `text`.
-    fn has(&self, text: &[u8]) -> bool {
+    pub(crate) fn has(&self, text: &[u8]) -> bool {
         self.text == text || self.items.iter().any(|item| item.has(text))
     }
 }
@@ -75,11 +75,14 @@ impl Conn {
 
     /// Sends a request without waiting for a reply.
     pub(crate) fn send(&mut self, request: &[Vec<u8>]) -> anyhow::Result<()> {
-        let mut bytes = format!("*{}\r\n", request.len()).into_bytes();
-        for word in request {
-            bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            bytes.extend_from_slice(word);
-            bytes.extend_from_slice(b"\r\n");
+        self.send_all(&[request.to_vec()])
+    }
+
+    /// Sends a pipeline in one write.
+    pub(crate) fn send_all(&mut self, requests: &[Request]) -> anyhow::Result<()> {
+        let mut bytes = Vec::new();
+        for request in requests {
+            pontoon_resp::put_request(&mut bytes, request);
         }
 
         let stream = self.stream.get_mut();
@@ -135,7 +138,8 @@ impl Conn {
         Ok(text)
     }
 
-    fn reply(&mut self) -> anyhow::Result<Reply> {
+    /// Waits for the next reply or pushed message.
+    pub(crate) fn reply(&mut self) -> anyhow::Result<Reply> {
         let head = self.read_line()?;
         let (&kind, text) = head.split_first().context("an empty line")?;
         let mut reply = Reply {

@@ -1,0 +1,39 @@
+//! The ways in which the manual lets a service with shards differ from one Valkey under faults.
+//! `later.rs` has those of single commands. Any other difference fails a run.
+//!
+//! The workloads send no request that docs/shards.md refuses, such as a transaction across slots.
+
+use crate::wire::Reply;
+
+pub(super) const CLOSED: &str =
+    "a connection is closed, and its unanswered writes may have run (concepts.md#guarantees)";
+pub(super) const REFUSED: &str =
+    "a request gets CLUSTERDOWN or TRYAGAIN, and has not run (shards.md, resharding.md)";
+pub(super) const PARTIAL: &str =
+    "a failed command that spans shards may have run on some (shards.md#plain-clients)";
+pub(super) const ABORTED: &str =
+    "a change of primary aborts an open transaction (failures.md#the-primary-crashes-or-hangs)";
+pub(super) const WATCH_FAILED: &str =
+    "a watched key counts as changed after a move or a failover (resharding.md, failures.md)";
+pub(super) const CACHE_FLUSHED: &str =
+    "a client's whole cache is invalidated (failures.md#the-primary-crashes-or-hangs)";
+pub(super) const MESSAGE_LOST: &str =
+    "a message is lost in a failover, or counted as dropped (shards.md#messages)";
+
+/// Whether a reply is [`REFUSED`].
+pub(super) fn is_refusal(reply: &Reply) -> bool {
+    let of_exec = reply
+        .text
+        .strip_prefix(b"EXECABORT Transaction discarded because of: ");
+    let error = of_exec.unwrap_or(&reply.text);
+    reply.kind == b'-' && (error.starts_with(b"CLUSTERDOWN ") || error.starts_with(b"TRYAGAIN "))
+}
+
+/// Returns why a command or transaction with this last reply has not run, if the manual allows
+/// that. The workloads queue no command that would abort a transaction in Valkey.
+pub(super) fn reason_not_run(reply: &Reply) -> Option<&'static str> {
+    if is_refusal(reply) {
+        return Some(REFUSED);
+    }
+    (reply.kind == b'-' && reply.text.starts_with(b"EXECABORT ")).then_some(ABORTED)
+}

@@ -1,0 +1,214 @@
+//! The workloads of client-side caches and of subscribers.
+//!
+//! Pushed messages are checked against what any single server guarantees: a changed key is
+//! invalidated, and a connection's messages arrive once and in order.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rand::Rng;
+
+use super::client::{Client, request, text, transaction};
+use super::service::{SHARDS_MAX, Service, tag_of};
+use super::worker::{STEP_INTERVAL, Worker};
+use super::{Run, documented};
+use crate::wire::{Reply, Request};
+
+const MESSAGES_PER_STEP: usize = 8;
+/// How long a subscriber waits for a message before it looks for a reason for its loss.
+const LOSS_SUSPICION_TIME: Duration = Duration::from_secs(1);
+
+/// Caches a key of each shard, which must be invalidated when another client changes it. With
+/// `is_blocked`, the caching connection waits in BLPOP meanwhile.
+pub(super) fn tracking(worker: &mut Worker<'_>, is_blocked: bool) -> anyhow::Result<()> {
+    worker.retry(|worker| {
+        let keys: Vec<String> = (0..SHARDS_MAX)
+            .map(|shard| tag_of(shard) + &worker.new_name())
+            .collect();
+        let mut cached = BTreeSet::new();
+        let mut writer = worker.connect(2)?;
+        let mut reader = worker.connect(3)?;
+        reader.call("CLIENT TRACKING ON")?;
+
+        while worker.is_running() {
+            for key in &keys {
+                if !cached.contains(key) {
+                    reader.compare(&[request(&format!("GET {key}"))])?;
+                    for push in reader.pushes.drain(..) {
+                        invalidate(worker.run, &mut cached, &push)?;
+                    }
+                    cached.insert(key.clone());
+                }
+            }
+
+            let queue = worker.new_key();
+            let pop = [request(&format!("BLPOP {queue} 0"))];
+            if is_blocked {
+                reader.send(&pop)?;
+            }
+
+            let key = &keys[worker.rng.random_range(0..keys.len())];
+            writer.compare(&[request(&format!("INCR {key}"))])?;
+            let mut is_named = false;
+            while cached.contains(key) {
+                let push = reader
+                    .receive()
+                    .with_context(|| format!("the invalidation of {key}"))?;
+                reader.require_run(&push)?;
+                invalidate(worker.run, &mut cached, &push)?;
+                is_named = push.has(key.as_bytes());
+            }
+
+            if is_blocked {
+                writer.call(&format!("RPUSH {queue} job"))?;
+                reader.results(&pop)?;
+            }
+            if is_named {
+                worker.complete_step();
+            }
+        }
+        Ok(())
+    })
+}
+
+fn invalidate(run: &Run, cached: &mut BTreeSet<String>, push: &Reply) -> anyhow::Result<()> {
+    ensure!(
+        push.has(b"invalidate") && push.items.len() == 2,
+        "not an invalidation: {push:?}"
+    );
+    if push.items[1].kind == b'_' {
+        run.accepted.add(documented::CACHE_FLUSHED, 1);
+        cached.clear();
+    }
+    cached.retain(|key| !push.has(key.as_bytes()));
+    Ok(())
+}
+
+/// Publishes numbered messages on one connection: directly, in transactions and from scripts.
+pub(super) fn messages(worker: &mut Worker<'_>) -> anyhow::Result<()> {
+    let run = worker.run;
+    worker.retry(|worker| {
+        let channel = worker.new_name();
+        let mut publisher = worker.connect(2)?;
+        let mut subscriber = worker.connect(3)?;
+        let verb = if worker.rng.random() {
+            "SUBSCRIBE"
+        } else {
+            "PSUBSCRIBE"
+        };
+        subscriber.send(&[request(&format!("{verb} {channel}"))])?;
+        let confirmation = subscriber.receive()?;
+        subscriber.require_run(&confirmation)?;
+
+        let mut dropped = count_dropped(&run.service);
+        let mut published = 0;
+        let mut last_received = 0;
+        while worker.is_running() {
+            let phase = run.fault_phase.load(SeqCst);
+            let primaries = run.service.primaries();
+            let mut missing: BTreeSet<usize> =
+                (published + 1..=published + MESSAGES_PER_STEP).collect();
+            published += MESSAGES_PER_STEP;
+            publish(worker, &mut publisher, &channel, &missing)?;
+
+            let started = Instant::now();
+            loop {
+                receive_messages(&mut subscriber, &mut last_received, &mut missing)?;
+                if missing.is_empty() {
+                    worker.complete_step();
+                    break;
+                }
+
+                if started.elapsed() > LOSS_SUSPICION_TIME {
+                    let dropped_before =
+                        std::mem::replace(&mut dropped, count_dropped(&run.service));
+                    let has_met_fault = phase % 2 == 1 || run.fault_phase.load(SeqCst) != phase;
+                    if has_met_fault
+                        || run.service.primaries() != primaries
+                        || dropped != dropped_before
+                    {
+                        run.accepted
+                            .add(documented::MESSAGE_LOST, missing.len() as u64);
+                        break;
+                    }
+                }
+                ensure!(
+                    started.elapsed() < run.service.timeout,
+                    "the messages {missing:?} were lost without a fault"
+                );
+                std::thread::sleep(STEP_INTERVAL);
+            }
+        }
+        Ok(())
+    })
+}
+
+fn publish(
+    worker: &mut Worker<'_>,
+    publisher: &mut Client<'_>,
+    channel: &str,
+    numbers: &BTreeSet<usize>,
+) -> anyhow::Result<()> {
+    let mut units: Vec<Vec<Request>> = Vec::new();
+    for number in numbers {
+        // The key chooses the shard that runs the transaction or script.
+        let key = worker.new_key();
+        let publish = request(&format!("PUBLISH {channel} {number}"));
+        let script = "return(redis.call('PUBLISH',ARGV[1],ARGV[2]))";
+        units.push(match worker.rng.random_range(0..3) {
+            0 => vec![publish],
+            1 => transaction([
+                request(&format!("INCR {key}")),
+                request(&format!("DEL {key}")),
+                publish,
+            ]),
+            _ => vec![request(&format!(
+                "EVAL {script} 1 {key} {channel} {number}"
+            ))],
+        });
+    }
+
+    for pipeline in units.chunks(worker.rng.random_range(1..=units.len())) {
+        let replies = publisher.pipeline(&pipeline.concat())?;
+        ensure!(
+            replies.iter().all(|reply| reply.kind != b'-'),
+            "PUBLISH: {replies:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Removes the messages that have arrived from `missing`, and checks their order.
+fn receive_messages(
+    subscriber: &mut Client<'_>,
+    last: &mut usize,
+    missing: &mut BTreeSet<usize>,
+) -> anyhow::Result<()> {
+    subscriber.call("PING")?;
+    for push in subscriber.pushes.drain(..) {
+        let number = push
+            .items
+            .last()
+            .and_then(|payload| text(payload).parse().ok());
+        let number: usize = number.with_context(|| format!("not a message: {push:?}"))?;
+        ensure!(
+            number > *last,
+            "message {number} arrived after message {last}"
+        );
+        *last = number;
+        missing.remove(&number);
+    }
+    Ok(())
+}
+
+/// The messages that the reachable shards report as dropped.
+fn count_dropped(service: &Service) -> u64 {
+    let count = |shard| {
+        service
+            .figure(shard, "cluster", "cluster_messages_dropped:")
+            .ok()
+    };
+    (0..service.count()).filter_map(count).sum()
+}
