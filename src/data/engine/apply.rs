@@ -161,6 +161,7 @@ impl EngineState {
         }
 
         self.parts.clear();
+        self.release_undone_values();
         if self.sequence.epoch == 0 && self.ks.is_empty() {
             self.ks
                 .set_seed(pontoon_keyspace::types::Seed::new(seed[0], seed[1]));
@@ -495,6 +496,9 @@ impl EngineState {
             self.tracking.touch(key, 0, 0);
         }
 
+        if tiering::has_tiered_rows(&self.ks) {
+            self.make_room_to_replay(mutation);
+        }
         let applied = self.ks.mutate(mutation, effects);
         // When a test has injected a bug, ignore failed mutations. Stopping the node would hide the
         // bug's effect on the data.

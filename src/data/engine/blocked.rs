@@ -18,13 +18,13 @@ use pontoon_keyspace::{EntryRef, Keys};
 use pontoon_resp::ReplyBuffer;
 
 use super::state::EngineState;
-use crate::budget;
 use crate::command::acl::{self, Denied};
 use crate::command::batch::Savepoint;
 use crate::command::blocking::{self, BlockedReply, Kind, Ran, ReadyKey, Waiter};
 use crate::command::tracking::track_reads;
 use crate::command::{self, CommandError};
 use crate::propagate::record_command;
+use crate::{budget, tiering};
 
 /// Maximum length in bytes of a reply to a blocked stream read while memory is low. A longer reply
 /// is replaced by an OOM error.
@@ -113,13 +113,14 @@ impl EngineState {
         let savepoint = self.savepoint();
         let record_start = self.begin_record();
         let (mut result, wait, block) = self.within_budget(|state| {
+            let loaded = tiering::load_values(state, waiter.db, spec, &args);
             let _exempt = budget::exempt(spec);
             let mut ctx = state.ctx(waiter.db);
             ctx.client = waiter.client;
             ctx.no_touch = waiter.no_touch;
             ctx.user = user;
             let result = match allowed {
-                Ok(()) => handler(&mut ctx, &args, &mut out),
+                Ok(()) => loaded.and_then(|()| handler(&mut ctx, &args, &mut out)),
                 Err(denied) => Err(CommandError::text(format!(
                     "NOPERM {}",
                     acl::denial_message(denied, &waiter.user, spec)

@@ -5,12 +5,14 @@
 //! reaches `maxdata`, or once too much of it cannot leave memory. Both conditions are expressed as
 //! one number, the [`charge`], which takes the place of the memory usage in the eviction code.
 //!
-//! Invariants: values are cooled only as the engine's lock is released, so a value that was read
-//! for a request stays until that request has run. Cooling in one hold of the lock takes time in
-//! proportion to the data that the hold has added, plus a short slice.
+//! Invariants: no value is cooled while a command runs, but only as the engine's lock is released
+//! or to make room for others. Cooling in one hold of the lock takes time in proportion to the data
+//! that the hold has added, plus a short slice.
 
 pub mod background;
 mod fetch;
+mod loading;
+mod replay;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -29,8 +31,10 @@ use self::fetch::Fetches;
 use crate::EngineState;
 
 pub use self::fetch::Fetch;
+pub use self::loading::{has_loaded_much, load_values};
+pub use self::replay::{EntryWait, prepare_entry};
 pub use self::requests::{
-    EntryWait, NamedKey, Readiness, named_keys, prepare_entry, prepare_request, read_ahead,
+    NamedKey, Readiness, is_overfull, mutated_keys, named_keys, prepare_request, read_ahead,
 };
 
 /// The name of the setting that turns tiering on.
@@ -133,6 +137,10 @@ pub(crate) struct Tiering {
     last_flush: u64,
     /// The boot clock's time until which free memory is not filled.
     warming_paused_until_us: u64,
+    /// The memory usage at which the values of the next log entry fit, while others are cooled.
+    replay_target: Option<u64>,
+    /// The bytes that [`EngineState::note_warmed`] has counted since it last released pages.
+    warmed_bytes: u64,
     /// Deletions of dead rows that wait for the next log entry, and the index of the entry that
     /// took the previous ones.
     swept: WriteBatch,
@@ -307,6 +315,13 @@ impl EngineState {
     pub(crate) fn record_sealed_commit(&mut self, tick: Tick) {
         self.tiering.last_commit = self.applied.0;
         tiers::record_commit(&mut self.ks, tick, self.applied.0);
+    }
+
+    /// Lets the values of undone batches be cooled once the entry that is being applied is durable.
+    /// No batch may be uncommitted.
+    pub(crate) fn release_undone_values(&mut self) {
+        let tick = tiers::seal(&mut self.ks, &mut WriteBatch::new());
+        self.record_sealed_commit(tick);
     }
 
     /// Returns `None` if no value needs to leave memory, whatever the usage.

@@ -38,8 +38,8 @@ use crate::types::Small;
 use crate::{Garbage, KeyRef, Keys, Keyspace, Position, evict};
 
 pub use self::dirty::Tick;
-pub use self::mutations::seal;
-pub use self::read::{ColdKey, ColdRef, install};
+pub use self::mutations::{is_movable, makes_resident, needed_key, seal};
+pub use self::read::{ColdKey, ColdRef, install, warm};
 pub use self::resolve::Resolver;
 pub use self::summary::resident_bytes;
 pub(crate) use self::summary::{Summary, Tier, ValueKind, has_value_row};

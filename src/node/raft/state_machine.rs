@@ -382,7 +382,11 @@ impl StateMachine {
             };
             match wait {
                 EntryWait::Read(fetch) => fetch.finished().await,
-                EntryWait::Flush => drop(self.store.flush().await.map_err(io::Error::other)?),
+                EntryWait::Flush => {
+                    self.store.flush().await.map_err(io::Error::other)?;
+                    // The threads that read the entry's values cannot reuse the cooled ones' pages.
+                    pontoon_common::memory::relieve();
+                }
             }
         }
     }

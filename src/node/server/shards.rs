@@ -44,6 +44,7 @@ use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
 
 pub use self::link::{Connector, TlsConnector};
 use self::messages::Outbox;
+pub(crate) use self::moves::import::imported_mutations;
 pub(crate) use self::requests::{is_import, serve};
 use crate::dispatch::Handler;
 use crate::{Server, Session};

@@ -34,6 +34,8 @@ thread_local! {
 pub(crate) struct Allowance {
     adding: usize,
     freeing: usize,
+    /// The bytes of cold values that the request has read under the lock.
+    pub(crate) loaded_bytes: u64,
 }
 
 impl Default for Allowance {
@@ -41,6 +43,7 @@ impl Default for Allowance {
         Allowance {
             adding: UNCHECKED_BYTES,
             freeing: UNCHECKED_BYTES,
+            loaded_bytes: 0,
         }
     }
 }

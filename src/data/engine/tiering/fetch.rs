@@ -13,10 +13,13 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use pontoon_common::fault_injection;
+use pontoon_common::memory::Reservation;
 use pontoon_keyspace::Entry;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::tiering::{self as tiers, ColdKey, ReadError, ValueStore};
 
+use super::loading::UNCHECKED_BYTES;
+use super::requests::total_bytes;
 use crate::EngineState;
 
 /// The number of reads that the disk works on at once. Further ones wait in the order of arrival.
@@ -40,6 +43,8 @@ struct Progress {
     unfinished: usize,
     finished: Vec<(ColdKey, Result<Entry, ReadError>, Duration)>,
     waker: Option<Waker>,
+    /// The memory for the unfinished reads of a large fetch, so that nobody else is granted it.
+    reservation: Reservation,
 }
 
 impl Fetch {
@@ -117,7 +122,15 @@ impl EngineState {
             return;
         };
 
-        open.fetch.0.lock().unfinished += keys.len();
+        {
+            let mut progress = open.fetch.0.lock();
+            progress.unfinished += keys.len();
+            let bytes = total_bytes(&keys);
+            if bytes > UNCHECKED_BYTES {
+                progress.reservation.resize(bytes as usize);
+            }
+        }
+
         let started = Instant::now();
         for key in keys {
             open.bytes += key.bytes();
@@ -148,6 +161,10 @@ impl EngineState {
 
         let mut is_closed = false;
         for (key, result, took) in finished {
+            if open.bytes > UNCHECKED_BYTES {
+                self.note_warmed(key.bytes());
+            }
+
             let is_miss = fault_injection::is("failed-read-is-miss") && self.is_serving();
             let counters = &mut self.tiering.counters;
             match result.map(|entry| tiers::install(&mut self.ks, &key, entry)) {
@@ -202,6 +219,7 @@ impl Job {
         let waker = {
             let mut progress = self.fetch.0.lock();
             let took = self.started.elapsed();
+            progress.reservation.spend(self.key.bytes() as usize);
             progress.finished.push((self.key, result, took));
             progress.unfinished -= 1;
             progress.waker.clone().filter(|_| progress.unfinished == 0)

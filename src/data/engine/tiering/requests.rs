@@ -1,23 +1,21 @@
-//! Brings the values that a request or a log entry needs into memory before it runs, so that nobody
-//! else waits for the disk.
+//! Brings the values that a request needs into memory before it runs, so that nobody else waits for
+//! the disk.
 //!
 //! The request releases the lock while its values are read, and is then dispatched again from the
 //! start, so that expiry and permissions are checked again.
 //!
-//! Invariant: this is only an optimization. A value that is still cold when the request runs, such
-//! as one that a script has not declared, is read under the lock.
+//! Invariant: a request reads no more values than fit in memory. One that is still cold when the
+//! request runs, such as one that a script has not declared, is read under the lock (`loading`).
 
-use std::sync::Arc;
 use std::task::Waker;
 
 use pontoon_common::memory;
-use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
-use pontoon_keyspace::mutation::entry::{Entry, decode};
 use pontoon_keyspace::tiering::{self as tiers, ColdKey, Cooling};
 use pontoon_keyspace::{KeyRef, Keys};
 
-use super::fetch::{Collected, Fetch, Owner};
+use super::fetch::{Collected, Owner};
+use super::loading::UNCHECKED_BYTES;
 use super::{Forced, may_have_cold_keys};
 use crate::EngineState;
 use crate::command::args::is;
@@ -39,7 +37,7 @@ const READ_AHEAD_BYTES_MAX: u64 = 1 << 20;
 pub struct NamedKey<'a> {
     pub db: u32,
     pub name: &'a [u8],
-    needs_value: bool,
+    pub(super) needs_value: bool,
 }
 
 /// Returns the keys of one command that runs in database `db`.
@@ -90,6 +88,17 @@ fn compares_value(spec: &Spec, args: Args<'_>) -> bool {
     spec.full_name == "set" && args[3..].iter().any(is_condition)
 }
 
+/// Returns the keys whose values the encoded `mutations` need.
+pub fn mutated_keys(mutations: &[u8]) -> impl Iterator<Item = NamedKey<'_>> {
+    let mutations = Reader::new(mutations).map_while(Result::ok);
+    let keys = mutations.filter_map(|mutation| tiers::needed_key(&mutation));
+    keys.map(|(db, name)| NamedKey {
+        db,
+        name,
+        needs_value: true,
+    })
+}
+
 /// Whether a request can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readiness {
@@ -121,28 +130,45 @@ pub fn prepare_request(
         Collected::Done { attempts } => attempts,
     };
 
-    let grows = flags.intersects(Flags::DENYOOM);
-    // A request that has its values runs at once, or they could be cooled again meanwhile.
-    if attempts == 0 && (grows && state.is_overfull() || !state.force_cooling(keys)) {
+    if attempts == 0 && !state.force_cooling(keys) {
         return Ok(Readiness::Busy);
     }
 
+    // Any change keeps its value in memory until it is durable, even one that only removes data.
     let (cold, found) = state.cold_values(keys);
-    if cold.is_empty() || attempts >= ATTEMPTS_MAX {
-        state.tiering.counters.lookups += found - cold.len() as u64;
+    let is_script = flags.intersects(Flags::NO_MANDATORY_KEYS);
+    let grows = flags.intersects(Flags::DENYOOM)
+        || is_script && state.is_primary()
+        || !cold.is_empty() && flags.intersects(Flags::WRITE);
+    // A request that has its values runs at once, or they could be cooled again meanwhile.
+    if attempts == 0 && grows && is_overfull(state) {
+        return Ok(Readiness::Busy);
+    }
+    if cold.is_empty() {
+        state.tiering.counters.lookups += found;
         return Ok(Readiness::Ready);
+    }
+    // Reads would fill the room that is being made for a log entry.
+    if attempts < ATTEMPTS_MAX && (state.is_reading_much() || state.tiering.replay_target.is_some())
+    {
+        return Ok(Readiness::Busy);
     }
 
     // Each value is copied once as it is put in memory.
-    if !memory::fits_scratch(2 * total_bytes(&cold) as usize) {
-        // A script may not read all keys that it declares, and holds one value at a time.
-        let is_script = flags.intersects(Flags::NO_MANDATORY_KEYS);
+    let bytes = total_bytes(&cold);
+    if bytes > UNCHECKED_BYTES && !memory::fits(2 * bytes as usize) {
+        // A script may not read all keys that it declares, and its commands load their own values.
         return is_script
             .then_some(Readiness::Ready)
             .ok_or(CommandError::NO_MEMORY);
     }
-    if state.is_reading_much() {
-        return Ok(Readiness::Busy);
+
+    if attempts >= ATTEMPTS_MAX {
+        state.tiering.counters.lookups += found - cold.len() as u64;
+        for key in &cold {
+            tiers::warm(&mut state.ks, key);
+        }
+        return Ok(Readiness::Ready);
     }
     state.open_fetch(owner, attempts, Some(waker()));
     state.start_reads(owner, cold);
@@ -160,25 +186,15 @@ pub fn read_ahead(state: &mut EngineState, client: u64, keys: &[NamedKey<'_>]) {
     state.start_reads(Owner::Client(client), cold);
 }
 
-/// What must happen before a log entry is applied.
-pub enum EntryWait {
-    Read(Arc<Fetch>),
-    /// The store must write what it has received, so that values can leave memory.
-    Flush,
-}
-
-/// Prepares a committed log entry. Call it again after each wait, and once it returns `None`, apply
-/// the entry without releasing the lock.
+/// Whether memory is so far above its limit that writes must wait until values are cooled.
 #[inline]
-pub fn prepare_entry(state: &mut EngineState, payload: &[u8]) -> Option<EntryWait> {
-    // The primary has already executed its own batches.
-    if !may_have_cold_keys(state) || state.is_primary() {
-        return None;
-    }
-    state.prepare_replay(payload)
+pub fn is_overfull(state: &mut EngineState) -> bool {
+    may_have_cold_keys(state)
+        && state.memory() > state.data_limit()
+        && state.thresholds().is_some_and(|t| state.memory() > t.wait)
 }
 
-fn total_bytes(keys: &[ColdKey]) -> u64 {
+pub(super) fn total_bytes(keys: &[ColdKey]) -> u64 {
     keys.iter().map(ColdKey::bytes).sum()
 }
 
@@ -189,46 +205,9 @@ fn without_duplicates(mut keys: Vec<ColdKey>) -> Vec<ColdKey> {
 }
 
 impl EngineState {
-    fn prepare_replay(&mut self, payload: &[u8]) -> Option<EntryWait> {
-        let read = |state: &Self| state.tiering.fetches.of(Owner::Log).cloned();
-        match self.collect(Owner::Log) {
-            Collected::Unfinished => return read(self).map(EntryWait::Read),
-            Collected::Done { attempts: 0 } => {}
-            Collected::Done { .. } | Collected::Closed => return None,
-        }
-
-        // Stop waiting once all that is committed is durable and still nothing can be cooled.
-        if let Some(thresholds) = self.thresholds()
-            && self.memory() > thresholds.wait
-            && (self.cool_urgently(thresholds.cool) || self.is_flushing())
-        {
-            return Some(EntryWait::Flush);
-        }
-
-        let Ok(Entry::Batch(_, mutations)) = decode(payload) else {
-            return None;
-        };
-        let mut cold = Vec::new();
-        let mut previous = None;
-        for mutation in Reader::new(mutations).map_while(Result::ok) {
-            let key = mutation.key();
-            let is_repeated = std::mem::replace(&mut previous, key) == key;
-            if !is_repeated && !matches!(mutation, Mutation::StrSet { .. } | Mutation::Del { .. }) {
-                cold.extend(key.and_then(|(db, name)| self.ks.key(db, name)?.cold_key()));
-            }
-        }
-        if cold.is_empty() {
-            return None;
-        }
-
-        self.open_fetch(Owner::Log, 0, None);
-        self.start_reads(Owner::Log, without_duplicates(cold));
-        read(self).map(EntryWait::Read)
-    }
-
     /// Returns the cold values that are needed, and the number of all needed values that exist.
     #[inline]
-    fn cold_values(&self, keys: &[NamedKey<'_>]) -> (Vec<ColdKey>, u64) {
+    pub(super) fn cold_values(&self, keys: &[NamedKey<'_>]) -> (Vec<ColdKey>, u64) {
         let needed = keys.iter().filter(|key| key.needs_value);
         let mut cold = Vec::new();
         let mut found = 0;
@@ -241,12 +220,6 @@ impl EngineState {
             }
         }
         (without_duplicates(cold), found)
-    }
-
-    /// Whether memory is so far above its limit that writes must wait until values are cooled.
-    fn is_overfull(&mut self) -> bool {
-        self.memory() > self.data_limit()
-            && self.thresholds().is_some_and(|t| self.memory() > t.wait)
     }
 
     fn is_reading_much(&self) -> bool {

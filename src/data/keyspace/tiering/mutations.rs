@@ -9,6 +9,7 @@
 use pontoon_common::fault_injection;
 use pontoon_common::write_batch::WriteBatch;
 
+use super::summary::NAME_LEN_MAX;
 use super::{Summary, Tick, Tier, cold_record, has_value_row, sweep};
 use crate::compact::record::Record;
 use crate::compact::slab::Item;
@@ -23,6 +24,31 @@ pub fn seal(keyspace: &mut Keyspace, rows: &mut WriteBatch) -> Tick {
         keyspace.write_summaries(rows);
     }
     keyspace.tiering.dirty.seal()
+}
+
+/// Returns the key whose value must be in memory for a mutation.
+#[inline]
+pub fn needed_key<'a>(mutation: &Mutation<'a>) -> Option<(u32, &'a [u8])> {
+    match mutation {
+        Mutation::StrSet { .. } | Mutation::Del { .. } => None,
+        _ => mutation.key(),
+    }
+}
+
+/// Whether a key's value is cold or could be.
+pub fn is_movable(key: KeyRef<'_>) -> bool {
+    Tier::of(key) != Tier::Resident
+}
+
+/// Whether a mutation keeps a value from leaving memory from now on, without adding to it.
+#[inline]
+pub fn makes_resident(keyspace: &Keyspace, mutation: &Mutation<'_>) -> bool {
+    let (db, key) = match *mutation {
+        Mutation::HashExpire { db, key, .. } => (db, key),
+        Mutation::Rename { db, key, to, .. } if to.len() > NAME_LEN_MAX => (db, key),
+        _ => return false,
+    };
+    keyspace.system.has_tiered_rows && keyspace.key(db, key).is_some_and(is_movable)
 }
 
 impl Keyspace {
@@ -56,6 +82,10 @@ impl Keyspace {
             if let Some(key) = key {
                 self.record_change(key, had_value_row, &mut effects.rows);
             }
+        }
+        if let Mutation::Copy { db, key, .. } = *mutation {
+            // A standby reads all sources of a batch together, so its primary must hold them too.
+            self.tiering.dirty.insert(self.hash_of(db, key));
         }
         if self.layout == Layout::Classic {
             // Users of the released API do not know that batches are sealed.
@@ -91,10 +121,8 @@ impl Keyspace {
         };
         let summary = cold.summary();
         let slot = self.dbs[db as usize].slot;
-        if summary.is_document() && self.change_log.needs_old_value(slot, name) {
-            self.warm(db, name);
-            return None;
-        }
+        let is_queried = summary.is_document() && self.change_log.needs_old_value(slot, name);
+        let old = is_queried.then(|| cold.read());
 
         let handle = cold.handle;
         let access = cold.record().access;
@@ -112,7 +140,9 @@ impl Keyspace {
         totals.bytes = table.bytes();
         totals.digest = totals.digest.wrapping_sub(summary.digest);
         totals.generations -= usize::from(summary.generation.is_some());
-        if summary.is_document() {
+        if let Some(old) = &old {
+            self.change_log.record_old(slot, old);
+        } else if summary.is_document() {
             self.change_log.record_name(slot, name);
         }
         Some(access)

@@ -250,6 +250,11 @@ pub fn install(keyspace: &mut Keyspace, key: &ColdKey, entry: Entry) -> bool {
     true
 }
 
+/// Makes sure that a key's value is in memory, and blocks while it is read.
+pub fn warm(keyspace: &mut Keyspace, key: &ColdKey) {
+    keyspace.warm(indexing::database_in(keyspace, key.slot), &key.name);
+}
+
 impl Keyspace {
     /// Makes sure that a key's value is in memory, and blocks while it is read.
     pub(crate) fn warm(&mut self, db: u32, name: &[u8]) {

@@ -18,7 +18,7 @@ const VALUE_LEN_MIN: usize = 256;
 const STRING_LEN_MAX: usize = 4 << 20;
 const COLLECTION_BYTES_MAX: usize = 1 << 20;
 /// The value of a key with a longer name stays in memory. The name must fit in a record.
-const NAME_LEN_MAX: usize = 1024;
+pub(super) const NAME_LEN_MAX: usize = 1024;
 
 pub(super) const ENCODED_LEN_MAX: usize = 2 + 16 + 3 * 10;
 

@@ -122,6 +122,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             out.array(args.len() - 2);
             let until = exec.core.ctx(exec.session.db).expired_until();
             for key in &args[2..] {
+                exec.core.ks.drop_unpacked();
                 let entry = exec.core.ks.entry_ref(exec.session.db, key);
                 let is_emptied =
                     |e: &EntryRef<'_>| e.value().as_hash().is_some_and(|h| h.all_due(until));

@@ -21,7 +21,7 @@ use pontoon_engine::command::{self, Args, CommandError, Ctx, tracking};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::propagate::record_command;
 use pontoon_engine::state::events;
-use pontoon_engine::{EngineState, budget, indexes};
+use pontoon_engine::{EngineState, budget, indexes, tiering};
 use pontoon_resp::ReplyBuffer;
 
 use super::{Blocked, DispatchResult, Exec, search, slots, tally};
@@ -373,6 +373,14 @@ fn call_handler(
     out: &mut ReplyBuffer,
 ) -> HandlerOutcome {
     if let Some(error) = slots::check_reach(server, core, session, spec, args) {
+        return HandlerOutcome::new(0, Err(error));
+    }
+
+    // Any other command has waited for its values.
+    if session.in_exec
+        && let Err(error) = tiering::load_values(core, session.db, spec, args)
+    {
+        core.out_of_memory = true;
         return HandlerOutcome::new(0, Err(error));
     }
 

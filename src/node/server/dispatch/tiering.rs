@@ -13,8 +13,8 @@ use pontoon_engine::tiering::{self, NamedKey, Readiness, named_keys};
 use pontoon_resp::number::parse_u64;
 
 use super::{Request, Stop, postpone_until};
-use crate::Session;
 use crate::session::Multi;
+use crate::{Session, shards};
 
 /// How soon a request is tried again if nothing will wake it.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
@@ -35,8 +35,13 @@ impl Request<'_> {
         let session = &*self.session;
         let keys = match &session.multi {
             Some(multi) if self.spec.full_name == "exec" => queued_keys(multi, session.db),
+            _ if shards::is_import(self.spec, self.args) => {
+                tiering::mutated_keys(shards::imported_mutations(self.args)).collect()
+            }
             _ => named_keys(session.db, self.spec, self.args).collect(),
         };
+        // The flags that a script declares do not say that it is a script.
+        let flags = flags.union(self.spec.flags);
         let waker = || session.client.waker();
         let readiness = tiering::prepare_request(self.core, session.client.id, &keys, flags, waker);
         drop(keys);

@@ -13,13 +13,13 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
 use pontoon_common::{backoff, memory};
-use pontoon_engine::EngineState;
 use pontoon_engine::budget::transactions;
 use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::{EngineState, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -400,6 +400,9 @@ impl Follower {
             core.serve_blocked();
             count = at + 1;
             unit_start = core.savepoint();
+            if tiering::has_loaded_much(&core) {
+                break;
+            }
         }
 
         let position_after = match steps[..count].last() {

@@ -76,7 +76,7 @@ impl EngineAccess {
     }
 
     /// Locks the engine. Like a client's write, this first waits for the end of any CLIENT PAUSE,
-    /// DEBUG SLEEP, switchover or reload.
+    /// DEBUG SLEEP, switchover or reload, and until enough values have left memory.
     ///
     /// # Errors
     /// Fails if the thread must stop, or if leadership or the configured source has changed since
@@ -96,7 +96,7 @@ impl EngineAccess {
             core.tick();
             let asleep = self.server.live.sleep_deadline();
             let held = asleep.or_else(|| dispatch::paused_until(&core, Flags::WRITE));
-            if held.is_none() && !engine.pause.active() {
+            if held.is_none() && !engine.pause.active() && !tiering::is_overfull(&mut core) {
                 return Ok(core);
             }
 

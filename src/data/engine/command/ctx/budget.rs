@@ -13,7 +13,7 @@ use rand::Rng;
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
-use pontoon_keyspace::{EntryRef, KeyRef, Keys};
+use pontoon_keyspace::{EntryRef, KeyRef, Keys, tiering};
 
 use super::Ctx;
 use crate::command::CommandError;
@@ -73,6 +73,10 @@ impl Ctx<'_> {
             return Ok(());
         };
 
+        if tiering::makes_resident(self.ks, mutation) && self.is_full_of_resident_data() {
+            return Err(CommandError::NO_MEMORY);
+        }
+
         let batch_bytes = self.turn.bytes();
         let cost = self.cost_of(mutation);
         if batch_bytes.saturating_add(cost) > check_at {
@@ -80,6 +84,15 @@ impl Ctx<'_> {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether the data that cannot leave memory takes all of `maxmemory`, while more is on disk. A
+    /// full service still accepts HEXPIRE and RENAME, which could otherwise bring in all of that.
+    #[cold]
+    fn is_full_of_resident_data(&self) -> bool {
+        let sizes = tiering::sizes(self.ks);
+        let resident = self.ks.bytes() - sizes.coolable_bytes;
+        sizes.cold_keys > 0 && (1..resident).contains(&self.settings.maxmemory)
     }
 
     /// Estimates the number of bytes that `mutation` allocates in the keyspace, the log entry and

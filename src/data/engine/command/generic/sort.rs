@@ -338,7 +338,9 @@ fn sort_elements(
 ) -> Result<Vec<Element>, CommandError> {
     if let Some(pattern) = options.by {
         for element in &elements {
-            lookup_pattern(ctx, pattern, element);
+            if let Some((key, _)) = expand_pattern(pattern, element) {
+                ctx.locate_for_read(&key);
+            }
         }
     }
 

@@ -429,7 +429,10 @@ impl<'a> Attempt<'a> {
             let Some(chunk) = self.backlog.pop().await? else {
                 break;
             };
-            self.send(chunk).await?;
+            let parts = chunk.split_by_values(&*self.lock().await?)?;
+            for part in parts {
+                self.send(part).await?;
+            }
         }
         Ok(())
     }

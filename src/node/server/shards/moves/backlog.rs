@@ -2,7 +2,7 @@
 //!
 //! Invariant: the queue keeps a few megabytes in memory, and the rest in temporary files.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,11 +10,13 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 
 use pontoon_common::background;
+use pontoon_engine::EngineState;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::{Reader, Writer, get_bytes, put_bytes};
 use pontoon_keyspace::mutation::{Entry, Mutation, entry};
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Keys, tiering};
 use pontoon_resp::slot;
 
 use crate::Server;
@@ -22,6 +24,12 @@ use crate::replicas::Scratch;
 
 /// The bytes after which a chunk is complete. The target applies one under its engine's lock.
 pub(super) const CHUNK_LEN: usize = 64 * 1024;
+/// The values that one chunk changes in a tiered service take at most `maxmemory` divided by
+/// `VALUES_SHARE`, or `VALUES_BYTES_MIN`.
+const VALUES_SHARE: u64 = 16;
+const VALUES_BYTES_MIN: u64 = 4 << 20;
+/// The size that is assumed for a value which the source no longer has.
+const DELETED_VALUE_BYTES: u64 = 32 * 1024;
 /// The bytes of the newest chunks at which they are written to a file.
 const FILE_LEN: usize = 2 << 20;
 /// The tables that a target needs to run the same scripts and functions.
@@ -56,6 +64,43 @@ impl Chunk {
             kind: Kind::Mutations,
             payload,
         })
+    }
+
+    /// Splits a chunk of changes so that the target can hold all values that one part needs. A few
+    /// bytes, such as an EXPIRE, can make a tiered target read megabytes.
+    pub(super) fn split_by_values(self, core: &EngineState) -> anyhow::Result<Vec<Chunk>> {
+        if self.kind != Kind::Mutations || !tiering::has_tiered_rows(&core.ks) {
+            return Ok(vec![self]);
+        }
+
+        let bytes_max = (core.settings.maxmemory / VALUES_SHARE).max(VALUES_BYTES_MIN);
+        let value_bytes = |(db, name): (u32, &[u8])| match core.ks.key(db, name) {
+            Some(key) if tiering::is_movable(key) => key.bytes(),
+            Some(_) => 0,
+            None => DELETED_VALUE_BYTES,
+        };
+
+        let mut parts = Vec::new();
+        let mut writer = Writer::default();
+        let mut seen = HashSet::new();
+        let mut bytes = 0;
+        for mutation in Reader::new(&self.payload) {
+            let mutation = mutation?;
+            if let Some(key) = tiering::needed_key(&mutation).filter(|key| !seen.contains(key)) {
+                let added = value_bytes(key);
+                if bytes + added > bytes_max {
+                    parts.extend(Chunk::take(&mut writer, 1));
+                    seen.clear();
+                    bytes = 0;
+                }
+                seen.insert(key);
+                bytes += added;
+            }
+            mutation.append_to(&mut writer);
+        }
+
+        parts.extend(Chunk::take(&mut writer, 1));
+        Ok(parts)
     }
 }
 

@@ -103,6 +103,14 @@ fn serves_clients(own: &Ownership) -> bool {
     own.map.owners().contains(&(own.number as u8))
 }
 
+/// Returns the encoded mutations of an IMPORT request, whose values a tiered target reads ahead.
+pub(crate) fn imported_mutations<'a>(args: &[&'a [u8]]) -> &'a [u8] {
+    match args {
+        [.., [kind], payload] if *kind == Kind::Mutations as u8 => payload,
+        _ => &[],
+    }
+}
+
 /// Applies the chunk with this `number`, and replies with the number of imported keys.
 pub(in crate::shards) fn receive(
     shards: &Shards,
