@@ -162,18 +162,16 @@ def moves() -> None:
         nodes = [connect(port, **tls) for port in ports]
 
         def statuses() -> list[Any]:
-            return [
-                json.loads(shard.command("DEBUG", "SHARD", "STATUS")) for shard in service.shards
-            ]
+            return [json.loads(shard.command("RESHARD", "STATUS")) for shard in service.shards]
 
         def is_settled(goal: int) -> bool:
-            state = json.loads(service.command("DEBUG", "SHARD", "STATUS"))["map"]
+            state = json.loads(service.command("RESHARD", "STATUS"))["map"]
             third = sum(length for length, owner in state["runs"] if owner == 2)
             return bool(third == (goal - 2) * 5461)
 
         def reshard(goal: int) -> None:
             holder = statuses()[0]["map"]["holder"]
-            service.shards[holder].command("DEBUG", "SHARD", "GOAL", goal)
+            service.shards[holder].command("RESHARD", "GOAL", goal)
             while not is_settled(goal):
                 time.sleep(0.2)
 

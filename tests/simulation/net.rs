@@ -18,12 +18,14 @@ use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
+use pontoon_net::shard_transport::{Incoming, Receiver};
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::{
     Accepted, BoxFuture, Dial, Handshake, Listen, PeerStream, Protocol, Stream,
 };
 use pontoon_server::ext::PoolExt;
 use pontoon_server::listener::{Job, Pool};
+use pontoon_server::{Server, shards};
 
 use crate::duplicates::{Recording, Replays};
 use crate::trace::Trace;
@@ -50,7 +52,7 @@ pub(crate) struct Inner {
     /// retransmission.
     loss: u32,
     listeners: BTreeMap<u64, mpsc::UnboundedSender<Accepted>>,
-    pools: BTreeMap<u64, Pool>,
+    pools: BTreeMap<u64, (Pool, Receiver)>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
     /// The number of injected connection resets.
     pub broken: u64,
@@ -298,7 +300,7 @@ impl Net {
     pub(crate) async fn client(&self, to: u64) -> io::Result<Socket> {
         let (caller, callee) = self.connect(CLIENTS, to).await?;
         let pool = self.0.lock().pools.get(&to).cloned();
-        let pool = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let (pool, _) = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
         pool.assign(Job::Piped(Box::new(callee), addr(CLIENTS)));
         Ok(caller)
     }
@@ -318,9 +320,23 @@ impl Net {
             .ok_or(io::ErrorKind::ConnectionRefused.into())
     }
 
-    /// Starts passing a node's client connections to `pool`.
-    pub(crate) fn open_pool(&self, host: u64, pool: Pool) {
-        self.0.lock().pools.insert(host, pool);
+    /// Opens a shard session on a node, as a node of the cluster `cluster_id`.
+    pub(crate) async fn shard(&self, from: u64, cluster_id: String, to: u64) -> io::Result<Socket> {
+        let (caller, callee) = self.connect(from, to).await?;
+        let pool = self.0.lock().pools.get(&to).cloned();
+        let (_, receiver) = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
+        receiver(Incoming {
+            stream: Box::new(callee),
+            cluster_id,
+            addr: addr(from),
+        })?;
+        Ok(caller)
+    }
+
+    /// Starts passing a node's client connections and shard sessions to `pool`.
+    pub(crate) fn open_pool(&self, host: u64, server: &Arc<Server>, pool: Pool) {
+        let receiver = shards::receiver(server, pool.clone());
+        self.0.lock().pools.insert(host, (pool, receiver));
     }
 
     /// Opens a node's peer listener.

@@ -206,7 +206,7 @@ impl Env for SimEnv {
             .shard
             .as_ref()
             .map(|shard| shard.join(server, &self.net, self.id));
-        self.net.open_pool(self.id, pool.clone());
+        self.net.open_pool(self.id, server, pool.clone());
         Box::pin(async { joined.transpose().map(|_| pool) })
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
+use pontoon_net::shard_requests::{ControllerRequest, Dialect};
 use pontoon_net::shard_status::{MapSummary, Stage, Status, Survey};
 use pontoon_resp::{Value, slot};
 
@@ -41,11 +42,13 @@ pub enum Progress {
     Done,
 }
 
-async fn ask(session: &mut AdminSession, request: &[&str]) -> io::Result<Value> {
-    match session
-        .ask(&[&["DEBUG", "SHARD"], request].concat())
-        .await?
-    {
+async fn ask(session: &mut AdminSession, request: ControllerRequest) -> io::Result<Value> {
+    let mut reply = session.ask(&request.encode(Dialect::Current)).await?;
+    if matches!(&reply, Value::Error(error) if error.starts_with("ERR unknown command")) {
+        reply = session.ask(&request.encode(Dialect::Legacy)).await?;
+    }
+
+    match reply {
         Value::Error(error) if error.contains("nknown subcommand") => Err(io::Error::other(
             "a node runs a release without shards; upgrade all nodes",
         )),
@@ -54,8 +57,11 @@ async fn ask(session: &mut AdminSession, request: &[&str]) -> io::Result<Value> 
     }
 }
 
-async fn ask_json<T: DeserializeOwned>(session: &mut AdminSession, request: &str) -> io::Result<T> {
-    let reply = ask(session, &[request]).await?;
+async fn ask_json<T: DeserializeOwned>(
+    session: &mut AdminSession,
+    request: ControllerRequest,
+) -> io::Result<T> {
+    let reply = ask(session, request).await?;
     Ok(serde_json::from_slice(
         reply.as_bytes().unwrap_or_default(),
     )?)
@@ -66,7 +72,7 @@ async fn ask_json<T: DeserializeOwned>(session: &mut AdminSession, request: &str
 /// # Errors
 /// Fails if the node is not the primary, or does not reply.
 pub async fn status(session: &mut AdminSession) -> io::Result<Status> {
-    ask_json(session, "STATUS").await
+    ask_json(session, ControllerRequest::Status).await
 }
 
 /// Observes a service without shards for `time`, and returns the requests that shards would refuse.
@@ -76,12 +82,12 @@ pub async fn status(session: &mut AdminSession) -> io::Result<Status> {
 pub async fn survey(session: &mut AdminSession, time: Duration) -> io::Result<Survey> {
     let end = tokio::time::Instant::now() + time;
     // An earlier survey may still be running.
-    let before: Survey = ask_json(session, "SURVEY").await?;
+    let before: Survey = ask_json(session, ControllerRequest::Survey).await?;
     let mut survey = before.clone();
     while tokio::time::Instant::now() < end {
         tokio::time::sleep_until(end.min(tokio::time::Instant::now() + Duration::from_secs(1)))
             .await;
-        survey = ask_json(session, "SURVEY").await?;
+        survey = ask_json(session, ControllerRequest::Survey).await?;
     }
 
     survey.requests = survey.requests.saturating_sub(before.requests);
@@ -193,10 +199,12 @@ pub async fn advance(
         Step::Report(progress) => return Ok(progress),
         Step::SetGoal { holder } => usize::from(holder),
     };
-    let goal = wanted.to_string();
-    let request = ["GOAL", &goal, "AWAIT-ARCHIVE"];
+    let request = ControllerRequest::Goal {
+        count: wanted,
+        awaits_archive,
+    };
     if let Some(session) = &mut sessions[holder]
-        && let Err(error) = ask(session, &request[..2 + usize::from(awaits_archive)]).await
+        && let Err(error) = ask(session, request).await
     {
         sessions[holder] = None;
         if let Some(reason) = error.to_string().strip_prefix("ERR ") {
@@ -218,7 +226,7 @@ pub async fn has_settled(session: &mut AdminSession, count: u16) -> bool {
 /// # Errors
 /// Fails as [`status`] does.
 pub async fn confirm_archive(session: &mut AdminSession, epoch: u64) -> io::Result<()> {
-    ask(session, &["ARCHIVED", &epoch.to_string()])
+    ask(session, ControllerRequest::Archived { epoch })
         .await
         .map(drop)
 }

@@ -38,7 +38,8 @@ pub struct Entry {
     pub replica_endpoint: Option<String>,
     /// The peer listeners of the data nodes.
     pub peers: Vec<String>,
-    /// The CA, certificate and key for admin sessions on those nodes.
+    /// The CA, certificate and key for admin sessions on those nodes, which only release 0.4.0
+    /// needs. They are empty unless a node of the service runs that release.
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -71,13 +72,14 @@ impl Directory {
 }
 
 impl Entry {
-    pub fn credentials(&self) -> Files {
-        Files {
+    /// The files for admin sessions on nodes of release 0.4.0, if the entry names any.
+    pub fn legacy_credentials(&self) -> Option<Files> {
+        (!self.key.as_os_str().is_empty()).then(|| Files {
             ca: self.ca.clone(),
             pair: Pair {
                 cert: self.cert.clone(),
                 key: self.key.clone(),
             },
-        }
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The reply to `DEBUG SHARD STATUS`. A service without shards answers as shard 0 without a map.
+/// The reply to `RESHARD STATUS`. A service without shards answers as shard 0 without a map.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
@@ -60,13 +60,13 @@ pub struct Moving {
 pub enum Stage {
     Copying,
     Verifying,
-    /// The source waits for `DEBUG SHARD ARCHIVED`, with which a controller confirms that the
+    /// The source waits for `RESHARD ARCHIVED`, with which a controller confirms that the
     /// target's archive has the keys.
     AwaitingArchive,
     CatchingUp,
 }
 
-/// The reply to `DEBUG SHARD SURVEY`: the requests since the survey began that a service with
+/// The reply to `RESHARD SURVEY`: the requests since the survey began that a service with
 /// shards would refuse.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {

@@ -19,7 +19,7 @@ use pontoon_common::limits::PEER_SILENCE_SECONDS;
 use crate::limits::PEER_WRITE_LEN;
 use crate::socket::{Metered, tune};
 use crate::tls::Identity;
-use crate::tls::peer::{ALPN_GRPC, ALPN_RELAY, Credentials};
+use crate::tls::peer::{self, ALPN_GRPC, ALPN_RELAY, Credentials};
 
 /// The future type that this module's traits return.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -164,26 +164,30 @@ impl Listen for TlsListen {
 
             let handshake: Handshake = Box::pin(async move {
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
-                let accepted = credentials.accept(tcp).await?;
-                if accepted.identity == credentials.own() {
-                    let message = "the peer presented this node's own certificate";
-                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
-                }
-
-                let (stream, carries): (Stream, _) = if accepted.relay {
-                    (Box::new(Metered::new(accepted.stream)), Protocol::Relay)
-                } else {
-                    (Box::new(accepted.stream), Protocol::Grpc)
-                };
-                Ok(Accepted {
-                    stream,
-                    identity: accepted.identity,
-                    carries,
-                })
+                admit(&credentials, credentials.accept(tcp).await?)
             });
             Ok((handshake, addr))
         })
     }
+}
+
+/// Prepares a connection from a member of the cluster for its protocol.
+pub(crate) fn admit(credentials: &Credentials, accepted: peer::Accepted) -> io::Result<Accepted> {
+    if accepted.identity == credentials.own() {
+        let message = "the peer presented this node's own certificate";
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+    }
+
+    let (stream, carries): (Stream, _) = if accepted.relay {
+        (Box::new(Metered::new(accepted.stream)), Protocol::Relay)
+    } else {
+        (Box::new(accepted.stream), Protocol::Grpc)
+    };
+    Ok(Accepted {
+        stream,
+        identity: accepted.identity,
+        carries,
+    })
 }
 
 /// A client session that another node forwards to this node, or an admin session.

@@ -12,12 +12,13 @@ use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::{self, Clock};
 use pontoon_config as config;
 use pontoon_net::fd_passing;
+use pontoon_net::shard_transport::{self, SharedListen};
 use pontoon_net::tls;
 use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
 use pontoon_server::ext::PoolExt;
 use pontoon_server::listener::Pool;
-use pontoon_server::{Server, handoff, tls_policy};
+use pontoon_server::{Server, handoff, shards, tls_policy};
 use pontoon_store::{Backend, Rocks};
 use pontoon_wal::disk::{self, Disk};
 
@@ -66,6 +67,19 @@ pub(crate) static SYSTEM_BACKEND: LazyLock<Arc<dyn Backend>> = LazyLock::new(|| 
 #[derive(Default)]
 pub struct SystemEnv {
     credentials: OnceLock<Arc<tls::peer::Credentials>>,
+    /// Passes shard sessions to the client threads, once there are any.
+    shards: Arc<OnceLock<shard_transport::Receiver>>,
+}
+
+/// The files with which a node authenticates to other nodes.
+pub(crate) fn peer_files(config: &config::Node) -> tls::peer::Files {
+    tls::peer::Files {
+        ca: config.peer_ca.clone(),
+        pair: tls::files::Pair {
+            cert: config.peer_cert.clone(),
+            key: config.peer_key.clone(),
+        },
+    }
 }
 
 impl SystemEnv {
@@ -74,16 +88,7 @@ impl SystemEnv {
             return Ok(opened.clone());
         }
 
-        let credentials = tls::peer::Credentials::open(
-            &config.cluster_id,
-            tls::peer::Files {
-                ca: config.peer_ca.clone(),
-                pair: tls::files::Pair {
-                    cert: config.peer_cert.clone(),
-                    key: config.peer_key.clone(),
-                },
-            },
-        )?;
+        let credentials = tls::peer::Credentials::open(&config.cluster_id, peer_files(config))?;
         tls::files::watch(&credentials, tls::files::POLL_EVERY);
         Ok(self.credentials.get_or_init(|| credentials).clone())
     }
@@ -126,7 +131,15 @@ impl Env for SystemEnv {
             let tcp = TcpListener::bind(config.peer_addr)
                 .await
                 .with_context(|| format!("cannot listen for peers on {}", config.peer_addr))?;
-            Ok(Box::new(TlsListen { tcp, credentials }) as Box<dyn Listen>)
+
+            let receiver = self.shards.clone();
+            Ok(Box::new(SharedListen {
+                members: TlsListen { tcp, credentials },
+                // A witness has no client threads, and drops the sessions.
+                shards: Arc::new(move |incoming| {
+                    receiver.get().map_or(Ok(()), |take| take(incoming))
+                }),
+            }) as Box<dyn Listen>)
         })
     }
 
@@ -150,6 +163,7 @@ impl Env for SystemEnv {
             let threads = config.client_threads().max(config.threads().min(2));
             let mut pool = Pool::start(threads, server.clone(), acceptor)?;
             pool.limit_while_replicated(config.client_threads());
+            let _ = self.shards.set(shards::receiver(server, pool.clone()));
 
             let tcp = bind(config.client_addr)?;
             tokio::spawn(pool.clone().accept(tcp, false));

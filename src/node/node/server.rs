@@ -24,7 +24,7 @@ use pontoon_server::{
 };
 
 use crate::bridge::{self, GroupDialer, GroupSlot};
-use crate::env::Env;
+use crate::env::{Env, peer_files};
 
 /// Returns the server, and the channel that updates its view of the cluster. Opens no port.
 pub(crate) fn create(
@@ -80,13 +80,18 @@ pub(crate) fn create(
         replica: extras.replica_endpoint.clone(),
     };
     endpoints::set(&server, addresses);
+
+    let connector = Arc::new(shards::TlsConnector {
+        cluster_id: config.cluster_id.clone(),
+        files: peer_files(config),
+    });
     if !extras.shard_directory.as_os_str().is_empty() {
         let file = shards::File::Required(extras.shard_directory.clone());
-        shards::join(&server, file, Arc::new(shards::TlsConnector)).context("shard_directory")?;
+        shards::join(&server, file, connector).context("shard_directory")?;
     } else if !config.peer_ca.as_os_str().is_empty() {
         // A running service can get shards without a restart of its nodes.
         let file = shards::File::Optional(config.peer_ca.with_file_name(FILE_NAME));
-        shards::join(&server, file, Arc::new(shards::TlsConnector))?;
+        shards::join(&server, file, connector)?;
     }
     server.listen_to_engine();
     Ok((server, view_sender))

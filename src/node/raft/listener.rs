@@ -24,6 +24,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::server::Connected;
 
+use pontoon_net::shard_transport::is_taken_over;
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::Relayed;
 use pontoon_net::transport::{Handshake, Listen, Protocol, Stream};
@@ -162,6 +163,7 @@ impl Acceptor {
                         let _slot = slot;
                         match this.handle_connection(handshake, addr).await {
                             Ok(()) => {}
+                            Err(error) if is_taken_over(&error) => {}
                             Err(error) if is_disconnect(&error) => {
                                 tracing::debug!(%addr, %error, "peer left during the handshake");
                             }

@@ -26,8 +26,8 @@ pub struct Client {
     pub id: u64,
     pub addr: String,
     pub laddr: String,
-    /// Whether this is an admin session, or the pseudo-client for the Redis server that this
-    /// service replicates with REPLICAOF. The allow-list does not apply to either.
+    /// Whether this is an admin or shard session, or the pseudo-client for the Redis server that
+    /// this service replicates with REPLICAOF. The allow-list applies to none of them.
     pub operator: bool,
     /// The socket's file descriptor, or -1 for a forwarded, admin, simulated or REPLICAOF session.
     pub fd: i32,
@@ -51,7 +51,9 @@ pub struct Client {
     pub(crate) capa_shards: AtomicBool,
     /// If another shard routes this session here, the version of its slot map; otherwise 0.
     pub(crate) routed_by: AtomicU64,
-    /// The connection of this admin session goes on as a link for routed sessions.
+    /// This is a shard session, which may send only the requests of shards.
+    pub(crate) is_shard: AtomicBool,
+    /// The connection of this session goes on as a link for routed sessions.
     pub(crate) becomes_link: AtomicBool,
     pub(crate) uses_replica_endpoint: AtomicBool,
     /// The client has connected to shard 0, which had no primary.
@@ -392,6 +394,18 @@ impl Clients {
         self.insert(id, (addr, String::new()), -1, true, usize::MAX)
     }
 
+    /// Registers a shard session, unless there are `max` already.
+    pub(crate) fn add_shard(&self, addr: String, max: usize) -> Option<Arc<Client>> {
+        let is_shard = |client: &&Arc<Client>| client.is_shard.load(Ordering::Relaxed);
+        if self.all.lock().values().filter(is_shard).count() >= max {
+            return None;
+        }
+
+        let client = self.add_admin(addr, max)?;
+        client.is_shard.store(true, Ordering::Relaxed);
+        Some(client)
+    }
+
     /// Registers the pseudo-client for the Redis server that this service replicates with
     /// REPLICAOF. Neither maxclients nor the allow-list applies to it.
     pub fn add_source(&self, addr: String) -> Arc<Client> {
@@ -458,6 +472,7 @@ impl Clients {
             capa_redirect: AtomicBool::new(false),
             capa_shards: AtomicBool::new(false),
             routed_by: AtomicU64::new(0),
+            is_shard: AtomicBool::new(false),
             becomes_link: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),
             is_diverted: AtomicBool::new(false),

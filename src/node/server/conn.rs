@@ -249,7 +249,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.close().await;
     }
 
-    /// Like [`Conn::run`], but returns the stream of an admin session that has become a link.
+    /// Like [`Conn::run`], but returns the stream of a shard session that has become a link.
     pub(crate) async fn run_until_link(mut self) -> Option<S> {
         self.serve().await;
         if self.session.client.becomes_link.load(Relaxed) {

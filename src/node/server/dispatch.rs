@@ -4,6 +4,7 @@
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 
 mod execute;
+mod internal;
 mod repeat;
 pub(crate) mod search;
 pub(crate) mod slots;
@@ -347,7 +348,6 @@ fn effective_flags(
     match &session.multi {
         Some(multi) if spec.full_name == "exec" => spec.flags.union(multi.flags),
         _ if spec.has(Flags::NO_MANDATORY_KEYS) => scripts::flags_of(server, core, spec, args),
-        _ if shards::is_import(spec, args) => spec.flags.union(Flags::WRITE).union(Flags::DENYOOM),
         _ => spec.flags,
     }
 }
@@ -362,6 +362,10 @@ fn check_and_execute(
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
     let repeated = last.take_if_repeated(args);
+    if shards::is_request(session, args) {
+        return internal::run(server, core, session, args, out);
+    }
+
     let spec = match repeated.map_or_else(|| table::resolve(args), Ok) {
         Ok(spec) => spec,
         Err(unknown) => return refuse_unknown(server, session, out, unknown, args),

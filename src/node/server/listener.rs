@@ -276,7 +276,7 @@ async fn serve(
 }
 
 /// Returns whether a socket was moved to the calling thread, and logs the error otherwise.
-fn is_moved(rehomed: std::io::Result<()>) -> bool {
+pub(crate) fn is_moved(rehomed: std::io::Result<()>) -> bool {
     let warn = |error: &std::io::Error| {
         tracing::warn!(%error, "connection dropped: cannot move its socket to an I/O thread");
     };

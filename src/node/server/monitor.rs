@@ -134,7 +134,10 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         }
         "acl|setuser" => args[2..].fill(REDACTED),
         // Other shards pass on their clients' commands and messages.
-        "debug" if args.len() > 3 && is(args[1], "shard") => args[3..].fill(REDACTED),
+        "debug" => {
+            let name_at = pontoon_net::shard_requests::prefix_len(&args)?;
+            args.get_mut(name_at + 1..)?.fill(REDACTED);
+        }
         // These take another command, with its secrets, as their arguments.
         "acl|dryrun" | "command|getkeys" | "command|getkeysandflags" => {
             let inner = args.split_off((2 + usize::from(name == "acl|dryrun")).min(args.len()));

@@ -7,8 +7,8 @@
 //! - `diversion` serves the clients of shard 0 while that has no primary.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
-//! Shards talk over a `link`, an admin session on another shard's primary, where `requests`
-//! answers.
+//! Shards talk over a `link`, which is one of the `sessions` on another shard's primary, where
+//! `requests` answers.
 //!
 //! Invariants: shards send each other only committed state. A shard serves its slots whether or not
 //! it reaches the others.
@@ -21,6 +21,7 @@ mod moves;
 mod requests;
 pub(crate) mod router;
 mod rules;
+mod sessions;
 mod status;
 pub(crate) mod survey;
 #[cfg(test)]
@@ -33,7 +34,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use arc_swap::ArcSwap;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use pontoon_common::background;
 use pontoon_engine::EngineState;
@@ -42,10 +43,10 @@ use pontoon_engine::command::table::Spec;
 use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
 
-pub use self::link::{Connector, TlsConnector};
 use self::messages::Outbox;
 pub(crate) use self::moves::import::imported_mutations;
-pub(crate) use self::requests::{is_import, serve};
+pub(crate) use self::requests::{flags_of, is_request, serve};
+pub use self::sessions::{Connections, Connector, TlsConnector, receiver};
 use crate::dispatch::Handler;
 use crate::{Server, Session};
 
@@ -56,10 +57,12 @@ pub(crate) const UNSUPPORTED: CommandError =
 
 /// How often the directory is read again, because nodes and shards come and go.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// The admin sessions that one shard can have on another: for messages, maps, a move, a change and
+/// The sessions that one shard can have on another: for messages, maps, a move, a change and
 /// a copy of the rules, links that are being opened, and those that a failed primary has left
 /// behind.
 const SESSIONS_PER_SHARD: usize = 12;
+/// The connections from all shards: their sessions, and a link from each of their client threads.
+const CONNECTIONS_MAX: usize = 4096;
 
 /// The file that lists the shards.
 pub enum File {
@@ -77,6 +80,8 @@ pub(crate) struct Shards {
     server: Weak<Server>,
     path: PathBuf,
     connector: Arc<dyn Connector>,
+    /// Enforces [`CONNECTIONS_MAX`].
+    connections: Arc<Semaphore>,
     directory: ArcSwap<Directory>,
     /// The number of shards in the directory.
     listed: AtomicU16,
@@ -108,6 +113,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         server: Arc::downgrade(server),
         path,
         connector,
+        connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         listed: AtomicU16::new(directory.shards.len().try_into()?),
         directory: ArcSwap::from_pointee(directory),
         has_heard_map: AtomicBool::new(false),
@@ -224,7 +230,7 @@ impl Shards {
         }
     }
 
-    /// The maximum number of admin sessions that the shards have on this node.
+    /// The maximum number of sessions that the shards have on this node.
     pub(crate) fn sessions_max(&self) -> usize {
         SESSIONS_PER_SHARD * usize::from(self.listed())
     }

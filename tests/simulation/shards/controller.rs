@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use pontoon_net::shard_requests::{ControllerRequest, Dialect};
 use pontoon_net::shard_status::{Stage, Status};
 use pontoon_resp::Value;
 use pontoon_resp_client::AsyncClient;
@@ -20,10 +21,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) async fn set_goals(shared: Rc<Shared>, has_archives: bool) {
     loop {
         shared.pause(60).await;
-        let goal = shared.goal.get().to_string();
-        let mut request = vec!["GOAL", &goal];
-        request.extend(has_archives.then_some("AWAIT-ARCHIVE"));
-        ask(&shared, random_node(&shared), &request).await;
+        let request = ControllerRequest::Goal {
+            count: shared.goal.get(),
+            awaits_archive: has_archives,
+        };
+        ask(&shared, random_node(&shared), request).await;
     }
 }
 
@@ -32,7 +34,7 @@ pub(super) async fn archive_targets(shared: Rc<Shared>) {
     loop {
         shared.pause(20).await;
         let node = random_node(&shared);
-        let reply = ask(&shared, node, &["STATUS"]).await;
+        let reply = ask(&shared, node, ControllerRequest::Status).await;
         let status = reply.and_then(|reply| serde_json::from_slice(reply.as_bytes()?).ok());
         let moving = status.and_then(|status: Status| status.moving);
         let Some(moving) = moving.filter(|moving| moving.stage == Stage::AwaitingArchive) else {
@@ -43,7 +45,14 @@ pub(super) async fn archive_targets(shared: Rc<Shared>) {
         while shared.to_archive.get().is_some() {
             shared.pause(5).await;
         }
-        ask(&shared, node, &["ARCHIVED", &moving.epoch.to_string()]).await;
+        ask(
+            &shared,
+            node,
+            ControllerRequest::Archived {
+                epoch: moving.epoch,
+            },
+        )
+        .await;
     }
 }
 
@@ -52,8 +61,8 @@ fn random_node(shared: &Shared) -> u64 {
     nodes_of(shard)[shared.random(0..2)]
 }
 
-async fn ask(shared: &Shared, node: u64, request: &[&str]) -> Option<Value> {
-    let command = [&["DEBUG", "SHARD"], request].concat();
+async fn ask(shared: &Shared, node: u64, request: ControllerRequest) -> Option<Value> {
+    let command = request.encode(Dialect::Current);
     let exchange = async {
         let socket = shared.net.admin(CLIENTS, node).await?;
         let mut session = AsyncClient::new(socket, usize::MAX, None);

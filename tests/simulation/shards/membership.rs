@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use futures_util::StreamExt;
-use futures_util::stream::{BoxStream, FuturesUnordered};
+use futures_util::stream::FuturesUnordered;
 
 use pontoon_net::shard_directory::{Directory, Entry, FILE_NAME};
+use pontoon_net::shard_requests::Dialect;
 use pontoon_net::transport::Stream;
 use pontoon_raft::group::Group;
 use pontoon_server::replicas::{Checkpoint, Checkpoints, Cursor, Replicas};
@@ -63,6 +64,7 @@ impl Membership {
         let connector = Arc::new(Connector {
             net: net.clone(),
             host,
+            cluster_id: self.cluster_id(),
         });
         shards::join(
             server,
@@ -80,13 +82,18 @@ impl Membership {
 struct Connector {
     net: Net,
     host: u64,
+    cluster_id: String,
 }
 
 impl shards::Connector for Connector {
-    fn connect(&self, shard: Entry) -> BoxStream<'static, anyhow::Result<Stream>> {
+    fn connect(&self, shard: Entry) -> shards::Connections {
         let connect = |peer: String| {
             let (net, host) = (self.net.clone(), self.host);
-            async move { Ok(Box::new(net.admin(host, peer.parse()?).await?) as Stream) }
+            let cluster_id = self.cluster_id.clone();
+            async move {
+                let socket = net.shard(host, cluster_id, peer.parse()?).await?;
+                Ok((Box::new(socket) as Stream, Dialect::Current))
+            }
         };
         FuturesUnordered::from_iter(shard.peers.into_iter().map(connect)).boxed()
     }

@@ -82,6 +82,16 @@ impl Identity {
     }
 }
 
+/// Reads the cluster out of a verified certificate. Returns `None` unless it is a node's.
+pub(super) fn cluster_of_node(certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let name = parsed
+        .valid_dns_names()
+        .find_map(|name| name.strip_suffix(SUFFIX))?;
+    let (_, cluster) = name.split_once('.')?;
+    matches!(Identity::of(certificate, cluster), Ok(Identity::Node(_))).then(|| cluster.into())
+}
+
 /// Checks that a cluster id is a valid DNS label.
 pub fn check_cluster_id(id: &str) -> Result<(), Error> {
     let is_valid = (1..=63).contains(&id.len())

@@ -2,12 +2,13 @@
 //! certificates that the cluster's CA signed.
 //!
 //! Invariant: a handshake succeeds only if the remote end has a certificate of this cluster and,
-//! for an outgoing connection, is the intended node. No data from another cluster is ever parsed.
+//! for an outgoing connection, is the intended node. The only exception is a shard session, whose
+//! ends are nodes of any two clusters with the same CA.
 //! Session resumption is disabled, so every connection is authenticated in full and a renewed CA
 //! applies from the next connection.
 
 use super::files::{Pair, Reload, Stamps, roots};
-use super::identity::{Identity, check_cluster_id};
+use super::identity::{Identity, check_cluster_id, cluster_of_node};
 use super::{Error, provider};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -20,12 +21,15 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Signatu
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpStream;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// The ALPN protocol name for gRPC, which runs over HTTP/2 (RFC 9113).
 pub const ALPN_GRPC: &[u8] = b"h2";
 /// The ALPN protocol name for RESP on the peer port: a client session that a standby forwards to
 /// the primary, or an admin session.
 pub const ALPN_RELAY: &[u8] = b"pontoon-relay/1";
+/// The ALPN protocol name for a shard session; see [`crate::shard_transport`].
+pub const ALPN_SHARD: &[u8] = b"pontoon-shard/1";
 
 /// The CA, certificate and key files of a node, an admin client or a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +45,9 @@ struct Loaded {
     own: Identity,
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
+    /// For shard sessions, whose other end belongs to another cluster.
+    shard_server: Arc<rustls::ServerConfig>,
+    chain_verifier: Arc<WebPkiServerVerifier>,
 }
 
 /// This process's credentials in the cluster. They can be replaced without closing connections.
@@ -93,8 +100,52 @@ impl Credentials {
 
     /// Performs the server side of the handshake. The caller must apply a timeout.
     pub async fn accept(&self, tcp: TcpStream) -> std::io::Result<Accepted> {
+        let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
+        self.accept_member(start).await
+    }
+
+    /// Completes the server side of a shard session's handshake. Returns the client's cluster.
+    pub(crate) async fn accept_shard(
+        &self,
+        start: StartHandshake<TcpStream>,
+    ) -> std::io::Result<(tokio_rustls::server::TlsStream<TcpStream>, String)> {
+        let server = self.loaded.load().shard_server.clone();
+        let stream = start.into_stream(server).await?;
+
+        let chain = stream.get_ref().1.peer_certificates();
+        match chain.and_then(<[_]>::first).and_then(cluster_of_node) {
+            Some(cluster) => Ok((stream, cluster)),
+            None => Err(permission_denied(
+                "a shard session needs a node certificate".into(),
+            )),
+        }
+    }
+
+    /// Performs the client side of a shard session's handshake with any node of `cluster`.
+    pub(crate) async fn connect_to_shard(
+        &self,
+        cluster: &str,
+        tcp: TcpStream,
+    ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        let loaded = self.loaded.load_full();
+        let mut config = rustls::ClientConfig::clone(&loaded.client);
+        // The verifier checks the key usage, and no identity but a node's may act as a server.
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(NodeVerifier {
+                inner: loaded.chain_verifier.clone(),
+                cluster: cluster.into(),
+            }));
+        Self::connect_with(config, &any_node_name(cluster), tcp, ALPN_SHARD).await
+    }
+
+    /// Completes the server side of the handshake with a member of this cluster.
+    pub(crate) async fn accept_member(
+        &self,
+        start: StartHandshake<TcpStream>,
+    ) -> std::io::Result<Accepted> {
         let server = self.loaded.load().server.clone();
-        let stream = tokio_rustls::TlsAcceptor::from(server).accept(tcp).await?;
+        let stream = start.into_stream(server).await?;
 
         let session = stream.get_ref().1;
         let relay = match session.alpn_protocol() {
@@ -151,9 +202,18 @@ impl Credentials {
         tcp: TcpStream,
         alpn: &'static [u8],
     ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        let config = rustls::ClientConfig::clone(&self.loaded.load().client);
+        Self::connect_with(config, name, tcp, alpn).await
+    }
+
+    async fn connect_with(
+        mut config: rustls::ClientConfig,
+        name: &str,
+        tcp: TcpStream,
+        alpn: &'static [u8],
+    ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
         let name =
             ServerName::try_from(name.to_owned()).map_err(|e| permission_denied(e.to_string()))?;
-        let mut config = rustls::ClientConfig::clone(&self.loaded.load().client);
         config.alpn_protocols = vec![alpn.to_vec()];
 
         let stream = tokio_rustls::TlsConnector::from(Arc::new(config))
@@ -190,25 +250,21 @@ impl Credentials {
         let inner = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .build()
             .map_err(|e| Error::Roots(e.to_string()))?;
-        let mut server = rustls::ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(Arc::new(ClusterClientVerifier {
-                inner,
-                cluster: cluster.clone(),
-            }))
-            .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(key.clone())));
-        server.alpn_protocols = vec![ALPN_GRPC.to_vec(), ALPN_RELAY.to_vec()];
-        server.send_tls13_tickets = 0;
-        server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        let shard_server = server_config(&key, inner.clone(), &[ALPN_SHARD])?;
+        let members = Arc::new(ClusterClientVerifier {
+            inner,
+            cluster: cluster.clone(),
+        });
+        let server = server_config(&key, members, &[ALPN_GRPC, ALPN_RELAY])?;
 
-        let inner = WebPkiServerVerifier::builder_with_provider(roots, provider())
+        let chain_verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
             .build()
             .map_err(|e| Error::Roots(e.to_string()))?;
         let mut client = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(NodeVerifier {
-                inner,
+                inner: chain_verifier.clone(),
                 cluster: cluster.clone(),
             }))
             .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(key)));
@@ -216,8 +272,10 @@ impl Credentials {
 
         Ok(Loaded {
             own,
-            server: Arc::new(server),
+            server,
             client: Arc::new(client),
+            shard_server,
+            chain_verifier,
         })
     }
 }
@@ -250,6 +308,21 @@ impl Reload for Credentials {
     fn what(&self) -> String {
         format!("peers {}", self.files.pair.cert.display())
     }
+}
+
+fn server_config(
+    key: &Arc<rustls::sign::CertifiedKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    protocols: &[&[u8]],
+) -> Result<Arc<rustls::ServerConfig>, Error> {
+    let mut server = rustls::ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(key.clone())));
+    server.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+    server.send_tls13_tickets = 0;
+    server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    Ok(Arc::new(server))
 }
 
 /// Returns the placeholder server name that makes `NodeVerifier` accept any node of the cluster.

@@ -112,7 +112,6 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             out.ok();
         }
         ("rules", 2) if exec.session.operator => return rules(exec, out),
-        ("shard", 3..) if exec.session.operator => return shards::serve(exec, &args[2..], out),
         ("correct-clock", 2) if exec.session.operator => return correct_clock(exec, out),
         ("digest", 2) => {
             let digest = exec.core.ks.digest_without_version();

@@ -100,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// they chose.
     fn has_lost_primary(&self) -> bool {
         (self.forwarding.had_primary || self.state_sender.is_some())
-            && !self.session.operator
+            && !self.session.client.operator
             && !self.server.live.standbys_redirect()
     }
 

@@ -25,7 +25,8 @@ impl<S> Conn<S> {
         let has_left = self.eof || self.session.closing;
         // Another shard may have lost its majority, which this node's lease does not show.
         let waits_for_shard = self.replies.awaits_routed();
-        if !(self.session.operator || has_left) || !(waits_for_shard || self.waits_for_log()) {
+        if !(self.session.client.operator || has_left) || !(waits_for_shard || self.waits_for_log())
+        {
             self.stall = None;
             return Poll::Pending;
         }

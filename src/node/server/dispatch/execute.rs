@@ -440,7 +440,11 @@ fn call_handler(
             acks: None,
         };
 
-        let handler = shards::handler_of(server, exec.core, spec).unwrap_or(handler);
+        let handler = if shards::is_request(exec.session, args) {
+            shards::serve
+        } else {
+            shards::handler_of(server, exec.core, spec).unwrap_or(handler)
+        };
         let result = handler(&mut exec, args, out);
         let standbys = exec.acks.map(Pending::Standbys);
         return HandlerOutcome {

@@ -35,8 +35,8 @@ impl Request<'_> {
         let session = &*self.session;
         let keys = match &session.multi {
             Some(multi) if self.spec.full_name == "exec" => queued_keys(multi, session.db),
-            _ if shards::is_import(self.spec, self.args) => {
-                tiering::mutated_keys(shards::imported_mutations(self.args)).collect()
+            _ if shards::is_request(session, self.args) => {
+                tiering::mutated_keys(shards::imported_mutations(session, self.args)).collect()
             }
             _ => named_keys(session.db, self.spec, self.args).collect(),
         };

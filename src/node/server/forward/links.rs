@@ -162,7 +162,7 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream) {
 }
 
 /// Runs each session of a link in a task of this thread.
-pub(super) async fn serve_channels(server: Arc<Server>, stream: Stream) {
+pub(crate) async fn serve_channels(server: Arc<Server>, stream: Stream) {
     Account::mark_current_as_shared();
     let accept = |channel: link::Channel| {
         pressure::note_growth(CONNECTION_BYTES);

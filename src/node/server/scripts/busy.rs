@@ -35,6 +35,11 @@ pub fn answer(
         return false;
     };
 
+    if crate::shards::is_request(session, args) {
+        dispatch::refuse(server, session, None, out, &running.busy());
+        return true;
+    }
+
     let spec = table::resolve(args)
         .ok()
         .filter(|spec| spec.accepts(args.len()));

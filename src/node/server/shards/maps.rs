@@ -22,6 +22,7 @@ use pontoon_engine::{Engine, EngineState, Guard, clock, durability, shard};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{FIRST_EPOCH, Hidden, Ownership, Phase, SlotMap};
+use pontoon_net::shard_requests::ShardRequest;
 use pontoon_resp::slot;
 
 use super::link::{Link, RETRY_INTERVAL};
@@ -129,7 +130,8 @@ pub(super) async fn committed(engine: &Engine) -> anyhow::Result<Committed> {
 
 /// Sends this shard's map over `link`, and returns the other shard's.
 async fn exchange(link: &mut Link, state: &Committed) -> anyhow::Result<Stamped> {
-    let reply = link.require("MAP", &[state.stamped()]).await?;
+    let stamped = &state.stamped();
+    let reply = link.require(ShardRequest::ExchangeMaps { stamped }).await?;
     Stamped::decode(reply.as_bytes().unwrap_or_default())
 }
 

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use pontoon_common::memory::{STEP, pressure, share_of_plan};
 use pontoon_engine::command::batch::Event;
+use pontoon_net::shard_requests::{Publication, ShardRequest};
 
 use super::Shards;
 use super::link::{Link, RETRY_INTERVAL};
@@ -29,8 +30,6 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const REQUEST_BYTES: usize = 128 * 1024;
 /// The bytes that a waiting message counts beyond its contents.
 const MESSAGE_OVERHEAD: usize = 256;
-/// The kind of a message for a shard channel. That of any other is empty.
-pub(super) const SHARDED: &[u8] = b"s";
 
 /// The bytes that can wait for one shard: 1/32 of the plan's memory, from 4 to 128 MiB. All
 /// outboxes share a message's contents.
@@ -67,6 +66,14 @@ struct Queue {
 }
 
 impl Message {
+    fn publication(&self) -> Publication<'_> {
+        Publication {
+            channel: &self.channel,
+            payload: &self.payload,
+            is_sharded: self.is_sharded,
+        }
+    }
+
     fn bytes(&self) -> usize {
         self.channel.len() + self.payload.len() + MESSAGE_OVERHEAD
     }
@@ -102,17 +109,16 @@ impl Outbox {
         self.queue.lock().messages.is_empty()
     }
 
-    /// Removes the messages for one request, and returns the kind, channel and payload of each.
-    fn take(&self) -> Vec<Bytes> {
+    /// Removes the messages for one request.
+    fn take(&self) -> Vec<Message> {
         let mut queue = self.queue.lock();
-        let mut words = Vec::new();
+        let mut messages = Vec::new();
         let mut bytes = 0;
         while let Some(message) = queue.pop_if(|_| bytes < REQUEST_BYTES) {
             bytes += message.bytes();
-            let kind = if message.is_sharded { SHARDED } else { b"" };
-            words.extend([Bytes::from_static(kind), message.channel, message.payload]);
+            messages.push(message);
         }
-        words
+        messages
     }
 
     fn drop_overdue(&self) {
@@ -128,10 +134,12 @@ impl Outbox {
     /// Sends all messages, including those that arrive meanwhile.
     async fn send(&self, link: &mut Link) -> anyhow::Result<()> {
         while !self.is_empty() {
-            let words = self.take();
-            if let Err(error) = link.require("PUBLISH", &words).await {
+            let messages = self.take();
+            let request =
+                ShardRequest::Publish(messages.iter().map(Message::publication).collect());
+            if let Err(error) = link.require(request).await {
                 // The messages may have arrived, so they are not sent again.
-                self.dropped.fetch_add(words.len() as u64 / 3, Relaxed);
+                self.dropped.fetch_add(messages.len() as u64, Relaxed);
                 return Err(error);
             }
         }
@@ -264,8 +272,8 @@ mod tests {
         assert_eq!(outbox.dropped.load(Relaxed), 2);
 
         for number in 0..3 {
-            let words = outbox.take();
-            assert_eq!((words.len(), words[2][0]), (3, number));
+            let taken = outbox.take();
+            assert_eq!((taken.len(), taken[0].payload[0]), (1, number));
         }
         assert_eq!(outbox.queue.lock().bytes, 0);
     }
@@ -277,7 +285,8 @@ mod tests {
         outbox.push(message(b"new".into(), Duration::ZERO), usize::MAX);
 
         outbox.drop_overdue();
-        assert_eq!(outbox.take(), ["", "news", "new"]);
+        let taken = outbox.take();
+        assert_eq!((taken.len(), &taken[0].payload[..]), (1, &b"new"[..]));
         assert_eq!(outbox.dropped.load(Relaxed), 1);
     }
 }

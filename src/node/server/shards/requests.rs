@@ -1,18 +1,4 @@
-//! Answers the requests of other shards and of controllers. They arrive in admin sessions as
-//! `DEBUG SHARD REQUEST`:
-//!
-//! - `PING` returns the Raft term, and so confirms that this node is the primary.
-//! - `PUBLISH kind channel payload ...` delivers messages to this shard's subscribers.
-//! - `CHECK CONFIG SET ...` validates settings against this shard's data.
-//! - `RUN command ...` changes users or settings, on the shard that holds them.
-//! - `RULES version` returns the users and settings, unless they still have that version.
-//! - `SYNC` copies them from their holder, and replies once the copy is committed.
-//! - `MAP stamped-map` adopts a newer slot map, and returns this shard's.
-//! - `BEGIN epoch` and `IMPORT epoch number kind payload` receive the keys of a move.
-//! - `ROUTE` turns the connection into a link for routed sessions.
-//! - `STATUS` and `SURVEY` return JSON; see [`pontoon_net::shard_status`].
-//! - `GOAL count [AWAIT-ARCHIVE]` starts to move the slots to that many shards.
-//! - `ARCHIVED epoch` confirms that the archive of a move's target has its keys.
+//! Answers the requests of other shards and of controllers; see [`pontoon_net::shard_requests`].
 //!
 //! Invariant: a node that is not the primary refuses every request, and changes nothing.
 
@@ -20,26 +6,61 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use pontoon_engine::command::batch::Event;
-use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot};
-use pontoon_engine::command::table::{self, Spec};
+use pontoon_engine::command::blocking::{BlockedReply, ReplySlot};
+use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_resp::number::parse_u64;
+use pontoon_net::shard_requests::{
+    ControllerRequest, Publication, Request, ShardRequest, prefix_len,
+};
 use pontoon_resp::{Proto, ReplyBuffer, Value};
 
-use super::messages::SHARDED;
 use super::moves::import;
-use super::{rules, status};
+use super::{Shards, rules, status};
+use crate::Session;
 use crate::commands::{self, config};
 use crate::dispatch::Exec;
 
 const NOT_PRIMARY: CommandError = CommandError::new("TRYAGAIN this node is not the primary");
+const NOT_FOR_SHARDS: CommandError =
+    CommandError::new("NOPERM a shard session cannot send this request; use an admin certificate");
 /// How long messages are delivered before this thread's clients get a turn.
 const DELIVERY_TURN: Duration = Duration::from_micros(500);
 
-/// Handles DEBUG SHARD. `args` starts with the request's name.
+/// Whether `args` is meant for [`serve`], and so is not a command.
+#[inline]
+pub(crate) fn is_request(session: &Session, args: Args<'_>) -> bool {
+    session.client.is_shard.load(Relaxed)
+        || session.operator && !session.source && prefix_len(args).is_some()
+}
+
+/// Decodes a request that this kind of session may send.
+pub(super) fn decode<'a>(session: &Session, args: Args<'a>) -> Result<Request<'a>, CommandError> {
+    if session.operator {
+        Request::from_admin(args).ok_or(CommandError::SYNTAX)
+    } else {
+        Request::from_shard(args).ok_or(NOT_FOR_SHARDS)
+    }
+}
+
+/// Adds to `flags` those that a request is checked against. An import is checked as a write.
+pub(crate) fn flags_of(
+    session: &Session,
+    args: Args<'_>,
+    flags: Flags,
+) -> Result<Flags, CommandError> {
+    Ok(match decode(session, args)? {
+        Request::Shard(ShardRequest::Import { .. }) => {
+            flags.union(Flags::WRITE).union(Flags::DENYOOM)
+        }
+        _ => flags,
+    })
+}
+
+/// Answers a request that has passed dispatch.
 pub(crate) fn serve(
     exec: &mut Exec<'_>,
     args: Args<'_>,
@@ -52,29 +73,46 @@ pub(crate) fn serve(
     }
     shards.check_placement(exec.core)?;
 
+    match decode(exec.session, args)? {
+        Request::Shard(request) => serve_shard(shards, exec, request, out),
+        Request::Controller(request) => serve_controller(&shards, exec, request, out),
+    }
+}
+
+fn serve_shard(
+    shards: Arc<Shards>,
+    exec: &mut Exec<'_>,
+    request: ShardRequest<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let is_holder = shards.number == rules::HOLDER;
-    match (args[0], &args[1..]) {
-        (b"PING", []) => out.int(exec.core.applied.1 as i64),
-        (b"PUBLISH", messages) => return publish(exec, messages),
-        (b"CHECK", command) if rule_change(command)?.full_name == "config|set" => {
+    match request {
+        ShardRequest::Ping => out.int(exec.core.applied.1 as i64),
+        ShardRequest::Status => out.bulk(&json(&status::of(&shards, exec))),
+        ShardRequest::Publish(messages) => return publish(exec, &messages),
+        ShardRequest::CheckSettings { command }
+            if rule_change(command)?.full_name == "config|set" =>
+        {
             config::check_set(exec, command)?;
             out.ok();
         }
-        (b"RUN", command) if is_holder => {
+        ShardRequest::ChangeRules { command } if is_holder => {
             let spec = rule_change(command)?;
             if spec.full_name == "acl|setuser" && rules::are_too_large(exec.core) {
                 return Err(CommandError::text(format!("ERR {}", rules::TOO_LARGE)));
             }
             return commands::handler_of(spec).ok_or(CommandError::SYNTAX)?(exec, command, out);
         }
-        (b"RULES", [version]) if is_holder => return rules::write(exec, version, out),
-        (b"SYNC", []) if !is_holder => {
+        ShardRequest::GetRules { known_version } if is_holder => {
+            return rules::write(exec, known_version, out);
+        }
+        ShardRequest::SyncRules if !is_holder => {
             return reply_later(exec, async move {
                 shards.copy_rules().await.map_err(failed)?;
                 Ok(Value::Null)
             });
         }
-        (b"MAP", [stamped]) => {
+        ShardRequest::ExchangeMaps { stamped } => {
             let stamped = stamped.to_vec();
             return reply_later(exec, async move {
                 Ok(Value::Bulk(
@@ -82,39 +120,50 @@ pub(crate) fn serve(
                 ))
             });
         }
-        (b"BEGIN", [epoch]) => return import::begin(&shards, exec, number(epoch)?, out),
-        (b"IMPORT", [epoch, chunk, [kind], payload]) => {
-            let position = (number(epoch)?, number(chunk)?);
-            return import::receive(&shards, exec, position, (*kind, payload), out);
+        ShardRequest::Begin { epoch } => return import::begin(&shards, exec, epoch, out),
+        ShardRequest::Import {
+            epoch,
+            number,
+            kind,
+            payload,
+        } => {
+            return import::receive(&shards, exec, (epoch, number), (kind, payload), out);
         }
-        (b"ROUTE", []) => {
+        ShardRequest::Route => {
             exec.session.client.becomes_link.store(true, Relaxed);
             exec.session.closing = true;
             out.ok();
         }
-        (b"STATUS", []) => out.bulk(&json(&status::of(&shards, exec))),
-        (b"SURVEY", []) => out.bulk(&json(&super::survey::report(&shards.survey, exec))),
-        (b"GOAL", [count, flags @ ..]) if matches!(flags, [] | [b"AWAIT-ARCHIVE"]) => {
-            shards.set_goal(exec, number(count)?, !flags.is_empty())?;
-            out.ok();
-        }
-        (b"ARCHIVED", [epoch]) => {
-            shards.moves.confirm_archive(number(epoch)?);
-            out.ok();
-        }
-        _ => return Err(CommandError::SYNTAX),
+        ShardRequest::CheckSettings { .. }
+        | ShardRequest::ChangeRules { .. }
+        | ShardRequest::GetRules { .. }
+        | ShardRequest::SyncRules => return Err(CommandError::SYNTAX),
     }
     Ok(())
 }
 
-/// Whether a request adds keys, so that it must pass the checks of a write.
-#[inline]
-pub(crate) fn is_import(spec: &Spec, args: Args<'_>) -> bool {
-    spec.full_name == "debug" && matches!(args, [_, b"SHARD", b"IMPORT", ..])
-}
-
-fn number(arg: &[u8]) -> Result<u64, CommandError> {
-    parse_u64(arg).ok_or(CommandError::SYNTAX)
+fn serve_controller(
+    shards: &Shards,
+    exec: &mut Exec<'_>,
+    request: ControllerRequest,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    match request {
+        ControllerRequest::Status => out.bulk(&json(&status::of(shards, exec))),
+        ControllerRequest::Survey => out.bulk(&json(&super::survey::report(&shards.survey, exec))),
+        ControllerRequest::Goal {
+            count,
+            awaits_archive,
+        } => {
+            shards.set_goal(exec, count.into(), awaits_archive)?;
+            out.ok();
+        }
+        ControllerRequest::Archived { epoch } => {
+            shards.moves.confirm_archive(epoch);
+            out.ok();
+        }
+    }
+    Ok(())
 }
 
 fn json(document: &impl Serialize) -> Vec<u8> {
@@ -134,17 +183,19 @@ fn rule_change(command: Args<'_>) -> Result<&'static Spec, CommandError> {
 
 /// Delivers messages after the engine's lock is released, because each may have many subscribers.
 /// They bypass the engine, which would relay them again.
-fn publish(exec: &mut Exec<'_>, words: Args<'_>) -> Result<(), CommandError> {
+fn publish(exec: &mut Exec<'_>, messages: &[Publication<'_>]) -> Result<(), CommandError> {
     let hub = exec.server.hub.clone();
-    let words = blocking::own(words);
+    let events = messages.iter().map(|message| Event::Publish {
+        channel: Bytes::copy_from_slice(message.channel),
+        payload: Bytes::copy_from_slice(message.payload),
+        sharded: message.is_sharded,
+    });
+    let events: Vec<Event> = events.collect();
+
     reply_later(exec, async move {
         let mut turn_started = Instant::now();
-        for message in words.chunks_exact(3) {
-            hub.deliver_event(Event::Publish {
-                channel: message[1].clone(),
-                payload: message[2].clone(),
-                sharded: message[0] == SHARDED,
-            });
+        for event in events {
+            hub.deliver_event(event);
             if turn_started.elapsed() >= DELIVERY_TURN {
                 tokio::task::yield_now().await;
                 turn_started = Instant::now();

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 
@@ -25,6 +24,7 @@ use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
+use pontoon_net::shard_requests::ShardRequest;
 use pontoon_resp::{ReplyBuffer, Value};
 
 use super::link::Link;
@@ -81,6 +81,7 @@ pub(super) fn change(
     let shards = exec.server.live.shards().cloned().ok_or(UNSUPPORTED)?;
     let command = blocking::own(args);
     reply_later(exec, async move {
+        let command: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
         let _turn = shards.rules.changing.lock().await;
         if sets_tiering(&command) {
             shards.check_everywhere(&command).await?;
@@ -93,9 +94,9 @@ pub(super) fn change(
 }
 
 /// Whether a command sets `tiered`. Turning that off needs room in the memory of every shard.
-fn sets_tiering(command: &[Bytes]) -> bool {
+fn sets_tiering(command: Args<'_>) -> bool {
     let mut names = command.iter().skip(2).step_by(2);
-    is(&command[0], "config") && names.any(|name| is(name, tiering::SETTING))
+    is(command[0], "config") && names.any(|name| is(name, tiering::SETTING))
 }
 
 /// Replies with a version, the cluster version and the two tables, or with null if the rules still
@@ -194,13 +195,13 @@ impl Shards {
     }
 
     /// Fails unless every shard would accept the CONFIG SET in `command`.
-    async fn check_everywhere(&self, command: &[Bytes]) -> Result<(), CommandError> {
+    async fn check_everywhere(&self, command: Args<'_>) -> Result<(), CommandError> {
         let check = async |number| {
             let mut link = self
                 .await_link(number)
                 .await
                 .map_err(|_| unavailable(number))?;
-            match link.ask("CHECK", command).await {
+            match link.ask(ShardRequest::CheckSettings { command }).await {
                 Ok(Value::Error(error)) => {
                     Err(CommandError::text(format!("{error} (shard {number})")))
                 }
@@ -214,12 +215,12 @@ impl Shards {
             .collect()
     }
 
-    async fn run_at_holder(&self, command: &[Bytes]) -> Result<Value, CommandError> {
+    async fn run_at_holder(&self, command: Args<'_>) -> Result<Value, CommandError> {
         let mut link = self
             .await_link(HOLDER)
             .await
             .map_err(|_| unavailable(HOLDER))?;
-        match link.ask("RUN", command).await {
+        match link.ask(ShardRequest::ChangeRules { command }).await {
             Ok(Value::Error(error)) => Err(CommandError::text(error)),
             Ok(reply) => Ok(reply),
             Err(_) => Err(CommandError::text(format!(
@@ -235,7 +236,7 @@ impl Shards {
             let synced = async {
                 self.await_link(number)
                     .await?
-                    .require("SYNC", &[""; 0])
+                    .require(ShardRequest::SyncRules)
                     .await
             };
             let error = synced.await.err()?;
@@ -290,7 +291,10 @@ impl Shards {
             core.era()
         };
         let mut link = self.reuse_link(copier.link.take(), HOLDER).await?;
-        let reply = link.require("RULES", &[&copier.version]).await?;
+        let known_version = &copier.version;
+        let reply = link
+            .require(ShardRequest::GetRules { known_version })
+            .await?;
         copier.link = Some(link);
 
         let batch = {

@@ -7,9 +7,17 @@ use pontoon_keyspace::shard::{Ownership, Phase, SlotMap, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry};
 use pontoon_resp::Value;
 
-use super::{File, TlsConnector, rules};
+use super::{Connections, Connector, File, rules};
 use crate::Server;
 use crate::testing::{Shell, server};
+
+struct Unreachable;
+
+impl Connector for Unreachable {
+    fn connect(&self, _: Entry) -> Connections {
+        Box::pin(futures_util::stream::empty())
+    }
+}
 
 /// Makes `server` a member of shard `own` among three. The key `b` belongs to shard 0, `d` to
 /// shard 1, and `a` to shard 2.
@@ -30,7 +38,7 @@ fn join(server: &Arc<Server>, own: u16) -> anyhow::Result<()> {
     super::join(
         server,
         File::Required(file.path().into()),
-        Arc::new(TlsConnector),
+        Arc::new(Unreachable),
     )
 }
 
@@ -144,7 +152,7 @@ fn a_node_of_another_cluster_cannot_use_the_directory() {
 }
 
 #[test]
-fn only_admin_sessions_can_act_as_a_shard() {
+fn only_admin_sessions_can_act_as_a_shard_of_release_0_4() {
     let mut shell = shard(0);
     let request = "debug shard RUN config set timeout 5";
     assert!(shell.run(request).starts_with('-'));

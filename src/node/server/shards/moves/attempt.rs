@@ -20,6 +20,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::codec::{put_bytes, put_u64};
 use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap, fingerprint};
+use pontoon_net::shard_requests::ShardRequest;
 use pontoon_net::shard_status::{Moving, Stage};
 use pontoon_resp::{Value, slot};
 
@@ -81,7 +82,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let mut link = shards.open_link(next.target).await?;
     if next.target != rules::HOLDER {
-        link.require("SYNC", &[""; 0]).await?;
+        link.require(ShardRequest::SyncRules).await?;
     }
 
     let map = announce(shards, server, era, own, next).await?;
@@ -177,7 +178,7 @@ async fn begin(
     loop {
         maps::send(link, engine).await?;
         let before_ms = clock::cluster_ms(&*lock_primary(engine, era).await?);
-        let reply = link.ask("BEGIN", &[map.epoch.to_string()]).await?;
+        let reply = link.ask(ShardRequest::Begin { epoch: map.epoch }).await?;
         let patience = match &reply {
             Value::Error(error) if error == BUSY.as_str() => BEGIN_TIMEOUT,
             // A new shard adopts no map until it has heard from all others.
@@ -443,16 +444,15 @@ impl<'a> Attempt<'a> {
         }
 
         self.sent += 1;
-        let [epoch, number] = [self.filter.map.epoch, self.sent].map(|n| n.to_string());
-        let args = [
-            epoch.as_bytes(),
-            number.as_bytes(),
-            &[chunk.kind as u8],
-            &chunk.payload,
-        ];
+        let request = ShardRequest::Import {
+            epoch: self.filter.map.epoch,
+            number: self.sent,
+            kind: chunk.kind as u8,
+            payload: &chunk.payload,
+        };
         self.unacknowledged
             .push_back((Instant::now(), chunk.payload.len()));
-        self.link.send("IMPORT", &args).await
+        self.link.send(request).await
     }
 
     async fn await_acknowledgements(&mut self) -> anyhow::Result<()> {

@@ -17,11 +17,13 @@ use pontoon_keyspace::mutation::codec::{Reader, get_bytes, get_u64};
 use pontoon_keyspace::shard::{Hidden, Ownership, Phase, fingerprint};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables};
+use pontoon_net::shard_requests::{Request, ShardRequest};
 use pontoon_resp::{ReplyBuffer, slot};
 
 use super::backlog::{CODE_TABLES, Kind};
+use crate::Session;
 use crate::dispatch::Exec;
-use crate::shards::Shards;
+use crate::shards::{Shards, requests};
 
 pub(super) const BUSY: CommandError =
     CommandError::new("TRYAGAIN the target is still deleting the keys of an earlier move");
@@ -104,9 +106,13 @@ fn serves_clients(own: &Ownership) -> bool {
 }
 
 /// Returns the encoded mutations of an IMPORT request, whose values a tiered target reads ahead.
-pub(crate) fn imported_mutations<'a>(args: &[&'a [u8]]) -> &'a [u8] {
-    match args {
-        [.., [kind], payload] if *kind == Kind::Mutations as u8 => payload,
+pub(crate) fn imported_mutations<'a>(session: &Session, args: &'a [&'a [u8]]) -> &'a [u8] {
+    match requests::decode(session, args) {
+        Ok(Request::Shard(ShardRequest::Import { kind, payload, .. }))
+            if kind == Kind::Mutations as u8 =>
+        {
+            payload
+        }
         _ => &[],
     }
 }

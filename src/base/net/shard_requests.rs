@@ -1,0 +1,295 @@
+//! The requests that a shard's primary answers on its peer port, and their encoding as RESP arrays.
+//!
+//! Other shards send `SHARD NAME ...` in shard sessions, and controllers send `RESHARD NAME ...` in
+//! admin sessions. Release 0.4.0 sent both as `DEBUG SHARD NAME ...` in admin sessions.
+//!
+//! Invariant: the words after that prefix never change, so that releases understand each other.
+
+use std::borrow::Cow;
+
+type Words<'a> = &'a [&'a [u8]];
+
+const SHARD: &[u8] = b"SHARD";
+const RESHARD: &[u8] = b"RESHARD";
+const LEGACY_PREFIX: Words<'static> = &[b"DEBUG", SHARD];
+
+/// The prefix that the receiver of a request understands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    Current,
+    /// That of release 0.4.0.
+    Legacy,
+}
+
+/// A request of one shard to another.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShardRequest<'a> {
+    /// Returns the Raft term, and so confirms that the node is the primary.
+    Ping,
+    /// Returns a [`crate::shard_status::Status`], which shows whether a move's keys would fit.
+    Status,
+    /// Delivers messages to the shard's subscribers.
+    Publish(Vec<Publication<'a>>),
+    /// Validates a CONFIG SET against the shard's data.
+    CheckSettings { command: Words<'a> },
+    /// Changes users or settings, on the shard that holds them.
+    ChangeRules { command: Words<'a> },
+    /// Returns the users and settings, unless they still have this version.
+    GetRules { known_version: &'a [u8] },
+    /// Copies the users and settings from their holder, and replies once the copy is committed.
+    SyncRules,
+    /// Adopts a slot map if it is newer, and returns the shard's own.
+    ExchangeMaps { stamped: &'a [u8] },
+    /// Starts to receive the keys of a move.
+    Begin { epoch: u64 },
+    /// Applies one chunk of a move.
+    Import {
+        epoch: u64,
+        number: u64,
+        kind: u8,
+        payload: &'a [u8],
+    },
+    /// Turns the connection into a link for routed sessions.
+    Route,
+}
+
+/// A message for the subscribers of another shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Publication<'a> {
+    pub channel: &'a [u8],
+    pub payload: &'a [u8],
+    /// The message is for a shard channel.
+    pub is_sharded: bool,
+}
+
+/// A request of a controller that changes the number of shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ControllerRequest {
+    /// Returns a [`crate::shard_status::Status`].
+    Status,
+    /// Starts or continues a survey, and returns a [`crate::shard_status::Survey`].
+    Survey,
+    /// Starts to move the slots to `count` shards.
+    Goal { count: u16, awaits_archive: bool },
+    /// Confirms that the archive of a move's target has its keys.
+    Archived { epoch: u64 },
+}
+
+/// A request of either kind, as a node receives it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request<'a> {
+    Shard(ShardRequest<'a>),
+    Controller(ControllerRequest),
+}
+
+impl<'a> ShardRequest<'a> {
+    pub fn encode(&self, dialect: Dialect) -> Vec<Cow<'a, [u8]>> {
+        let named = |name| Encoder::new(dialect, SHARD).word(name);
+        let encoder = match *self {
+            Self::Ping => named(b"PING"),
+            Self::Status => named(b"STATUS"),
+            Self::Publish(ref messages) => {
+                messages.iter().fold(named(b"PUBLISH"), |encoder, message| {
+                    let kind: &[u8] = if message.is_sharded { b"s" } else { b"" };
+                    encoder.words(&[kind, message.channel, message.payload])
+                })
+            }
+            Self::CheckSettings { command } => named(b"CHECK").words(command),
+            Self::ChangeRules { command } => named(b"RUN").words(command),
+            Self::GetRules { known_version } => named(b"RULES").word(known_version),
+            Self::SyncRules => named(b"SYNC"),
+            Self::ExchangeMaps { stamped } => named(b"MAP").word(stamped),
+            Self::Begin { epoch } => named(b"BEGIN").number(epoch),
+            Self::Import {
+                epoch,
+                number,
+                kind,
+                payload,
+            } => {
+                let position = named(b"IMPORT").number(epoch).number(number);
+                position.owned(vec![kind]).word(payload)
+            }
+            Self::Route => named(b"ROUTE"),
+        };
+        encoder.0
+    }
+
+    fn decode(words: Words<'a>) -> Option<Self> {
+        Some(match words {
+            [b"PING"] => Self::Ping,
+            [b"STATUS"] => Self::Status,
+            [b"PUBLISH", rest @ ..] if rest.len() % 3 == 0 => {
+                let messages = rest.chunks_exact(3).map(|message| Publication {
+                    is_sharded: message[0] == b"s",
+                    channel: message[1],
+                    payload: message[2],
+                });
+                Self::Publish(messages.collect())
+            }
+            [b"CHECK", command @ ..] => Self::CheckSettings { command },
+            [b"RUN", command @ ..] => Self::ChangeRules { command },
+            [b"RULES", known_version] => Self::GetRules { known_version },
+            [b"SYNC"] => Self::SyncRules,
+            [b"MAP", stamped] => Self::ExchangeMaps { stamped },
+            [b"BEGIN", epoch] => Self::Begin {
+                epoch: parse(epoch)?,
+            },
+            [b"IMPORT", epoch, number, [kind], payload] => Self::Import {
+                epoch: parse(epoch)?,
+                number: parse(number)?,
+                kind: *kind,
+                payload,
+            },
+            [b"ROUTE"] => Self::Route,
+            _ => return None,
+        })
+    }
+}
+
+impl ControllerRequest {
+    pub fn encode(&self, dialect: Dialect) -> Vec<Cow<'static, [u8]>> {
+        let named = |name| Encoder::new(dialect, RESHARD).word(name);
+        let encoder = match *self {
+            Self::Status => named(b"STATUS"),
+            Self::Survey => named(b"SURVEY"),
+            Self::Goal {
+                count,
+                awaits_archive,
+            } => {
+                let goal = named(b"GOAL").number(count.into());
+                goal.flag(b"AWAIT-ARCHIVE", awaits_archive)
+            }
+            Self::Archived { epoch } => named(b"ARCHIVED").number(epoch),
+        };
+        encoder.0
+    }
+
+    fn decode(words: Words<'_>) -> Option<Self> {
+        Some(match words {
+            [b"STATUS"] => Self::Status,
+            [b"SURVEY"] => Self::Survey,
+            [b"GOAL", count, flags @ ..] if matches!(flags, [] | [b"AWAIT-ARCHIVE"]) => {
+                Self::Goal {
+                    count: parse(count)?,
+                    awaits_archive: !flags.is_empty(),
+                }
+            }
+            [b"ARCHIVED", epoch] => Self::Archived {
+                epoch: parse(epoch)?,
+            },
+            _ => return None,
+        })
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Decodes what a shard session has sent. The result is never a controller's request.
+    pub fn from_shard(words: Words<'a>) -> Option<Self> {
+        ShardRequest::decode(strip(words, &[SHARD])?).map(Self::Shard)
+    }
+
+    /// Decodes what an admin session has sent.
+    pub fn from_admin(words: Words<'a>) -> Option<Self> {
+        let of_controller = |rest| ControllerRequest::decode(rest).map(Self::Controller);
+        match strip(words, LEGACY_PREFIX) {
+            Some(rest) => of_controller(rest).or(ShardRequest::decode(rest).map(Self::Shard)),
+            None => of_controller(strip(words, &[RESHARD])?),
+        }
+    }
+}
+
+/// The number of words that precede a request's name, or `None` for an ordinary command.
+pub fn prefix_len(words: Words<'_>) -> Option<usize> {
+    let mut prefixes = [LEGACY_PREFIX, &[SHARD], &[RESHARD]].into_iter();
+    prefixes.find_map(|prefix| strip(words, prefix).map(|_| prefix.len()))
+}
+
+fn strip<'a>(words: Words<'a>, prefix: Words<'_>) -> Option<Words<'a>> {
+    let (head, rest) = words.split_at_checked(prefix.len())?;
+    let mut pairs = head.iter().zip(prefix);
+    pairs
+        .all(|(a, b)| a.eq_ignore_ascii_case(b))
+        .then_some(rest)
+}
+
+fn parse<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// Collects a request's words without copying them.
+struct Encoder<'a>(Vec<Cow<'a, [u8]>>);
+
+impl<'a> Encoder<'a> {
+    fn new(dialect: Dialect, prefix: &'a [u8]) -> Self {
+        match dialect {
+            Dialect::Current => Encoder(Vec::new()).word(prefix),
+            Dialect::Legacy => Encoder(Vec::new()).words(LEGACY_PREFIX),
+        }
+    }
+
+    fn words(mut self, words: &[&'a [u8]]) -> Self {
+        self.0.extend(words.iter().copied().map(Cow::Borrowed));
+        self
+    }
+
+    fn word(self, word: &'a [u8]) -> Self {
+        self.words(&[word])
+    }
+
+    fn flag(self, word: &'a [u8], is_set: bool) -> Self {
+        if is_set { self.word(word) } else { self }
+    }
+
+    fn owned(mut self, word: Vec<u8>) -> Self {
+        self.0.push(word.into());
+        self
+    }
+
+    fn number(self, number: u64) -> Self {
+        self.owned(number.to_string().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encode(request: &Request<'_>, dialect: Dialect) -> Vec<u8> {
+        match request {
+            Request::Shard(request) => request.encode(dialect).join(&b' '),
+            Request::Controller(request) => request.encode(dialect).join(&b' '),
+        }
+    }
+
+    fn split(line: &[u8]) -> Vec<&[u8]> {
+        line.split(|byte| *byte == b' ').collect()
+    }
+
+    #[test]
+    fn each_request_of_release_0_4_keeps_its_words_and_has_one_sender() {
+        let of_shards = "PING,PUBLISH s a 1  b 2,CHECK CONFIG SET a 1,RUN ACL DELUSER a,RULES 7,\
+                         SYNC,MAP m,BEGIN 3,IMPORT 3 4 k keys,ROUTE";
+        let of_controllers = "STATUS,SURVEY,GOAL 2,GOAL 2 AWAIT-ARCHIVE,ARCHIVED 3";
+
+        for (lines, is_shard) in [(of_shards, true), (of_controllers, false)] {
+            for line in lines.split(',') {
+                let legacy = format!("DEBUG SHARD {line}").into_bytes();
+                let words = split(&legacy);
+                let request = Request::from_admin(&words).expect(line);
+                assert_eq!(encode(&request, Dialect::Legacy), legacy);
+                assert_eq!(Request::from_shard(&words), None);
+
+                let current = encode(&request, Dialect::Current);
+                let words = split(&current);
+                assert_eq!(
+                    Request::from_shard(&words).as_ref(),
+                    is_shard.then_some(&request)
+                );
+                assert_eq!(
+                    Request::from_admin(&words).as_ref(),
+                    (!is_shard).then_some(&request)
+                );
+            }
+        }
+    }
+}

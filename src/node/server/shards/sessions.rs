@@ -1,0 +1,162 @@
+//! Opens and accepts shard sessions, in which a node sends its requests to another shard.
+//!
+//! A node's credential is its own certificate. All shards have one CA, and the directory lists
+//! their cluster IDs.
+//!
+//! Invariants: only a node of a listed shard gets a session. A node uses an admin certificate only
+//! toward a node of release 0.4.0, and only while the directory names one.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use futures_util::stream::{BoxStream, FuturesUnordered, select_all};
+use futures_util::{StreamExt, TryFutureExt};
+use tokio::net::{TcpStream, lookup_host};
+
+use pontoon_common::background;
+use pontoon_net::shard_directory::Entry;
+use pontoon_net::shard_requests::Dialect;
+use pontoon_net::shard_transport::{self, Incoming};
+use pontoon_net::socket::Registration;
+use pontoon_net::tls::peer::{ALPN_RELAY, Credentials, Files};
+use pontoon_net::transport::Stream;
+
+use crate::conn::Conn;
+use crate::listener::{self, Job, Pool};
+use crate::{Server, Session, forward};
+
+/// The connections to the nodes of a shard, in the order in which they open or fail.
+pub type Connections = BoxStream<'static, anyhow::Result<(Stream, Dialect)>>;
+
+/// Opens the connections for sessions on another shard.
+pub trait Connector: Send + Sync {
+    /// Connects to all data nodes of `shard` at once.
+    fn connect(&self, shard: Entry) -> Connections;
+}
+
+/// The [`Connector`] of a real machine, with this node's cluster ID and certificate.
+#[derive(Clone)]
+pub struct TlsConnector {
+    pub cluster_id: String,
+    pub files: Files,
+}
+
+impl Connector for TlsConnector {
+    fn connect(&self, shard: Entry) -> Connections {
+        let own = self.clone();
+        let by_name = async move {
+            let credentials = read_credentials(own.cluster_id, own.files).await?;
+            let peers = shard.peers.clone().into_iter();
+            let target = Arc::new(Target { credentials, shard });
+            anyhow::Ok(select_all(
+                peers.map(|peer| target.clone().connect_by_name(peer)),
+            ))
+        };
+        by_name.try_flatten_stream().boxed()
+    }
+}
+
+async fn read_credentials(cluster_id: String, files: Files) -> anyhow::Result<Arc<Credentials>> {
+    Ok(background::blocking(move || Credentials::open(&cluster_id, files)).await??)
+}
+
+/// A shard that this node connects to with its `credentials`.
+struct Target {
+    credentials: Arc<Credentials>,
+    shard: Entry,
+}
+
+impl Target {
+    /// Connects to all addresses of `peer`. In Kubernetes, one name covers all nodes of a shard.
+    fn connect_by_name(self: Arc<Self>, peer: String) -> Connections {
+        let by_address = async move {
+            let addresses = lookup_host(&peer).await.with_context(|| peer.clone())?;
+            let attempts = addresses.map(|address| self.clone().connect_to(address));
+            anyhow::Ok(FuturesUnordered::from_iter(attempts))
+        };
+        by_address.try_flatten_stream().boxed()
+    }
+
+    async fn connect_to(self: Arc<Self>, peer: SocketAddr) -> anyhow::Result<(Stream, Dialect)> {
+        let tcp = open_socket(peer).await?;
+        let opened = shard_transport::connect(&self.credentials, &self.shard.cluster_id, tcp);
+        if let Some(stream) = opened.await? {
+            return Ok((stream, Dialect::Current));
+        }
+
+        let outdated = || format!("the node at {peer} runs release 0.4.0 or older; upgrade it");
+        let files = self.shard.legacy_credentials().with_context(outdated)?;
+        let admin = read_credentials(self.shard.cluster_id.clone(), files).await?;
+        let (stream, _) = admin
+            .connect_any(open_socket(peer).await?, ALPN_RELAY)
+            .await?;
+        Ok((Box::new(stream), Dialect::Legacy))
+    }
+}
+
+async fn open_socket(peer: SocketAddr) -> anyhow::Result<TcpStream> {
+    let tcp = TcpStream::connect(peer).await.context(peer.to_string())?;
+    tcp.set_nodelay(true)?;
+    Ok(tcp)
+}
+
+/// Returns the function that has the threads of `pool` serve shard sessions.
+pub fn receiver(server: &Arc<Server>, pool: Pool) -> shard_transport::Receiver {
+    let server = Arc::downgrade(server);
+    Arc::new(move |incoming| {
+        let server = server.upgrade().ok_or(io::ErrorKind::ConnectionReset)?;
+        pool.assign(accept(server, incoming)?);
+        Ok(())
+    })
+}
+
+/// Fails if the other node belongs to no shard of this service, or if there are too many sessions.
+fn accept(server: Arc<Server>, incoming: Incoming) -> io::Result<Job> {
+    let cluster_id = &incoming.cluster_id;
+    let shards = server.live.shards();
+    let shards = shards.filter(|shards| shards.directory().number_of(cluster_id).is_some());
+    let shards = shards.ok_or_else(|| {
+        io::Error::other(format!(
+            "cluster {cluster_id} is not in this node's list of shards"
+        ))
+    })?;
+
+    let permit = shards.connections.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| io::Error::other("too many connections from other shards"))?;
+    Ok(Job::Task(Box::pin(async move {
+        let task = tokio::task::spawn_local(async move {
+            let sockets = Registration::open();
+            sockets.scope(serve(server, incoming)).await;
+            sockets.close().await;
+        });
+        let _ = task.await;
+        drop(permit);
+    })))
+}
+
+async fn serve(server: Arc<Server>, incoming: Incoming) {
+    let Incoming {
+        mut stream, addr, ..
+    } = incoming;
+    if !listener::is_moved(stream.rehome()) {
+        return;
+    }
+
+    let max = server
+        .live
+        .shards()
+        .map_or(0, |shards| shards.sessions_max());
+    let Some(client) = server.clients.add_shard(addr.to_string(), max) else {
+        return tracing::warn!(%addr, "shard session refused: too many sessions");
+    };
+    client.about.lock().name = "shard".into();
+    let mut session = Session::new(client);
+    session.authenticated = true;
+
+    let conn = Conn::new(stream, server.clone(), session);
+    if let Some(stream) = conn.run_until_link().await {
+        forward::serve_channels(server, stream).await;
+    }
+}
