@@ -5,7 +5,6 @@
 //! - After a failed change, the state is the prior one, and the next refresh corrects it.
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::Value as Json;
@@ -17,16 +16,13 @@ use crate::plugin::{
     Applied, Capabilities, Change, Diagnostic, Empty, Findings, Import, Imported, Instance, Packed,
     Path, Planned, ProviderConfig, Refreshed, Schemas, Step, StoredInstance,
 };
-use crate::resources::{RESOURCES, Resource, created};
+use crate::resources::protection::{self, Plan, Stage};
+use crate::resources::{RESOURCES, Resource, Warning};
 use crate::schema::{self, object};
-use crate::value::{self, encode, is_known, text};
+use crate::value::{self, encode, is_known};
 
 const ERROR: i32 = 1;
 const WARNING: i32 = 2;
-/// The private data of a plan for a protected resource. To replace a resource, Terraform plans it
-/// again without its state, but with this data.
-const PROTECTED: &[u8] = b"protected";
-const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Reply<T> = Result<Response<T>, Status>;
 
@@ -37,13 +33,6 @@ pub(crate) struct Pontoon {
 }
 
 impl Pontoon {
-    /// Is called when Terraform ends its run in order.
-    pub(crate) async fn finish(&self) {
-        if let Some(api) = self.api.get() {
-            let _ = tokio::time::timeout(FINISH_TIMEOUT, created::release_keys(api)).await;
-        }
-    }
-
     fn api(&self) -> anyhow::Result<&Api> {
         self.api.get().context(
             "the provider's configuration is not known yet; apply the resources that it depends \
@@ -61,28 +50,51 @@ impl Pontoon {
         }))
     }
 
+    /// Checks that a plan could be applied. Returns its private data, and perhaps a warning.
+    async fn check(
+        &self,
+        resource: &dyn Resource,
+        plan: &Plan<'_>,
+    ) -> anyhow::Result<(Vec<u8>, Option<Warning>)> {
+        let Some(api) = self.api.get() else {
+            return Ok((protection::check_offline(plan)?, None));
+        };
+
+        let private = resource.check_protection(api, plan).await?;
+        let warning = match plan.prior {
+            Json::Null if !plan.next.is_null() => resource.check_new(api, plan.next).await?,
+            _ => None,
+        };
+        Ok((private, warning))
+    }
+
     /// Makes a change, and completes `state`, in which the planned unknown values are null.
     async fn apply(
         &self,
         resource: &dyn Resource,
-        (prior, planned): (&Json, &Json),
+        plan: &Plan<'_>,
         state: &mut Json,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<Warning>> {
         let api = self.api()?;
-        match (prior, planned) {
-            (_, Json::Null) => return resource.delete(api, prior).await,
-            (Json::Null, _) => resource.create(api, state).await?,
-            _ => resource.update(api, prior, state).await?,
+        let mut warning = None;
+        match (plan.prior, plan.next) {
+            (prior, Json::Null) => {
+                protection::check_destruction(api, prior, plan.private).await?;
+                resource.delete(api, prior).await?;
+                return Ok(None);
+            }
+            (Json::Null, _) => warning = resource.create(api, state).await?,
+            (prior, _) => resource.update(api, prior, state).await?,
         }
 
         let actual = self.refresh(resource, state).await?;
         anyhow::ensure!(!actual.is_null(), "it was deleted during the change");
         for attribute in resource.attributes() {
-            if !is_known(&planned[attribute.name]) {
+            if !is_known(&plan.next[attribute.name]) {
                 state[attribute.name] = actual[attribute.name].clone();
             }
         }
-        Ok(())
+        Ok(warning)
     }
 }
 
@@ -138,9 +150,11 @@ impl Provider for Pontoon {
 
     async fn upgrade_resource_state(&self, request: Request<StoredInstance>) -> Reply<Refreshed> {
         let request = request.into_inner();
-        let attributes = resource_named(&request.type_name)?.attributes();
+        let resource = resource_named(&request.type_name)?;
+        let attributes = resource.attributes();
         let stored: Json = serde_json::from_slice(&request.state.unwrap_or_default().json)
             .map_err(|error| Status::invalid_argument(format!("invalid state: {error}")))?;
+        resource.note_stage(&stored, Stage::Loaded);
 
         Ok(Response::new(Refreshed {
             state: encode(&object(&attributes, |a| stored[a.name].clone())),
@@ -152,12 +166,16 @@ impl Provider for Pontoon {
         let resource = resource_named(&request.get_ref().type_name)?;
         let state = decode(&request.get_ref().value)?;
 
+        resource.note_stage(&state, Stage::Refreshing);
         if let Some(api) = self.api.get() {
             resource.note_saved(api, &state).await;
         }
 
         let (state, diagnostics) = match self.refresh(resource, &state).await {
-            Ok(actual) => (actual, Vec::new()),
+            Ok(actual) => {
+                resource.note_stage(&state, Stage::Refreshed(actual.clone()));
+                (actual, Vec::new())
+            }
             Err(error) => (state, vec![failure("Cannot read the resource", &error)]),
         };
         let state = encode(&state);
@@ -173,26 +191,24 @@ impl Provider for Pontoon {
             config => schema::plan(&resource.attributes(), &prior, &config),
         };
 
-        let is_protected = resource.is_protected(&prior);
-        let is_destroyed = is_protected && state.is_null();
-        let is_replaced = prior.is_null() && change.private == PROTECTED;
-        let checked = match self.api.get() {
-            _ if is_destroyed || is_replaced => Err(anyhow::anyhow!(
-                "this would destroy a service that has deletion protection; first apply \
-                 deletion_protection = false by itself"
-            )),
-            Some(api) if prior.is_null() && !state.is_null() => {
-                resource.check_new(api, &state).await
-            }
-            _ => Ok(()),
+        if !prior.is_null() {
+            resource.note_stage(&prior, Stage::Planned);
+        }
+        let plan = Plan {
+            prior: &prior,
+            next: &state,
+            private: &change.private,
+        };
+        let (private, diagnostic) = match self.check(resource, &plan).await {
+            Ok((private, warning)) => (private, warning.map(Diagnostic::from)),
+            Err(error) => (Vec::new(), Some(failure("Cannot plan the change", &error))),
         };
 
-        let refusal = checked.err().map(|e| failure("Cannot plan the change", &e));
         Ok(Response::new(Planned {
             state: encode(&state),
             requires_replace: replacing.into_iter().map(path_of).collect(),
-            private: if is_protected { PROTECTED } else { &[] }.into(),
-            diagnostics: refusal.into_iter().collect(),
+            private,
+            diagnostics: diagnostic.into_iter().collect(),
         }))
     }
 
@@ -207,26 +223,25 @@ impl Provider for Pontoon {
             }
         }
 
+        let plan = Plan {
+            prior: &prior,
+            next: &planned,
+            private: &change.private,
+        };
         let mut diagnostics = Vec::new();
-        let applied = self.apply(resource, (&prior, &planned), &mut state).await;
-        if prior.is_null() && created::is_resumed(text(&state["id"])) {
-            diagnostics.push(Diagnostic {
-                severity: WARNING,
-                summary: "Resumed an earlier creation".into(),
-                detail: format!("An earlier run has created the service {}.", state["id"]),
-                attribute: None,
-            });
-        }
-        if let Err(error) = applied {
-            let mut diagnostic = failure("Cannot apply the change", &error);
-            if !prior.is_null() || state["id"].is_null() {
-                state = prior;
-            } else if error.is::<Interrupted>() {
-                // After an error, Terraform would replace the resource, which is only starting.
-                diagnostic.severity = WARNING;
-                diagnostic.summary = "Created, but not ready yet".into();
+        match self.apply(resource, &plan, &mut state).await {
+            Ok(warning) => diagnostics.extend(warning.map(Diagnostic::from)),
+            Err(error) => {
+                let mut diagnostic = failure("Cannot apply the change", &error);
+                if !prior.is_null() || state["id"].is_null() {
+                    state = prior;
+                } else if error.is::<Interrupted>() {
+                    // After an error, Terraform would replace the resource, which is only starting.
+                    diagnostic.severity = WARNING;
+                    diagnostic.summary = "Created, but not ready yet".into();
+                }
+                diagnostics.push(diagnostic);
             }
-            diagnostics.push(diagnostic);
         }
         let state = encode(&state);
         Ok(Response::new(Applied { state, diagnostics }))
@@ -268,6 +283,17 @@ fn path_of(name: &str) -> Path {
     let attribute_name = name.into();
     Path {
         steps: vec![Step { attribute_name }],
+    }
+}
+
+impl From<Warning> for Diagnostic {
+    fn from(warning: Warning) -> Diagnostic {
+        Diagnostic {
+            severity: WARNING,
+            summary: warning.summary.into(),
+            detail: warning.detail,
+            attribute: None,
+        }
     }
 }
 

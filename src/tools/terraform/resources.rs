@@ -1,7 +1,8 @@
 //! The resource types, and the attributes and comparisons that they share.
 
 mod alert;
-pub(crate) mod created;
+mod creation;
+pub(crate) mod protection;
 mod service;
 mod settings;
 mod status;
@@ -15,8 +16,15 @@ use pontoon_common::input;
 use crate::api::Api;
 use crate::schema::{Attribute, Type};
 use crate::value::{number, text};
+use protection::{Plan, Stage};
 
 pub(crate) const RESOURCES: [&dyn Resource; 3] = [&service::Service, &user::User, &alert::Alert];
+
+/// A remark for the user about a change that succeeds.
+pub(crate) struct Warning {
+    pub summary: &'static str,
+    pub detail: String,
+}
 
 /// A type of resource. Each has the attribute `id`. Its states are objects without unknown values.
 #[async_trait::async_trait]
@@ -35,14 +43,17 @@ pub(crate) trait Resource: Sync {
     /// Returns the attributes that an ID stands for, from which `read` finds the others.
     fn identify(&self, id: &str) -> anyhow::Result<Json>;
 
-    /// Whether a plan must not destroy the resource.
-    fn is_protected(&self, _state: &Json) -> bool {
-        false
+    /// Is called as Terraform loads, refreshes and plans a resource in its state.
+    fn note_stage(&self, _state: &Json, _stage: Stage) {}
+
+    /// Checks that a plan destroys no protected service, and returns the plan's private data.
+    async fn check_protection(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<Vec<u8>> {
+        protection::check_part(api, plan).await
     }
 
     /// Checks that a resource could be created. Values may be unknown.
-    async fn check_new(&self, _api: &Api, _planned: &Json) -> anyhow::Result<()> {
-        Ok(())
+    async fn check_new(&self, _api: &Api, _planned: &Json) -> anyhow::Result<Option<Warning>> {
+        Ok(None)
     }
 
     /// Is called when a refresh shows that Terraform has saved the resource in its state.
@@ -52,8 +63,8 @@ pub(crate) trait Resource: Sync {
     /// cannot be read at present is omitted, and keeps its value.
     async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>>;
 
-    /// Creates the resource, and sets its `id` as soon as it exists.
-    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<()>;
+    /// Creates the resource, and sets its `id` if it exists, even after an error.
+    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>>;
 
     async fn update(&self, api: &Api, prior: &Json, state: &Json) -> anyhow::Result<()>;
 

@@ -55,8 +55,7 @@ pub(crate) async fn serve(provider: Pontoon) -> anyhow::Result<()> {
 
     let shutdown = Arc::new(Notify::new());
     let requested = shutdown.clone();
-    let provider = Arc::new(provider);
-    let server = ProviderServer::from_arc(provider.clone());
+    let server = ProviderServer::new(provider);
     let service = tower::service_fn(move |request: Request<Body>| {
         let (server, requested) = (server.clone(), requested.clone());
         async move {
@@ -73,7 +72,7 @@ pub(crate) async fn serve(provider: Pontoon) -> anyhow::Result<()> {
         .map(move |socket| socket.map(|socket| decrypted(socket, tls.clone())));
     tokio::select! {
         served = tonic::transport::Server::builder().serve_with_incoming(service, incoming) => served?,
-        () = shutdown.notified() => provider.finish().await,
+        () = shutdown.notified() => {}
         () = exit_of(parent) => {}
     }
     Ok(())

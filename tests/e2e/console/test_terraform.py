@@ -1,13 +1,12 @@
 """OpenTofu creates, changes, imports and destroys services, users and alerts with the provider."""
 
-import os
 import signal
 
 import pytest
 import redis
 
-from harness import connect, wait_for
-from opentofu import Workspace, tofu_binary
+from harness import wait_for
+from opentofu import Workspace, client_of, service_ids, tofu_binary
 
 pytestmark = [pytest.mark.downloads(install=tofu_binary), pytest.mark.separate]
 
@@ -53,18 +52,9 @@ def tofu(console, tmp_path):
     return Workspace(tmp_path / "tofu", console)
 
 
-def client_of(service, **options):
-    login = {"username": service["user"], "password": service["password"], **options}
-    return connect(service["port"], ssl=True, ssl_ca_data=service["ca"], **login)
-
-
 def settings_of(console, service):
     settings = console.api("GET", f"/services/{service['id']}/settings")[1]
     return {setting["name"]: setting["value"] for setting in settings}
-
-
-def service_ids(console):
-    return [found["service"]["id"] for found in console.api("GET", "/services")[1]]
 
 
 def test_create_drift_import_change_and_destroy(console, tofu, tmp_path):
@@ -134,38 +124,6 @@ def test_an_interrupted_apply_leaves_one_service(console, tofu, how):
     tofu.apply()
     assert service_ids(console) == created
     assert client_of(tofu.resources()["pontoon_service.plain"]).ping()
-
-
-def test_a_killed_apply_is_resumed_unless_its_service_has_changed(console, tofu):
-    # The last resource keeps the run, and the provider, from ending.
-    blocker = """
-    resource "terraform_data" "pause" {
-      input = pontoon_user.app.id
-      provisioner "local-exec" { command = "test -e resume || (touch paused; exec cat fifo)" }
-    }
-    """
-    late = "threshold = 80.1\ndepends_on = [terraform_data.pause]"
-    tofu.write(SHOP.replace("threshold  = 80.1", late) + blocker)
-    os.mkfifo(tofu.dir / "fifo")
-
-    def apply_and_lose_the_state():
-        (tofu.dir / "paused").unlink(missing_ok=True)
-        with tofu.start("apply", "-auto-approve", start_new_session=True) as process:
-            wait_for("the pause", (tofu.dir / "paused").exists)
-            os.killpg(process.pid, signal.SIGKILL)
-        (tofu.dir / "terraform.tfstate").unlink(missing_ok=True)
-        return service_ids(console)
-
-    (taken,) = apply_and_lose_the_state()
-    console.api("PATCH", f"/services/{taken}", {"name": "somebody else's"})
-    both = apply_and_lose_the_state()
-    assert len(both) == 2
-
-    (tofu.dir / "resume").touch()
-    assert "Resumed an earlier creation" in tofu.apply()
-    shop, user = (tofu.resources()[name] for name in ("pontoon_service.shop", "pontoon_user.app"))
-    assert service_ids(console) == [taken, shop["id"]] == both
-    assert client_of(shop, username="app", password=user["password"]).ping()
 
 
 def test_mistakes_are_reported_with_their_fix(console, tofu):

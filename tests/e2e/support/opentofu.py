@@ -6,7 +6,7 @@ import platform
 import subprocess
 from pathlib import Path
 
-from harness import BIN, conda_binary
+from harness import BIN, conda_binary, connect
 
 PROVIDER = Path(BIN).with_name("terraform-provider-pontoon")
 SOURCE = "terraform.local/pontoon/pontoon"
@@ -16,6 +16,15 @@ REQUIREMENTS = {"terraform": {"required_providers": {"pontoon": {"source": SOURC
 
 def tofu_binary():
     return conda_binary("opentofu", "1.11.5", "tofu")
+
+
+def client_of(service, **options):
+    login = {"username": service["user"], "password": service["password"], **options}
+    return connect(service["port"], ssl=True, ssl_ca_data=service["ca"], **login)
+
+
+def service_ids(console):
+    return [found["service"]["id"] for found in console.api("GET", "/services")[1]]
 
 
 class Workspace:

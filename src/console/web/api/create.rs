@@ -66,9 +66,21 @@ impl<S: Sync> FromRequestParts<S> for IdempotencyKey {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
         let header = parts.headers.get("idempotency-key");
+        let header = header.filter(|value| !value.to_str().is_ok_and(is_shared_by_workspaces));
         let key = header.map(|value| value.as_bytes().to_vec());
         Ok(IdempotencyKey { key })
     }
+}
+
+/// Whether a key has the form `terraform-SHA256-COUNT`. The Terraform provider of release 0.4.0
+/// derives such a key from the request alone, so honoring it would give two workspaces one service.
+fn is_shared_by_workspaces(key: &str) -> bool {
+    let parts = key.strip_prefix("terraform-");
+    let Some((hash, count)) = parts.and_then(|parts| parts.split_once('-')) else {
+        return false;
+    };
+    let is_hash = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_hash && count.parse::<u32>().is_ok()
 }
 
 impl IdempotencyKey {

@@ -8,7 +8,9 @@ use tokio::sync::Mutex;
 
 use pontoon_common::input;
 
-use super::{Resource, id_of_part, identify_part, is_same_number, is_same_word, service_id};
+use super::{
+    Resource, Warning, id_of_part, identify_part, is_same_number, is_same_word, service_id,
+};
 use crate::api::{Api, if_exists};
 use crate::schema::{Attribute, Type};
 use crate::value::{items, number, text};
@@ -63,12 +65,12 @@ impl Resource for Alert {
         }))
     }
 
-    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<()> {
+    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
         let mut created = CREATED.lock().await;
         self.update(api, &Json::Null, state).await?;
         created.insert(rule_name(state));
         state["id"] = id_of_part(state, "metric");
-        Ok(())
+        Ok(None)
     }
 
     async fn update(&self, api: &Api, _: &Json, state: &Json) -> anyhow::Result<()> {

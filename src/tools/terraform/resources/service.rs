@@ -12,10 +12,12 @@ use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
-use super::{Resource, created, is_same_word, settings, status};
+use super::creation::{Creation, release_key};
+use super::protection::{self, Plan, Stage};
+use super::{Resource, Warning, is_same_word, settings, status};
 use crate::api::{Api, if_exists};
 use crate::schema::{Attribute, Type};
-use crate::value::{is_known, text};
+use crate::value::{is_known, items, text};
 
 /// How long a refresh waits for a service that is starting, as after an interrupted apply.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -121,11 +123,15 @@ impl Resource for Service {
         Ok(json!({ "id": id }))
     }
 
-    fn is_protected(&self, state: &Json) -> bool {
-        state["deletion_protection"] == true
+    fn note_stage(&self, state: &Json, stage: Stage) {
+        protection::note_stage(text(&state["id"]), stage);
     }
 
-    async fn check_new(&self, api: &Api, planned: &Json) -> anyhow::Result<()> {
+    async fn check_protection(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<Vec<u8>> {
+        protection::check_service(api, plan).await
+    }
+
+    async fn check_new(&self, api: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
         // An earlier console would ignore the allow-list.
         let health = api.get(&["health"]).await;
         health.context("cannot use this console; it must be of release 0.4.0 or later")?;
@@ -147,12 +153,13 @@ impl Resource for Service {
             let request = api.request(Method::POST, &["service-checks"], None);
             api.send(request.json(&creation(&known))).await?;
         }
-        Ok(())
+        warn_of_namesake(api, &planned["name"]).await
     }
 
     async fn note_saved(&self, api: &Api, state: &Json) {
-        // A viewer's token may not do this, and the next run tries again.
-        let _ = created::release_key(api, text(&state["id"])).await;
+        // The service of a killed run may have been imported. A viewer's token may not release its
+        // key, and the next run tries again.
+        let _ = release_key(api, text(&state["id"])).await;
     }
 
     async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
@@ -205,22 +212,32 @@ impl Resource for Service {
         Ok(Some(actual))
     }
 
-    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<()> {
+    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
         let body = creation(state);
-        let key = created::idempotency_key(&body);
         loop {
+            let creation = Creation::start(&body);
             let request = api.request(Method::POST, &["services"], None).json(&body);
-            let service = api.send(request.header("idempotency-key", &key)).await?;
+            let request = request.header("idempotency-key", &creation.key);
+            let service = api.send(request).await?;
             let id = text(&service["id"]);
-            let is_resumed = service["replayed"] == true;
 
-            if !is_resumed || is_unchanged(api, id, state).await? {
-                created::record(id, is_resumed);
-                state["id"] = json!(id);
-                return finish_creation(api, &service, state).await;
+            let is_resumed = creation.is_resumed && service["replayed"] == true;
+            if is_resumed && !is_unchanged(api, id, state).await? {
+                // Somebody has changed that service, and so has made it theirs.
+                creation.finish()?;
+                continue;
             }
-            // Somebody has changed that service, and so has made it theirs.
-            created::release_key(api, id).await?;
+
+            protection::note_stage(id, Stage::Planned);
+            let started = finish_creation(api, &service, state).await;
+            creation.finish()?;
+            state["id"] = json!(id);
+            started?;
+
+            return Ok(is_resumed.then(|| Warning {
+                summary: "Resumed an earlier creation",
+                detail: format!("An earlier run has created the service {id}."),
+            }));
         }
     }
 
@@ -284,11 +301,29 @@ fn creation(state: &Json) -> Json {
         "region": text(&state["region"]),
         "settings": settings::request(&Json::Null, state),
     });
-    // The request determines the idempotency key, which an earlier release may have used already.
     if state["shards"].as_u64() > Some(1) {
         request["shards"] = state["shards"].clone();
     }
     request
+}
+
+/// Points out a service of this name, which a killed run may have failed to save in its state.
+async fn warn_of_namesake(api: &Api, name: &Json) -> anyhow::Result<Option<Warning>> {
+    let request = api.request(Method::GET, &["services"], Some("connection=false"));
+    let overviews = api.send(request).await?;
+
+    let namesake = items(&overviews)
+        .filter(|overview| status::is_available(overview))
+        .filter(|overview| is_same_word(&overview["service"]["name"], name))
+        .map(|overview| text(&overview["service"]["id"]))
+        .find(|id| !protection::is_in_state(id));
+    Ok(namesake.map(|id| Warning {
+        summary: "A service of this name exists",
+        detail: format!(
+            "The service {id} is also named {name}. If a killed run has created it, and no state \
+             contains it, import it to avoid a duplicate."
+        ),
+    }))
 }
 
 /// Whether a service that an earlier run has started still matches `planned`.

@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use pontoon_common::input;
 use pontoon_console_service_admin::users::{Preset, UserDurability};
 
-use super::{Resource, created, id_of_part, identify_part, is_same_word, service_id, status};
+use super::{Resource, Warning, id_of_part, identify_part, is_same_word, service_id, status};
 use crate::api::{Api, if_exists};
 use crate::schema::{Attribute, Type};
 use crate::value::{items, text};
@@ -108,17 +108,14 @@ impl Resource for User {
         Ok(Some(actual))
     }
 
-    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<()> {
+    async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
         let service = text(&state["service_id"]);
         let id = id_of_part(state, "name");
         status::available(api, service).await?;
-        if created::is_resumed(service) {
-            // The run that was killed may have created the user, and has lost its password.
-            api.delete(&path(state)).await?;
-        } else if if_exists(api.get(&path(state)).await)?.is_some() {
+        if if_exists(api.get(&path(state)).await)?.is_some() {
             anyhow::bail!(
                 "this user already exists; import it with the ID {id}, or remove it to get a new \
-                 password"
+                 password. A user cannot be replaced with create_before_destroy"
             );
         }
 
@@ -129,7 +126,7 @@ impl Resource for User {
 
         state["id"] = id;
         state["password"] = created["password"].clone();
-        Ok(())
+        Ok(None)
     }
 
     async fn update(&self, api: &Api, _: &Json, state: &Json) -> anyhow::Result<()> {
