@@ -12,7 +12,7 @@ import pytest
 from harness import REPOSITORY
 from release_data import RELEASES
 
-NEWEST = "ac6ad85"
+NEWEST = "e7130be9"
 
 
 def promises(program):
