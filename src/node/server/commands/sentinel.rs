@@ -3,7 +3,7 @@
 //!
 //! Invariant: the endpoints do not change in a failover, so no `+switch-master` is ever published.
 
-use pontoon_engine::command::{Args, CommandError, help};
+use pontoon_engine::command::{Args, CommandError, help, table};
 use pontoon_resp::ReplyBuffer;
 
 use super::cluster::split;
@@ -22,6 +22,14 @@ pub(super) const COMMANDS: &[(&str, Handler)] = &[
 
 const NO_PRIMARY: CommandError =
     CommandError::new("MASTERDOWN no primary is known at this moment: try again");
+const NO_SENTINEL: CommandError = CommandError::new(
+    "ERR this server is not a Sentinel; connect StackExchange.Redis without a service name",
+);
+const NEEDS_INFO: CommandError = CommandError::new(
+    "NOPERM SENTINEL MASTERS needs the permission +info, or a driver that sends CLIENT SETINFO",
+);
+/// The library name of StackExchange.Redis, which is also part of its default client name.
+const STACK_EXCHANGE: &str = "SE.Redis";
 
 /// Returns the service endpoint or, if the node knows none, the primary's own address.
 fn service_address(exec: &Exec<'_>) -> Result<String, CommandError> {
@@ -50,11 +58,29 @@ fn primary(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 fn primaries(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    refuse_probe(exec)?;
     let address = service_address(exec)?;
     let name = config::shown(exec, "sentinel-name");
     out.array(1);
     write_primary(exec, name.as_bytes(), &address, out);
     Ok(())
+}
+
+/// StackExchange.Redis sends SENTINEL MASTERS to every server. If that succeeds, it takes the
+/// server for a Sentinel, unless INFO corrects it. Its older versions do not name themselves.
+fn refuse_probe(exec: &mut Exec<'_>) -> Result<(), CommandError> {
+    let about = exec.session.client.about.lock();
+    if about.lib_name.contains(STACK_EXCHANGE) || about.name.contains(STACK_EXCHANGE) {
+        return Err(NO_SENTINEL);
+    }
+    if !about.lib_name.is_empty() || exec.session.operator {
+        return Ok(());
+    }
+
+    let info: Args<'_> = &[b"INFO", b"server"];
+    let spec = table::resolve(info).map_err(|_| NEEDS_INFO)?;
+    let allowed = exec.session.identity.authorize(&exec.core.users, spec, info);
+    allowed.map_err(|_| NEEDS_INFO)
 }
 
 fn write_primary(exec: &Exec<'_>, name: &[u8], address: &str, out: &mut ReplyBuffer) {
