@@ -142,7 +142,7 @@ fn export(
     name.push(".part");
     let part = file.with_file_name(name);
 
-    let written = write_in_dialect(&part, service, connect, dialect).and_then(|report| {
+    let written = write_with_fixed_slots(&part, service, connect, dialect).and_then(|report| {
         verify_file(&part, &report, stop).context("verification of the exported file failed")?;
         std::fs::rename(&part, file)?;
         Ok(report)
@@ -155,6 +155,27 @@ fn export(
             error
         }
     })
+}
+
+/// Like [`write_in_dialect`], but fails if keys may have moved to another shard meanwhile.
+fn write_with_fixed_slots(
+    path: &Path,
+    mut service: Conn,
+    connect: Connect<'_>,
+    dialect: Option<Dialect>,
+) -> anyhow::Result<Report> {
+    let slots = |service: &mut Conn| -> anyhow::Result<Vec<Option<String>>> {
+        let fields = ["cluster_shards", "cluster_slots_version"].into_iter();
+        fields.map(|name| service.info("cluster", name)).collect()
+    };
+
+    let before = slots(&mut service)?;
+    let report = write_in_dialect(path, service, connect, dialect)?;
+    ensure!(
+        slots(&mut connect()?)? == before,
+        "the shards were changed during the export; try again when that has finished"
+    );
+    Ok(report)
 }
 
 /// A summary of the data in an exported file.

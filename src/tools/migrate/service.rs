@@ -62,6 +62,12 @@ impl Service {
     /// Returns the shards by number, or none if the service has no shards. `conn` is a connection
     /// to this service.
     pub(crate) fn shards(&self, conn: &mut Conn) -> anyhow::Result<Vec<Service>> {
+        // While a service shrinks to one shard, the count is already 1.
+        let resharding = conn.info("cluster", "cluster_resharding").ok().flatten();
+        anyhow::ensure!(
+            resharding.as_deref() != Some("1"),
+            "slots are being moved between the shards; try again when that has finished"
+        );
         let count = shard_count(conn);
         if count == 1 {
             return Ok(Vec::new());
@@ -81,10 +87,6 @@ impl Service {
             })
         };
 
-        anyhow::ensure!(
-            conn.info("cluster", "cluster_resharding")?.as_deref() != Some("1"),
-            "slots are being moved between the shards; try again when that has finished"
-        );
         conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
         let map = conn.ask(&[b"CLUSTER", b"SLOTS"])?;
         let of_number = |number: u16| {

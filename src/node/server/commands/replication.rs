@@ -56,14 +56,7 @@ fn sync(
     if is_psync {
         args::int(args[2])?;
     }
-    // The copy would contain hidden keys.
-    if Ownership::of(&exec.core.ks.system)
-        .is_some_and(|own| own.is_moving() || !own.map.is_settled())
-    {
-        return Err(CommandError::new(
-            "TRYAGAIN slots are being moved between the shards",
-        ));
-    }
+    check_slots(exec)?;
 
     let replicas = &exec.server.replicas;
     if exec.session.only.is_none() {
@@ -80,6 +73,28 @@ fn sync(
     counters.full_syncs.fetch_add(1, Relaxed);
     if is_psync && !args[1].starts_with(b"?") {
         counters.refused_syncs.fetch_add(1, Relaxed);
+    }
+    Ok(())
+}
+
+/// Refuses a copy that would have other keys than those that the client sees.
+fn check_slots(exec: &Exec<'_>) -> Result<(), CommandError> {
+    let own = Ownership::of(&exec.core.ks.system);
+    let shards = exec.server.live.shards();
+    let has_shards = shards.is_some_and(|shards| own.is_some() || shards.needs_map());
+    let wants_keys = exec.session.only.is_none();
+    if has_shards && wants_keys && !crate::shards::speaks_cluster(exec.server, exec.session) {
+        return Err(CommandError::new(
+            "ERR this service has shards, and a copy would hold only one of them; run `pontoon \
+             export --shard N` for each shard, or set `redirect` and use a tool for Redis Cluster",
+        ));
+    }
+
+    // The copy would contain hidden keys.
+    if own.is_some_and(|own| own.is_moving() || !own.map.is_settled()) {
+        return Err(CommandError::new(
+            "TRYAGAIN slots are being moved between the shards",
+        ));
     }
     Ok(())
 }

@@ -34,10 +34,10 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
         moving: shards.moves.moving.lock().clone(),
         error: shards.moves.error.lock().clone(),
         longest_freeze_ms: shards.moves.longest_freeze_ms.load(Relaxed),
-        obstacles: if own.is_some() {
-            Vec::new()
-        } else {
-            obstacles(exec)
+        obstacles: match own {
+            Some(own) if own.map.is_settled() => replica_obstacle(exec).into_iter().collect(),
+            Some(_) => Vec::new(),
+            None => obstacles(exec),
         },
     }
 }
@@ -74,5 +74,15 @@ pub(super) fn obstacles(exec: &Exec<'_>) -> Vec<String> {
     if exec.core.settings.follows || keyspace.is_expiry_suspended(exec.core.now_ms()) {
         found.push("the service follows another server; finish that import first".into());
     }
+    found.extend(replica_obstacle(exec));
     found
+}
+
+fn replica_obstacle(exec: &Exec<'_>) -> Option<String> {
+    let replica = exec.server.replicas.statuses().into_iter().next()?;
+    Some(format!(
+        "the Redis replica at {} cannot follow keys to other shards; disconnect it first, for \
+         example with REPLICAOF NO ONE",
+        replica.addr
+    ))
 }

@@ -170,6 +170,17 @@ impl Scan {
     }
 }
 
+/// Fails for a Pontoon service with shards, whose replication stream and counts cover only one.
+fn refuse_shards(info: &Info) -> anyhow::Result<()> {
+    if info.get("cluster_shards").is_some() {
+        bail!(
+            "the source is a Pontoon service with shards; run `pontoon export --shard N` for each \
+             shard, and import those files together"
+        );
+    }
+    Ok(())
+}
+
 /// An ordinary client connection to the source, as opposed to the replication connection.
 pub(crate) struct Control {
     pub conn: Conn,
@@ -188,6 +199,9 @@ impl Control {
         let info = Info::new(&ask_optional(&mut conn, &[b"INFO"])?.unwrap_or(Value::Null));
         // A Pontoon service in redirect mode reports that it is a cluster, but is not sharded.
         let is_pontoon = info.get("pontoon_version").is_some();
+        if is_pontoon {
+            refuse_shards(&info)?;
+        }
         let is_sentinel = match info.get("redis_mode").or(info.get("server_mode")) {
             Some(mode) => mode == "sentinel",
             None => ask_optional(&mut conn, &[b"SENTINEL", b"MASTERS"])?.is_ok(),
@@ -217,6 +231,14 @@ impl Control {
             is_shard,
             has_byte_offsets: !is_pontoon || info.get("repl_offset_unit").is_some(),
         })
+    }
+
+    /// Fails if the source is a Pontoon service that has been converted to shards meanwhile.
+    pub(crate) fn check_not_converted(&mut self) -> anyhow::Result<()> {
+        if self.is_pontoon {
+            refuse_shards(&self.info("cluster")?)?;
+        }
+        Ok(())
     }
 
     /// Reads one section of INFO. The result is empty if the source refuses the command.

@@ -155,6 +155,9 @@ fn check_primaries<'a>(
     followers: &mut [impl Follow<'a>],
 ) -> anyhow::Result<()> {
     session.topology.check()?;
+    for follower in &mut *followers {
+        follower.shard().control.check_not_converted()?;
+    }
     if !session.topology.options.follow {
         return Ok(());
     }
