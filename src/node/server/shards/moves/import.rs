@@ -83,14 +83,7 @@ pub(in crate::shards) fn begin(
     }
 
     if !serves_clients(&own) {
-        let libraries = exec.core.ks.system.table(Table::Libraries);
-        let stale: Vec<Vec<u8>> = libraries.iter().map(|(name, _)| name.into()).collect();
-        for name in &stale {
-            exec.mutate_system(Mutation::SystemDel {
-                table: Table::Libraries as u8,
-                name,
-            })?;
-        }
+        delete_code(exec)?;
     }
 
     shards.moves.imports.fetch_add(1, Relaxed);
@@ -98,6 +91,20 @@ pub(in crate::shards) fn begin(
     set_phase(shards, exec, &own, Phase::Importing)?;
     durability::require_commit(exec.core);
     reply(exec, ClockOffset::of(&exec.core.ks).0, out);
+    Ok(())
+}
+
+/// Deletes the scripts and functions that a shard without slots has from an earlier attempt. Clients
+/// may have deleted them on the other shards since.
+fn delete_code(exec: &mut Exec<'_>) -> Result<(), CommandError> {
+    for table in [Table::Scripts, Table::Libraries] {
+        let entries = exec.core.ks.system.table(table).iter();
+        let stale: Vec<Vec<u8>> = entries.map(|(name, _)| name.into()).collect();
+        let table = table as u8;
+        for name in &stale {
+            exec.mutate_system(Mutation::SystemDel { table, name })?;
+        }
+    }
     Ok(())
 }
 
@@ -186,8 +193,8 @@ fn apply(core: &mut EngineState, own: &Ownership, payload: &[u8]) -> Result<(), 
     Ok(())
 }
 
-/// A new shard follows the source's scripts and functions. One that serves clients keeps its own,
-/// and only adds those that it lacks.
+/// A new shard follows the source's scripts and functions. One that serves clients gets their
+/// changes directly, and the source's older state would undo those.
 fn needs_code_change(
     core: &EngineState,
     own: &Ownership,
@@ -203,7 +210,7 @@ fn needs_code_change(
         core.ks.system.table(table).get(name).is_some()
     };
     match *mutation {
-        Mutation::SystemPut { table, .. } => !exists(table) || !serves_clients(own),
+        Mutation::SystemPut { .. } => !serves_clients(own),
         Mutation::SystemDel { table, .. } => exists(table) && !serves_clients(own),
         _ => false,
     }
