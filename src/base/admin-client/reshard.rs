@@ -8,15 +8,18 @@
 //! Invariant: each step depends only on what the shards report, so it can be repeated after a
 //! crash.
 
+mod capacity;
+
 use std::io;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
 use pontoon_net::shard_requests::{ControllerRequest, Dialect};
-use pontoon_net::shard_status::{MapSummary, Stage, Status, Survey};
+use pontoon_net::shard_status::{MapSummary, Sizes, Stage, Status, Survey};
 use pontoon_resp::{Value, slot};
 
+pub use self::capacity::{ALLOW_EVICTION, check};
 use crate::resp_client::AdminSession;
 
 /// How long a shard without slots keeps running, so that its clients are redirected.
@@ -24,14 +27,34 @@ pub const REMOVAL_DELAY: Duration = Duration::from_secs(5);
 /// How long requests are observed before a conversion, by default and at most.
 pub const SURVEY_TIME: Duration = Duration::from_secs(10);
 pub const SURVEY_TIME_MAX: Duration = Duration::from_secs(3600);
-/// The share of `maxmemory` that a shard may be expected to use afterwards, in percent.
-const FILL_PERCENT_MAX: u64 = 95;
+/// How the description of a stalled change starts.
+pub const STALLED: &str = "stopped: the data does not fit";
+
+/// What a controller asks of the shards.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Goal {
+    pub shards: u16,
+    /// Each move waits for [`confirm_archive`].
+    pub awaits_archive: bool,
+    /// A cache with an `allkeys` policy may evict the keys that do not fit.
+    pub may_evict: bool,
+}
+
+/// The result of [`advance`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    pub progress: Progress,
+    /// See [`percent_done`].
+    pub percent: Option<u8>,
+}
 
 /// The state of a change of the number of shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
     /// What is being done or waited for.
     Working(String),
+    /// The shard `source` has stopped, because its target has no room. All keys are still served.
+    Stalled { source: u16, reason: String },
     /// The controller must archive the log of `target`, and then call [`confirm_archive`].
     AwaitsArchive {
         source: u16,
@@ -122,67 +145,33 @@ pub fn newest_map<'a>(statuses: impl IntoIterator<Item = &'a Status>) -> Option<
     maps.max_by_key(|map| map.epoch)
 }
 
-/// Checks that the shards with these `statuses` can become `wanted` shards. With `may_evict`, a
-/// cache may lose keys that do not fit. The error is a reason to show to the user.
-pub fn check(statuses: &[Status], wanted: u16, may_evict: bool) -> Result<(), String> {
-    let Some(map) = newest_map(statuses) else {
-        return match statuses.first().and_then(|first| first.obstacles.first()) {
-            Some(obstacle) if wanted > 1 => Err(obstacle.clone()),
-            _ => Ok(()),
-        };
-    };
+/// The share of the current change that is done, by slots, unless the shard does not know it. Only
+/// the holder of the map counts the move in progress.
+pub fn percent_done(status: &Status) -> Option<u8> {
+    /// The share of a move that counts as done once its keys are copied, in percent.
+    const COPIED_PERCENT: u64 = 80;
 
-    // The bytes of a shard are taken to be spread evenly over its slots.
-    let owners = map.owners();
-    let mut expected = vec![0.0; wanted.into()];
-    let mut gains = vec![false; wanted.into()];
-    for (number, status) in (0..).zip(statuses) {
-        let slots: Vec<u16> = slot::ranges_of(&owners, number)
-            .into_iter()
-            .flatten()
-            .collect();
-        for slot in &slots {
-            let owner = slot::shard_of(*slot, wanted);
-            expected[usize::from(owner)] += status.used_bytes as f64 / slots.len() as f64;
-            gains[usize::from(owner)] |= owner != number;
-        }
-    }
-
-    let first = &statuses[0];
-    let limit = first.maxmemory * FILL_PERCENT_MAX / 100;
-    // A new shard gets a part of each old one, and so cannot be fuller than those.
-    let kept = (0..statuses.len().min(wanted.into())).filter(|number| gains[*number]);
-    let fullest = kept.max_by(|a, b| expected[*a].total_cmp(&expected[*b]));
-    let Some(number) = fullest.filter(|number| limit > 0 && expected[*number] > limit as f64)
-    else {
-        return Ok(());
-    };
-    if may_evict && first.evicts_all_keys {
-        return Ok(());
-    }
-
-    let fix = if first.evicts_all_keys {
-        "choose a larger plan first, or allow the eviction of keys"
-    } else {
-        "delete keys or choose a larger plan first"
-    };
-    Err(format!(
-        "the data would not fit: shard {number} would need about {:.0} MiB, and has {} MiB; {fix}",
-        expected[number] / f64::from(1 << 20),
-        first.maxmemory >> 20
-    ))
+    let map = status.map.as_ref()?;
+    let left = slot::misplaced(&map.owners(), map.goal);
+    let moved = 100 * u64::from(status.slots_planned.saturating_sub(left));
+    let moving = status
+        .moving
+        .as_ref()
+        .filter(|moving| moving.epoch == map.epoch);
+    let copied = moving.map_or(0, |moving| {
+        let percent = COPIED_PERCENT * moving.keys_copied / moving.keys_expected.max(1);
+        u64::from(moving.slots) * percent.min(COPIED_PERCENT)
+    });
+    let percent = (moved + copied).checked_div(status.slots_planned.into())?;
+    Some(percent.min(100) as u8)
 }
 
-/// Takes the next step toward `wanted` shards. `sessions` are on the primaries of all running
+/// Takes the next step toward the `goal`. `sessions` are on the primaries of all running
 /// shards, or `None` where there is no primary.
 ///
 /// # Errors
 /// Fails if a shard refuses the goal for good.
-pub async fn advance(
-    sessions: &mut [Option<AdminSession>],
-    wanted: u16,
-    awaits_archive: bool,
-) -> Result<Progress, String> {
+pub async fn advance(sessions: &mut [Option<AdminSession>], goal: Goal) -> Result<Report, String> {
     let mut statuses = Vec::new();
     for slot in sessions.iter_mut() {
         let answer = match slot {
@@ -195,23 +184,63 @@ pub async fn advance(
         statuses.push(answer);
     }
 
-    let holder = match next_step(&statuses, wanted) {
-        Step::Report(progress) => return Ok(progress),
-        Step::SetGoal { holder } => usize::from(holder),
+    let map = newest_map(statuses.iter().flatten()).filter(|map| map.goal == goal.shards);
+    let holder = map.and_then(|map| statuses.get(usize::from(map.holder))?.as_ref());
+    let percent = holder
+        .filter(|holder| holder.map.as_ref() == map)
+        .and_then(percent_done);
+
+    let progress = match next_step(&statuses, goal) {
+        Step::Report(progress) => progress,
+        Step::SetGoal { holder } => {
+            let holder = usize::from(holder);
+            let knows_flag = statuses[holder]
+                .as_ref()
+                .is_some_and(|s| s.may_evict.is_some());
+            let may_evict = goal.may_evict && knows_flag;
+            start(&mut sessions[holder], Goal { may_evict, ..goal }).await?
+        }
     };
-    let request = ControllerRequest::Goal {
-        count: wanted,
-        awaits_archive,
-    };
-    if let Some(session) = &mut sessions[holder]
-        && let Err(error) = ask(session, request).await
-    {
-        sessions[holder] = None;
-        if let Some(reason) = error.to_string().strip_prefix("ERR ") {
-            return Err(reason.into());
+    Ok(Report { progress, percent })
+}
+
+/// Gives the `goal` to the `holder` of the map. Its session is dropped after a failure.
+async fn start(holder: &mut Option<AdminSession>, goal: Goal) -> Result<Progress, String> {
+    if let Some(session) = holder {
+        let started = async {
+            set_goal(session, goal).await?;
+            status(session).await
+        };
+        match started.await {
+            // A restored shard reports no map either, but accepts no goal until it has one.
+            Ok(status) if goal.shards == 1 && status.map.is_none() => return Ok(Progress::Done),
+            Ok(_) => {}
+            Err(error) => {
+                *holder = None;
+                if let Some(reason) = error.to_string().strip_prefix("ERR ") {
+                    return Err(reason.into());
+                }
+            }
         }
     }
     Ok(Progress::Working("starting to move slots".into()))
+}
+
+/// Sends the `goal` to the holder of the map. If that has stalled, it tries again at once.
+///
+/// # Errors
+/// Fails as [`status`] does, or if the shard refuses the goal.
+pub async fn set_goal(session: &mut AdminSession, goal: Goal) -> io::Result<()> {
+    let request = ControllerRequest::Goal {
+        count: goal.shards,
+        awaits_archive: goal.awaits_archive,
+        may_evict: goal.may_evict,
+    };
+    ask(session, request).await.map(drop)
+}
+
+async fn sizes(session: &mut AdminSession, count: u16, cursor: u64) -> io::Result<Sizes> {
+    ask_json(session, ControllerRequest::Sizes { count, cursor }).await
 }
 
 /// Whether the shard of `session` has noticed that the service now consists of `count` shards. With
@@ -241,7 +270,8 @@ fn working(text: String) -> Step {
     Step::Report(Progress::Working(text))
 }
 
-fn next_step(statuses: &[Option<Status>], wanted: u16) -> Step {
+fn next_step(statuses: &[Option<Status>], goal: Goal) -> Step {
+    let wanted = goal.shards;
     let waiting_for = |number: usize| {
         let hint = match statuses.get(number) {
             Some(Some(_)) => "",
@@ -260,7 +290,6 @@ fn next_step(statuses: &[Option<Status>], wanted: u16) -> Step {
             return waiting_for(number);
         }
         return match map.map(|map| map.holder) {
-            None if wanted == 1 => Step::Report(Progress::Done),
             Some(holder)
                 if statuses
                     .get(usize::from(holder))
@@ -274,14 +303,15 @@ fn next_step(statuses: &[Option<Status>], wanted: u16) -> Step {
         };
     }
 
-    let owners = map.map(MapSummary::owners).unwrap_or_default();
-    let left = owners
-        .iter()
-        .zip(slot::layout(wanted))
-        .filter(|(owner, goal)| owner != goal)
-        .count();
+    let left = map.map_or(0, |map| slot::misplaced(&map.owners(), wanted));
     if let Some(map) = map.filter(|_| left > 0) {
         return match statuses.get(usize::from(map.holder)) {
+            Some(Some(source)) if source.map.as_ref() != Some(map) => {
+                waiting_for(map.holder.into())
+            }
+            Some(Some(source)) if source.may_evict == Some(!goal.may_evict) => {
+                Step::SetGoal { holder: map.holder }
+            }
             Some(Some(source)) => progress_of_source(map.holder, source, left),
             _ => waiting_for(map.holder.into()),
         };
@@ -301,7 +331,16 @@ fn next_step(statuses: &[Option<Status>], wanted: u16) -> Step {
     }
 }
 
-fn progress_of_source(source: u16, status: &Status, slots_left: usize) -> Step {
+fn progress_of_source(source: u16, status: &Status, slots_left: u16) -> Step {
+    if let Some(stall) = &status.stall {
+        let reason = format!(
+            "{STALLED}, because {stall}; to continue, {}; to go back, choose the previous number \
+             of shards",
+            capacity::advice(status)
+        );
+        return Step::Report(Progress::Stalled { source, reason });
+    }
+
     let failure = status
         .error
         .iter()
@@ -340,9 +379,14 @@ fn progress_of_source(source: u16, status: &Status, slots_left: usize) -> Step {
 mod tests {
     use super::*;
 
-    const MIB: u64 = 1 << 20;
+    fn goal(shards: u16) -> Goal {
+        Goal {
+            shards,
+            ..Goal::default()
+        }
+    }
 
-    fn shards(count: u16, goal: u16, used_mib: u64) -> Vec<Status> {
+    fn shards(count: u16, goal: u16) -> Vec<Status> {
         let runs =
             slot::runs(slot::layout(count)).map(|(range, owner)| (range.len() as u16, owner));
         let map = MapSummary {
@@ -354,40 +398,45 @@ mod tests {
         let status = Status {
             listed: count,
             map: Some(map),
-            used_bytes: used_mib * MIB,
-            maxmemory: 100 * MIB,
             ..Status::default()
         };
         vec![status; count.into()]
     }
 
     #[test]
-    fn only_a_change_that_fits_is_accepted() {
-        assert_eq!(check(&shards(3, 3, 100), 4, false), Ok(()));
-        assert_eq!(check(&shards(3, 3, 60), 2, false), Ok(()));
+    fn a_stalled_change_is_reported_until_eviction_is_accepted() {
+        let mut statuses = shards(3, 2);
+        statuses[0].may_evict = Some(false);
+        statuses[0].stall = Some("shard 1 is full".into());
+        let statuses: Vec<_> = statuses.into_iter().map(Some).collect();
+        let step = next_step(&statuses, goal(2));
+        assert!(matches!(step, Step::Report(Progress::Stalled { .. })));
 
-        let mut full = shards(3, 3, 60);
-        let refusal = check(&full, 1, true).unwrap_err();
-        assert!(
-            refusal.contains("about 180 MiB, and has 100 MiB"),
-            "{refusal}"
-        );
+        let evicting = Goal {
+            may_evict: true,
+            ..goal(2)
+        };
+        assert_eq!(next_step(&statuses, evicting), Step::SetGoal { holder: 0 });
+    }
 
-        full[0].evicts_all_keys = true;
-        assert!(check(&full, 1, false).is_err());
-        assert_eq!(check(&full, 1, true), Ok(()));
+    #[test]
+    fn progress_counts_the_slots_that_have_moved() {
+        let mut status = shards(2, 1).remove(0);
+        assert_eq!(percent_done(&status), None);
+        status.slots_planned = slot::misplaced(slot::layout(4), 1);
+        assert_eq!(percent_done(&status), Some(33));
     }
 
     #[test]
     fn no_shard_is_removed_until_all_others_have_the_last_map() {
-        let mut statuses: Vec<_> = shards(2, 2, 0).into_iter().map(Some).collect();
+        let mut statuses: Vec<_> = shards(2, 2).into_iter().map(Some).collect();
         statuses.push(None);
-        assert_eq!(next_step(&statuses, 2), Step::Report(Progress::Done));
-        assert_eq!(next_step(&statuses, 1), Step::SetGoal { holder: 0 });
+        assert_eq!(next_step(&statuses, goal(2)), Step::Report(Progress::Done));
+        assert_eq!(next_step(&statuses, goal(1)), Step::SetGoal { holder: 0 });
 
         statuses[1].as_mut().unwrap().map.as_mut().unwrap().epoch -= 1;
         assert_eq!(
-            next_step(&statuses, 2),
+            next_step(&statuses, goal(2)),
             working("waiting for shard 1".into())
         );
     }

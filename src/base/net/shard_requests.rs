@@ -70,7 +70,13 @@ pub enum ControllerRequest {
     /// Starts or continues a survey, and returns a [`crate::shard_status::Survey`].
     Survey,
     /// Starts to move the slots to `count` shards.
-    Goal { count: u16, awaits_archive: bool },
+    Goal {
+        count: u16,
+        awaits_archive: bool,
+        may_evict: bool,
+    },
+    /// Returns the next page of [`crate::shard_status::Sizes`], for `count` shards.
+    Sizes { count: u16, cursor: u64 },
     /// Confirms that the archive of a move's target has its keys.
     Archived { epoch: u64 },
 }
@@ -155,10 +161,13 @@ impl ControllerRequest {
             Self::Goal {
                 count,
                 awaits_archive,
+                may_evict,
             } => {
                 let goal = named(b"GOAL").number(count.into());
                 goal.flag(b"AWAIT-ARCHIVE", awaits_archive)
+                    .flag(b"EVICT", may_evict)
             }
+            Self::Sizes { count, cursor } => named(b"SIZES").number(count.into()).number(cursor),
             Self::Archived { epoch } => named(b"ARCHIVED").number(epoch),
         };
         encoder.0
@@ -168,12 +177,24 @@ impl ControllerRequest {
         Some(match words {
             [b"STATUS"] => Self::Status,
             [b"SURVEY"] => Self::Survey,
-            [b"GOAL", count, flags @ ..] if matches!(flags, [] | [b"AWAIT-ARCHIVE"]) => {
+            [b"GOAL", count, flags @ ..] => {
+                let (awaits_archive, may_evict) = match flags {
+                    [] => (false, false),
+                    [b"AWAIT-ARCHIVE"] => (true, false),
+                    [b"EVICT"] => (false, true),
+                    [b"AWAIT-ARCHIVE", b"EVICT"] => (true, true),
+                    _ => return None,
+                };
                 Self::Goal {
                     count: parse(count)?,
-                    awaits_archive: !flags.is_empty(),
+                    awaits_archive,
+                    may_evict,
                 }
             }
+            [b"SIZES", count, cursor] => Self::Sizes {
+                count: parse(count)?,
+                cursor: parse(cursor)?,
+            },
             [b"ARCHIVED", epoch] => Self::Archived {
                 epoch: parse(epoch)?,
             },

@@ -1,8 +1,12 @@
 //! What a shard's primary reports to a controller that changes the number of shards, as JSON.
 
+mod capacity;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::capacity::{FILL_PERCENT_MAX, Shortage, Size, Sizes, Usage};
 
 /// The reply to `RESHARD STATUS`. A service without shards answers as shard 0 without a map.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -27,8 +31,16 @@ pub struct Status {
     pub error: Option<String>,
     /// The longest time for which this primary has frozen slots, in milliseconds.
     pub longest_freeze_ms: u64,
-    /// What keeps a service without shards from being converted.
+    /// What keeps the number of shards from being changed.
     pub obstacles: Vec<String>,
+    /// Whether the map lets a move evict keys. Release 0.4.0 always does, and reports `None`.
+    pub may_evict: Option<bool>,
+    /// Why this shard has stopped moving slots: their target has no room for them.
+    pub stall: Option<String>,
+    /// The number of slots that the current change moves in all, or 0 if that is unknown.
+    pub slots_planned: u16,
+    /// Release 0.4.0 reports `None`, and cannot measure its slots.
+    pub usage: Option<Usage>,
 }
 
 /// A shard's copy of the slot map.
@@ -51,7 +63,7 @@ pub struct Moving {
     pub slots: u16,
     pub stage: Stage,
     pub keys_copied: u64,
-    /// An estimate from the shard's keys and the share of its slots.
+    /// The number of keys that the slots had before the move.
     pub keys_expected: u64,
 }
 

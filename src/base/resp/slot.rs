@@ -57,6 +57,12 @@ pub fn shard_of(slot: u16, count: u16) -> u16 {
     layout(count)[usize::from(slot)].into()
 }
 
+/// The number of slots whose `owners` differ from the [`layout`] for `count` shards.
+pub fn misplaced(owners: &[u8], count: u16) -> u16 {
+    let pairs = owners.iter().zip(layout(count));
+    pairs.filter(|(owner, wanted)| owner != wanted).count() as u16
+}
+
 /// Splits the `owners` of all slots into ranges with one owner each.
 pub fn runs(owners: &[u8]) -> impl Iterator<Item = (RangeInclusive<u16>, u16)> {
     let mut next = 0;

@@ -85,6 +85,14 @@ async fn notify_after<T>(
     work.await
 }
 
+/// Draws a progress bar in plain text, which also suits a log file.
+pub fn bar(percent: u8) -> String {
+    const WIDTH: usize = 20;
+
+    let filled = "#".repeat(usize::from(percent) * WIDTH / 100);
+    format!("[{filled:-<WIDTH$}] {percent}%")
+}
+
 /// Formats a number with thousands separators.
 pub fn grouped(number: u64) -> String {
     HumanCount(number).to_string()

@@ -14,7 +14,7 @@ use anyhow::ensure;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use pontoon_admin_client::reshard::{self, Progress, REMOVAL_DELAY};
+use pontoon_admin_client::reshard::{self, Goal, Progress, REMOVAL_DELAY};
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::schedule::Base;
 use pontoon_console_backups::GRACE_MS;
@@ -143,9 +143,21 @@ impl Task {
         let ids = shards.into_iter().map(|shard| shard.id);
         join_all(self.sessions.iter_mut().zip(ids).map(connect)).await;
 
-        let progress = reshard::advance(&mut self.sessions, change.goal, true).await;
-        match progress.map_err(anyhow::Error::msg)? {
+        let goal = Goal {
+            shards: change.goal,
+            awaits_archive: true,
+            may_evict: change.may_evict,
+        };
+        let report = reshard::advance(&mut self.sessions, goal).await;
+        match report.map_err(anyhow::Error::msg)?.progress {
             Progress::Working(doing) => self.report(doing),
+            Progress::Stalled { reason, .. } => {
+                if self.tasks.doing(&self.id).as_ref() != Some(&reason) {
+                    let text = format!("the change of the number of shards has {reason}");
+                    context.events.note(Some(&self.id), "problem", &text);
+                }
+                self.report(reason);
+            }
             Progress::AwaitsArchive {
                 source,
                 target,

@@ -18,7 +18,8 @@ pub(crate) async fn advance(
     change: Resharding,
     cache: &Resource,
 ) -> anyhow::Result<()> {
-    if cache.shard_count() != change.goal {
+    let accepts_eviction = change.may_evict && cache.spec["resharding"]["evict"] != true;
+    if cache.shard_count() != change.goal || accepts_eviction {
         // The console has observed the requests already.
         let options = json!({ "force": true, "evict": change.may_evict });
         let patch = json!({ "spec": { "shards": change.goal, "resharding": options } });

@@ -41,7 +41,7 @@ pub struct ReshardingOptions {
     /// Converts a cache without shards although some of its requests would then fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub force: Option<bool>,
-    /// Lets a cache with an allkeys policy evict the keys that do not fit in fewer shards.
+    /// Lets a cache with an allkeys policy evict the keys that do not fit in their shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evict: Option<bool>,
 }

@@ -7,8 +7,8 @@ use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::Mutation;
 
-use super::indexes;
 use super::state::{EngineState, Role};
+use super::{indexes, shard};
 use crate::command::settings::notify;
 use crate::limits::{EVICT_PER_COMMAND_MAX, EVICT_PER_SLICE_MAX, EXPIRE_PER_TICK_MAX};
 use crate::lock_times::{self, Cause};
@@ -19,6 +19,8 @@ const CATCH_UP_MAX: u64 = 2 << 20;
 /// The number of keys that each command adds to an eviction that continues in the background. It is
 /// small because every waiting client has a command.
 const CONTINUED_PER_COMMAND: usize = 16;
+/// While a move defers eviction, the data may exceed its limit by that limit divided by this.
+const DEFERRED_SHARE: u64 = 64;
 
 /// Updates the eviction state, including the hit-ratio estimator, to match the current settings and
 /// whether this node is the primary.
@@ -49,6 +51,10 @@ impl EngineState {
         let max = self.data_limit();
         if self.charged(max) <= max || !self.may_evict() {
             return true;
+        }
+        if shard::defers_eviction(self) {
+            self.evicted_to = 0;
+            return self.charged(max) - max <= max / DEFERRED_SHARE;
         }
 
         let started_us = self.boottime_us();
@@ -107,6 +113,9 @@ impl EngineState {
         }
         if self.cool_ahead(target) || self.is_batch_full() {
             return true;
+        }
+        if shard::defers_eviction(self) {
+            return false;
         }
 
         lock_times::attribute(self, Cause::Eviction);

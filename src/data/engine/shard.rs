@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase};
 use pontoon_keyspace::system::Table;
@@ -70,6 +71,30 @@ pub(crate) fn check_change(ctx: &Ctx<'_>, mutation: &Mutation<'_>) -> Result<(),
         Some((_, key)) if shard::is_protected(ctx.ks, key) => Err(MOVING),
         _ => Ok(()),
     }
+}
+
+/// Whether the eviction policy can evict any key.
+pub fn evicts_all_keys(state: &EngineState) -> bool {
+    matches!(
+        state.settings.eviction.policy,
+        Policy::AllKeysLru | Policy::AllKeysLfu | Policy::AllKeysRandom
+    )
+}
+
+/// Whether hidden keys must give up their memory before any other key is evicted. They are either
+/// leftovers, or those of an import that may not evict and can still be aborted.
+pub fn defers_eviction(state: &EngineState) -> bool {
+    let can_yield = Ownership::of(&state.ks.system).is_some_and(|own| match own.phase {
+        Phase::Importing | Phase::Copied => !(own.map.may_evict && evicts_all_keys(state)),
+        _ => own.has_leftovers,
+    });
+    can_yield && Hidden::of(&state.ks.system).keys > 0
+}
+
+/// Whether the data, with the hidden keys, exceeds the size at which keys are evicted.
+pub fn is_overfull(state: &mut EngineState) -> bool {
+    let max = state.data_limit();
+    state.settings.maxmemory != 0 && state.charged(max) > max
 }
 
 /// Aborts an import, whose keys a flush is about to delete. Fails if it is too late for that.

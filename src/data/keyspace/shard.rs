@@ -19,7 +19,7 @@ pub use self::map::{Move, SlotMap};
 use crate::clock_offset::ClockOffset;
 use crate::mutation::codec::{get_u64, put_u64};
 use crate::system::Table;
-use crate::tiering::{Summary, ValueKind};
+use crate::tiering::{Summary, Tier, ValueKind};
 use crate::value::STR_ROW_MAX;
 use crate::{KeyRef, Keys, Keyspace, System, SystemTables, digest};
 
@@ -219,6 +219,17 @@ pub fn is_protected(keyspace: &Keyspace, key: &[u8]) -> bool {
 pub fn visible_keys(keyspace: &Keyspace, db: u32) -> usize {
     let keys = keyspace.db_size(db).keys;
     keys.saturating_sub(Hidden::of(&keyspace.system).keys as usize)
+}
+
+/// Estimates the part of [`KeyRef::bytes`] that cannot leave the memory of a tiered target.
+pub fn resident_bytes(key: KeyRef<'_>) -> u64 {
+    /// A cold record's header and summary, and its share of the hash index.
+    const COLD_OVERHEAD: u64 = 48;
+
+    match Tier::of(key) {
+        Tier::Resident => key.bytes(),
+        _ => key.name().len() as u64 + COLD_OVERHEAD,
+    }
 }
 
 /// Returns a checksum of a key that is equal on both sides of a move, without reading a cold value.

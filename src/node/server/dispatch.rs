@@ -526,6 +526,12 @@ impl Request<'_> {
         let grows = queues && !budget::frees_memory(self.spec) || flags.intersects(Flags::DENYOOM);
         let is_primary = self.core.is_primary();
         let mut fits = !is_primary || self.core.make_room();
+        if !fits
+            && (grows || self.spec.has(Flags::NO_MANDATORY_KEYS))
+            && shards::free_hidden_keys(self.server, self.core)
+        {
+            return postpone_until(Some(Instant::now() + MEMORY_RETRY_INTERVAL));
+        }
         if is_primary && fits && pressure::is_exhausted() {
             if grows && pressure::may_recover() {
                 return postpone_until(Some(Instant::now() + MEMORY_RETRY_INTERVAL));

@@ -31,6 +31,7 @@ use pontoon_engine::ext::EngineExt;
 use pontoon_engine::lock_times::{self, Holds};
 use pontoon_engine::{EngineState, Guard, Role, indexes, tiering};
 use pontoon_keyspace::evict::{self, Estimate};
+use pontoon_keyspace::shard::Hidden;
 use pontoon_net::{http, tls};
 
 use super::{RaftStats, Server, dispatch};
@@ -212,7 +213,7 @@ impl DataSet {
     fn of(core: &EngineState) -> DataSet {
         let indexes = indexes::status(core);
         DataSet {
-            keys: core.ks.len() as u64,
+            keys: (core.ks.len() as u64).saturating_sub(Hidden::of(&core.ks.system).keys),
             bytes: core.ks.bytes() + indexes.bytes,
             maxmemory: core.settings.maxmemory,
             expired: core.stats.expired,

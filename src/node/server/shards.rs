@@ -44,7 +44,7 @@ use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
 
 use self::messages::Outbox;
-pub(crate) use self::moves::import::imported_mutations;
+pub(crate) use self::moves::import::{free_hidden_keys, imported_mutations};
 pub(crate) use self::requests::{flags_of, is_request, serve};
 pub use self::sessions::{Connections, Connector, TlsConnector, receiver};
 use crate::dispatch::Handler;

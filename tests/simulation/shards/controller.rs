@@ -24,6 +24,7 @@ pub(super) async fn set_goals(shared: Rc<Shared>, has_archives: bool) {
         let request = ControllerRequest::Goal {
             count: shared.goal.get(),
             awaits_archive: has_archives,
+            may_evict: false,
         };
         ask(&shared, random_node(&shared), request).await;
     }

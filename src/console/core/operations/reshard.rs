@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use pontoon_admin_client::reshard::{self, SURVEY_TIME};
+use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_console_base::Error;
 use pontoon_console_db::resharding::Resharding;
 use pontoon_control::model::{DesiredState, Service};
@@ -38,7 +39,7 @@ pub struct ReshardRequest {
     /// Converts the service although some of the observed requests would then fail.
     #[serde(default)]
     pub force: bool,
-    /// Lets a cache with an `allkeys` policy evict the keys that do not fit in fewer shards.
+    /// Lets a cache with an `allkeys` policy evict the keys that do not fit in their shard.
     #[serde(default)]
     pub evict: bool,
 }
@@ -79,16 +80,16 @@ impl Operations {
 
         let services = &self.console.services;
         let count = services.shard_count(id)?;
-        let current = self
-            .console
-            .store
-            .resharding(id)?
-            .map_or(count, |change| change.goal);
+        let unfinished = self.console.store.resharding(id)?;
+        let current = unfinished.map_or(count, |change| change.goal);
+        let accepts_eviction = request.evict
+            && unfinished.is_some_and(|change| !change.may_evict && !change.is_ending);
         let mut survey = Survey::default();
         if goal != current {
             self.check_room_for_shards(&service, count, goal)?;
-            let statuses = self.shard_statuses(id).await?;
-            reshard::check(&statuses, goal, request.evict).map_err(conflict)?;
+            let (mut sessions, statuses) = self.shard_statuses(id).await?;
+            let checked = reshard::check(&mut sessions, &statuses, goal, request.evict).await;
+            checked.map_err(conflict)?;
 
             if statuses[0].map.is_none() && goal > 1 {
                 survey = self
@@ -97,7 +98,7 @@ impl Operations {
             }
         }
 
-        if goal != current && !request.check {
+        if (goal != current || accepts_eviction) && !request.check {
             let may_evict = request.evict;
             let change = Resharding {
                 goal,
@@ -105,7 +106,11 @@ impl Operations {
                 ..Resharding::default()
             };
             self.console.launcher.reshard(id, change)?;
-            let text = format!("change from {current} to {goal} shards requested");
+            let text = if goal == current {
+                format!("eviction accepted for the change to {goal} shards")
+            } else {
+                format!("change from {current} to {goal} shards requested")
+            };
             self.note(Some(id), "reshard", &text);
         }
         Ok(ReshardResult {
@@ -135,21 +140,25 @@ impl Operations {
         services.check_shards_fit(services.catalog.chosen(&service.plan)?, runtime, goal)
     }
 
-    async fn shard_statuses(&self, id: &str) -> Result<Vec<Status>, Error> {
+    async fn shard_statuses(
+        &self,
+        id: &str,
+    ) -> Result<(Vec<Option<AdminSession>>, Vec<Status>), Error> {
         let is_resharding = self.console.store.resharding(id)?.is_some();
         let mut statuses = Vec::new();
         for shard in self.console.store.shard_ids(id)? {
             let status = async {
                 let mut session = self.console.services.admin_session(&shard).await?;
-                reshard::status(&mut session).await.map_err(conflict)
+                let status = reshard::status(&mut session).await.map_err(conflict)?;
+                Ok::<_, Error>((Some(session), status))
             };
             match status.await {
                 // A new shard that cannot start must not prevent the way back.
-                Err(_) if is_resharding && shard != id => statuses.push(Status::default()),
+                Err(_) if is_resharding && shard != id => statuses.push((None, Status::default())),
                 status => statuses.push(status?),
             }
         }
-        Ok(statuses)
+        Ok(statuses.into_iter().unzip())
     }
 
     async fn survey(

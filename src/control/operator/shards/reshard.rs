@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use pontoon_admin_client::reshard::{self, Progress, REMOVAL_DELAY, SURVEY_TIME};
+use pontoon_admin_client::reshard::{
+    self, ALLOW_EVICTION, Goal, Progress, REMOVAL_DELAY, SURVEY_TIME,
+};
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::now_ms;
 use pontoon_control::shards::{SHARDS_MAX, id_of};
@@ -33,6 +35,8 @@ use crate::state::State;
 /// It is short, because a shard on a lost machine must not delay the repairs of shard 0.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long the result of a check of the shards counts. Each check measures all keys.
+const CHECK_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The shards that a cache has.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -60,6 +64,8 @@ struct Change {
 /// What the passes of shard 0 remember about a change.
 #[derive(Default)]
 pub(crate) struct Memory {
+    checking: Option<JoinHandle<Verdict>>,
+    checked: Option<Verdict>,
     survey: Option<JoinHandle<std::io::Result<Survey>>>,
     /// Why the spec of this generation cannot be followed.
     refusal: Option<(Option<i64>, String)>,
@@ -67,6 +73,17 @@ pub(crate) struct Memory {
     archive_request: Option<(String, Instant)>,
     /// The owner of each slot, as a shard has last reported it.
     pub(super) owners: Option<Vec<u8>>,
+}
+
+/// The result of checking the shards for one generation of the spec.
+struct Verdict {
+    generation: Option<i64>,
+    at: Instant,
+    result: Result<(), String>,
+}
+
+fn name_field(reason: &str) -> String {
+    reason.replace(ALLOW_EVICTION, "set spec.resharding.evict")
 }
 
 /// Where a shard's primary accepts admin sessions.
@@ -310,15 +327,58 @@ impl Pass<'_> {
             });
         }
 
+        if statuses[0].map.is_some() {
+            return self.check_room(sessions, statuses, goal).await;
+        }
+
+        reshard::check(&mut sessions, &statuses, goal, self.may_evict()).await?;
         let options = self.cache.spec.resharding.clone().unwrap_or_default();
-        let checked = reshard::check(&statuses, goal, options.evict == Some(true));
-        checked.map_err(|why| {
-            why.replace("allow the eviction of keys", "set spec.resharding.evict")
-        })?;
-        if statuses[0].map.is_some() || goal == 1 || options.force == Some(true) {
+        if goal == 1 || options.force == Some(true) {
             return Ok(None);
         }
         self.survey(sessions.swap_remove(0)).await
+    }
+
+    fn may_evict(&self) -> bool {
+        let options = self.cache.spec.resharding.as_ref();
+        options.is_some_and(|options| options.evict == Some(true))
+    }
+
+    /// Measures the slots in the background, and refuses a change that would not fit.
+    async fn check_room(
+        &mut self,
+        mut sessions: Vec<Option<AdminSession>>,
+        statuses: Vec<Status>,
+        goal: u16,
+    ) -> Result<Option<String>, String> {
+        let may_evict = self.may_evict();
+        let memory = &mut self.memory.resharding;
+        if let Some(task) = memory.checking.take_if(|task| task.is_finished()) {
+            memory.checked = Some(task.await.map_err(|error| error.to_string())?);
+        }
+
+        let generation = self.cache.metadata.generation;
+        let verdict = memory
+            .checked
+            .as_ref()
+            .filter(|verdict| verdict.generation == generation);
+        let is_due = verdict.is_none_or(|verdict| verdict.at.elapsed() > CHECK_LIFETIME);
+        if is_due && memory.checking.is_none() {
+            memory.checking = Some(tokio::spawn(async move {
+                let result = reshard::check(&mut sessions, &statuses, goal, may_evict).await;
+                Verdict {
+                    generation,
+                    at: Instant::now(),
+                    result,
+                }
+            }));
+        }
+
+        match verdict.map(|verdict| &verdict.result) {
+            None => Ok(Some("measuring the slots".into())),
+            Some(Ok(())) => Ok(None),
+            Some(Err(why)) => Err(name_field(why)),
+        }
     }
 
     /// Observes the requests in the background, and refuses a conversion that would make some fail.
@@ -373,10 +433,25 @@ impl Pass<'_> {
             return Ok(Some("starting to move slots".into()));
         }
 
-        let has_backups = self.cache.spec.backup.is_some();
-        let progress = reshard::advance(&mut sessions, change.goal, has_backups).await;
-        match progress.map_err(anyhow::Error::msg)? {
-            Progress::Working(doing) => Ok(Some(doing)),
+        let goal = Goal {
+            shards: change.goal,
+            awaits_archive: self.cache.spec.backup.is_some(),
+            // An option that comes with another number of shards is not meant for this change.
+            may_evict: self.may_evict() && change.goal == self.wanted_shards,
+        };
+        let report = reshard::advance(&mut sessions, goal).await;
+        let report = report.map_err(anyhow::Error::msg)?;
+        match report.progress {
+            Progress::Working(doing) => {
+                let done = report.percent.map(|percent| format!("{percent}% done; "));
+                Ok(Some(done.unwrap_or_default() + &doing))
+            }
+            Progress::Stalled { reason, .. } => {
+                let reason = name_field(&reason);
+                self.problems
+                    .push(format!("the change of the number of shards has {reason}"));
+                Ok(Some(reason))
+            }
             Progress::AwaitsArchive {
                 source,
                 target,

@@ -29,6 +29,10 @@ pub struct SlotMap {
     pub goal: u16,
     /// Whether a move waits for the target's archive to contain the copied keys.
     pub awaits_archive: bool,
+    /// Whether a target may evict keys to make room for those of a move.
+    pub may_evict: bool,
+    /// The number of slots that were misplaced when the goal was set, or 0 if that is unknown.
+    pub slots_planned: u16,
     /// The move that is being attempted. Each attempt has an epoch of its own.
     pub moving: Option<Move>,
     owners: Arc<[u8]>,
@@ -42,6 +46,8 @@ impl SlotMap {
             version: epoch,
             goal: count,
             awaits_archive: false,
+            may_evict: false,
+            slots_planned: 0,
             moving: None,
             owners: slot::layout(count).into(),
         }
@@ -142,8 +148,15 @@ impl SlotMap {
 
     /// The next map, which has another goal.
     pub fn with_goal(&self, goal: u16, awaits_archive: bool) -> SlotMap {
+        let slots_planned = if goal == self.goal {
+            self.slots_planned
+        } else {
+            slot::misplaced(&self.owners, goal)
+        };
         SlotMap {
             goal,
+            may_evict: false,
+            slots_planned,
             awaits_archive,
             ..self.attempting(None)
         }
@@ -157,6 +170,10 @@ impl SlotMap {
         }
         for (range, owner) in slot::runs(&self.owners) {
             fields.extend([range.len() as u64, owner.into()]);
+        }
+        // Release 0.4.0 ignores these fields, and omits them.
+        if self.may_evict || self.slots_planned > 0 {
+            fields.extend([u64::from(self.may_evict), self.slots_planned.into()]);
         }
 
         let mut bytes = Vec::new();
@@ -196,6 +213,8 @@ impl SlotMap {
             version,
             goal,
             awaits_archive,
+            may_evict: below(2) == Some(1),
+            slots_planned: below(COUNT + 1).unwrap_or(0),
             moving,
             owners: owners.into(),
         })
@@ -210,6 +229,7 @@ mod tests {
     fn moves_reach_any_goal_and_each_is_made_by_the_holder() {
         for (from, to) in [(1, 3), (3, 1), (2, 16), (16, 5), (15, 16)] {
             let mut map = SlotMap::even(from, 1).with_goal(to, false);
+            map.may_evict = to < from;
             while let Some(next) = map.next_move() {
                 assert_eq!(map.holder(), next.source);
                 assert!(next.target >= from || next.source >= to, "a needless move");

@@ -12,6 +12,7 @@ use pontoon_engine::{EngineState, Role, indexes, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::shard::Hidden;
 use pontoon_proto::{Member as MemberInfo, StatusReply};
 
 use super::Service;
@@ -38,7 +39,7 @@ impl Service {
             .map(|core| EngineStatus {
                 role: core.role,
                 epoch: core.sequence.epoch,
-                keys: core.ks.len() as u64,
+                keys: (core.ks.len() as u64).saturating_sub(Hidden::of(&core.ks.system).keys),
                 bytes: used_bytes(&core),
                 expired_before: core.expired_before,
                 refuses_at: match core.settings.eviction.policy {

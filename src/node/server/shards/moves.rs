@@ -12,6 +12,8 @@
 //! 7. The target serves as soon as it has that map, and the source deletes its leftovers.
 //!
 //! After any failure before step 6, the source commits a map without the move, and starts again.
+//! If the target has no room (`room`), the change *stalls*: the source reports that, and waits for
+//! room, for another goal, or for the permission to evict.
 //!
 //! Invariant: steps 1 to 6 happen within one epoch of the source's primary. A later primary finds
 //! either the decision in its log, or a move that it must abort.
@@ -19,6 +21,7 @@
 mod attempt;
 mod backlog;
 pub(super) mod import;
+pub(super) mod room;
 mod snapshot;
 
 use std::sync::Arc;
@@ -26,15 +29,17 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use pontoon_common::{backoff, fault_injection};
 use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::{durability, shard};
-use pontoon_keyspace::shard::{Hidden, Ownership, Phase, SlotMap};
+use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap};
 use pontoon_net::shard_status::Moving;
 
+use self::room::NoRoom;
 use super::maps::{self, lock_primary, refusal};
 use super::{Shards, status};
 use crate::Server;
@@ -43,6 +48,8 @@ use crate::dispatch::Exec;
 /// The first and the longest delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long a stalled change waits before it measures the slots again.
+const STALL_DELAY: Duration = Duration::from_secs(30);
 /// The number of failures in a row after which they are logged. Shards start at different times.
 const QUIET_FAILURES: u32 = 5;
 /// The changes in the pending batch after which the deletion of leftovers waits for a commit.
@@ -62,9 +69,47 @@ pub(crate) struct State {
     version: AtomicU64,
     /// The number of imports that this node has started.
     imports: AtomicU64,
+    /// The epoch of the last import that this node has given up for lack of room.
+    overfilled_by: AtomicU64,
+    stall: Mutex<Option<Stall>>,
+}
+
+/// A move that waits for room in its target. A new primary finds that out again.
+#[derive(Clone)]
+pub(super) struct Stall {
+    pub reason: String,
+    /// The map from which the move was planned.
+    map: SlotMap,
+    retry_at: Instant,
 }
 
 impl State {
+    /// Returns the stall of the move that `map` asks for next.
+    pub(super) fn stall_of(&self, map: &SlotMap) -> Option<Stall> {
+        let course = |map: &SlotMap| (map.version, map.goal, map.may_evict);
+        let stall = self.stall.lock().clone();
+        stall.filter(|stall| course(&stall.map) == course(map))
+    }
+
+    fn record_stall(&self, map: &SlotMap, target: u16, cause: &NoRoom) {
+        // The first reason stays, because changing figures would look like progress.
+        let reason = self
+            .stall_of(map)
+            .map(|stall| stall.reason)
+            .unwrap_or_else(|| {
+                tracing::warn!("resharding stopped: shard {target} {cause}");
+                format!("shard {target} {cause}")
+            });
+
+        // A controller of release 0.4.0 shows only the error.
+        *self.error.lock() = Some(reason.clone());
+        *self.stall.lock() = Some(Stall {
+            reason,
+            map: map.clone(),
+            retry_at: Instant::now() + STALL_DELAY,
+        });
+    }
+
     /// Whether writes to the moving slots must wait, so that the target catches up.
     #[inline]
     pub(crate) fn slows_writes(&self) -> bool {
@@ -84,6 +129,7 @@ impl State {
 /// Whether a step has left more to do.
 enum Step {
     Again,
+    WaitUntil(Instant),
     Idle,
 }
 
@@ -108,8 +154,17 @@ impl Shards {
 
             match step {
                 Ok(Step::Again) => {}
+                Ok(Step::WaitUntil(time)) => {
+                    tokio::select! {
+                        biased;
+                        _ = changed.changed() => {}
+                        _ = role.changed() => {}
+                        () = tokio::time::sleep_until(time) => {}
+                    }
+                }
                 Ok(Step::Idle) => {
                     failures = 0;
+                    *self.moves.stall.lock() = None;
                     *self.moves.error.lock() = None;
                     tokio::select! {
                         biased;
@@ -178,14 +233,7 @@ impl Shards {
         } else if own.map.moving.is_some() {
             self.abort(server, era).await?;
         } else if let Some(next) = own.map.next_move() {
-            let moved = attempt::run(self, server, era, own, next).await;
-            *self.moves.moving.lock() = None;
-            self.moves.credit.store(0, Relaxed);
-            if let Err(error) = moved {
-                self.abort(server, era).await?;
-                return Err(error.context(format!("the move to shard {}", next.target)));
-            }
-            *self.moves.error.lock() = None;
+            return self.try_move(server, era, own, next).await;
         } else if own.map.goal == 1 && self.listed() == 1 {
             let mut core = lock_primary(&server.engine, era).await?;
             if Ownership::of(&core.ks.system).is_some_and(|now| **now == *own) {
@@ -194,6 +242,34 @@ impl Shards {
             }
         } else {
             return Ok(Step::Idle);
+        }
+        Ok(Step::Again)
+    }
+
+    async fn try_move(
+        &self,
+        server: &Arc<Server>,
+        era: u64,
+        own: &Ownership,
+        next: Move,
+    ) -> anyhow::Result<Step> {
+        let stall = self.moves.stall_of(&own.map);
+        if let Some(stall) = stall.filter(|stall| stall.retry_at > Instant::now()) {
+            return Ok(Step::WaitUntil(stall.retry_at));
+        }
+
+        let moved = attempt::run(self, server, era, own, next).await;
+        *self.moves.moving.lock() = None;
+        self.moves.credit.store(0, Relaxed);
+        let Err(error) = moved else {
+            *self.moves.error.lock() = None;
+            return Ok(Step::Again);
+        };
+
+        self.abort(server, era).await?;
+        match error.downcast_ref::<NoRoom>() {
+            Some(cause) => self.moves.record_stall(&own.map, next.target, cause),
+            None => return Err(error.context(format!("the move to shard {}", next.target))),
         }
         Ok(Step::Again)
     }
@@ -251,12 +327,13 @@ impl Shards {
     }
 
     /// Sets the number of shards that the slots are to be divided among. On a service without
-    /// shards, this is the conversion.
+    /// shards, this is the conversion. A stalled change is tried again at once.
     pub(super) fn set_goal(
         &self,
         exec: &mut Exec<'_>,
         goal: u64,
         awaits_archive: bool,
+        may_evict: bool,
     ) -> Result<(), CommandError> {
         let listed = self.listed();
         let goal = u16::try_from(goal)
@@ -278,7 +355,11 @@ impl Shards {
             }
             _ => return Err(CommandError::new("TRYAGAIN this shard has no slot map yet")),
         };
-        if own.map.goal == goal {
+        if self.moves.stall.lock().take().is_some() {
+            *self.moves.error.lock() = None;
+            self.changed.send_replace(());
+        }
+        if own.map.goal == goal && (own.map.may_evict == may_evict || own.map.is_settled()) {
             return Ok(());
         }
         let holder = own.map.holder();
@@ -288,12 +369,14 @@ impl Shards {
             )));
         }
 
+        let mut map = own.map.with_goal(goal, awaits_archive);
+        map.may_evict = may_evict;
         let new = Ownership {
-            map: own.map.with_goal(goal, awaits_archive),
+            map,
             phase: Phase::Idle,
             ..own
         };
-        tracing::info!(shards = goal, "resharding started");
+        tracing::info!(shards = goal, may_evict, "resharding started");
         self.install(exec.server, exec.core, &new)
     }
 }

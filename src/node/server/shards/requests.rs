@@ -143,7 +143,7 @@ fn serve_shard(
 }
 
 fn serve_controller(
-    shards: &Shards,
+    shards: &Arc<Shards>,
     exec: &mut Exec<'_>,
     request: ControllerRequest,
     out: &mut ReplyBuffer,
@@ -154,9 +154,17 @@ fn serve_controller(
         ControllerRequest::Goal {
             count,
             awaits_archive,
+            may_evict,
         } => {
-            shards.set_goal(exec, count.into(), awaits_archive)?;
+            shards.set_goal(exec, count.into(), awaits_archive, may_evict)?;
             out.ok();
+        }
+        ControllerRequest::Sizes { count, cursor } => {
+            let shards = shards.clone();
+            return reply_later(exec, async move {
+                let sizes = shards.measure_for_goal(count, cursor).await;
+                Ok(Value::Bulk(json(&sizes.map_err(failed)?)))
+            });
         }
         ControllerRequest::Archived { epoch } => {
             shards.moves.confirm_archive(epoch);

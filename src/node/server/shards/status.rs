@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::tiering;
-use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{self, Ownership, SlotMap};
 use pontoon_keyspace::system::Table;
@@ -12,12 +11,12 @@ use pontoon_net::shard_status::{MapSummary, Status};
 use pontoon_resp::slot;
 
 use super::Shards;
+use super::moves::room;
 use crate::dispatch::Exec;
 
 pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
     let core = &*exec.core;
     let own = Ownership::of(&core.ks.system);
-    let policy = core.settings.eviction.policy;
     Status {
         listed: shards.listed(),
         map: own
@@ -27,10 +26,13 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
         keys: shard::visible_keys(&core.ks, 0) as u64,
         used_bytes: tiering::charged_bytes(core),
         maxmemory: core.settings.maxmemory,
-        evicts_all_keys: matches!(
-            policy,
-            Policy::AllKeysLru | Policy::AllKeysLfu | Policy::AllKeysRandom
-        ),
+        evicts_all_keys: pontoon_engine::shard::evicts_all_keys(core),
+        usage: Some(room::usage(core)),
+        may_evict: Some(own.is_some_and(|own| own.map.may_evict)),
+        stall: own
+            .and_then(|own| shards.moves.stall_of(&own.map))
+            .map(|stall| stall.reason),
+        slots_planned: own.map_or(0, |own| own.map.slots_planned),
         moving: shards.moves.moving.lock().clone(),
         error: shards.moves.error.lock().clone(),
         longest_freeze_ms: shards.moves.longest_freeze_ms.load(Relaxed),

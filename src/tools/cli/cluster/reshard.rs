@@ -8,15 +8,17 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
-use pontoon_admin_client::reshard::{self, Progress, REMOVAL_DELAY, SURVEY_TIME, SURVEY_TIME_MAX};
+use pontoon_admin_client::reshard::{
+    self, ALLOW_EVICTION, Goal, Progress, REMOVAL_DELAY, SURVEY_TIME, SURVEY_TIME_MAX,
+};
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_net::shard_status::Survey;
 use pontoon_supervisor::Cluster;
 use pontoon_supervisor::shards::{self, SHARDS_MAX, resize};
-use pontoon_term::progress::reported;
+use pontoon_term::progress::{bar, reported};
 
 use super::Target;
 use crate::admin::TargetArgs;
@@ -31,7 +33,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// shards would refuse are reported.
 ///
 /// If this command is interrupted, the slots keep moving. Repeat it to finish, or give another
-/// number to change course.
+/// number to change course. If a shard runs out of room meanwhile, the change stops and the command
+/// fails; repeat it with --evict, or with the previous number.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -54,7 +57,7 @@ pub(crate) struct Args {
     /// Convert the service although some requests would then fail
     #[arg(long)]
     force: bool,
-    /// Let a cache with an allkeys policy evict the keys that do not fit in fewer shards
+    /// Let a cache with an allkeys policy evict the keys that do not fit in their shard
     #[arg(long)]
     evict: bool,
 }
@@ -82,7 +85,12 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     // An interrupted command may have left the directories of removed shards.
     let mut removed = resize::retire(root).await?;
     resize::begin(root, wanted, false, |_| None)?;
-    let longest_pause_ms = move_slots(root, wanted).await?;
+    let goal = Goal {
+        shards: wanted,
+        awaits_archive: false,
+        may_evict: args.evict,
+    };
+    let longest_pause_ms = move_slots(root, goal).await?;
     result["seconds"] = json!(started.elapsed().as_secs_f64());
 
     if count > wanted {
@@ -146,24 +154,28 @@ async fn open_session(dir: &Path) -> anyhow::Result<AdminSession> {
 async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
     // Shards beyond the goal of an unfinished change may be unable to start.
     let is_going_on = resize::goal(root) == Some(args.count);
+    let mut sessions = Vec::new();
     let mut statuses = Vec::new();
     for (number, dir) in shards::dirs(root)?.iter().enumerate() {
-        let status = async { anyhow::Ok(reshard::status(&mut open_session(dir).await?).await?) };
-        match status.await {
-            Ok(status) => statuses.push(status),
-            Err(_) if resize::goal(root).is_some() && number > 0 => {
-                statuses.push(Default::default())
-            }
+        let asked = async {
+            let mut session = open_session(dir).await?;
+            anyhow::Ok((reshard::status(&mut session).await?, Some(session)))
+        };
+        let (status, session) = match asked.await {
+            Ok(answer) => answer,
+            Err(_) if resize::goal(root).is_some() && number > 0 => Default::default(),
             Err(error) => return Err(error.context(format!("shard {number}"))),
-        }
+        };
+        sessions.push(session);
+        statuses.push(status);
     }
-    if is_going_on && statuses[0].map.is_some() {
+    if is_going_on && !args.check && statuses[0].map.is_some() {
         return Ok(None);
     }
 
-    let checked = reshard::check(&statuses, args.count, args.evict);
-    checked
-        .map_err(|reason| anyhow!(reason.replace("allow the eviction of keys", "pass --evict")))?;
+    let checked = reshard::check(&mut sessions, &statuses, args.count, args.evict);
+    let checked = reported("reshard", || "measuring the slots".into(), checked).await;
+    checked.map_err(|reason| anyhow!(name_flag(&reason)))?;
     if statuses[0].map.is_some() || args.count == 1 || statuses.len() > 1 {
         return Ok(None);
     }
@@ -180,13 +192,18 @@ async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
     Ok(Some(survey))
 }
 
+fn name_flag(reason: &str) -> String {
+    reason.replace(ALLOW_EVICTION, "pass --evict")
+}
+
 /// Waits until all slots have moved. Returns the longest freeze that a primary reports.
-async fn move_slots(root: &Path, wanted: u16) -> anyhow::Result<u64> {
+async fn move_slots(root: &Path, goal: Goal) -> anyhow::Result<u64> {
     let dirs = shards::dirs(root)?;
     let mut sessions: Vec<Option<AdminSession>> = dirs.iter().map(|_| None).collect();
     let doing = RefCell::new(String::new());
 
     let work = async {
+        let mut has_retried = false;
         loop {
             for (session, dir) in sessions.iter_mut().zip(&dirs) {
                 if session.is_none() {
@@ -201,12 +218,22 @@ async fn move_slots(root: &Path, wanted: u16) -> anyhow::Result<u64> {
                 "the service has stopped; start it, and repeat this command"
             );
 
-            let advanced = reshard::advance(&mut sessions, wanted, false).await;
-            match advanced
-                .map_err(|reason| anyhow!("{reason}; `reshard 1` removes the new shards"))?
-            {
+            let report = reshard::advance(&mut sessions, goal)
+                .await
+                .map_err(|reason| anyhow!("{reason}; `reshard 1` removes the new shards"))?;
+            match report.progress {
                 Progress::Done => return anyhow::Ok(()),
-                Progress::Working(text) => *doing.borrow_mut() = text,
+                Progress::Working(text) => {
+                    let bar = report.percent.map(|percent| bar(percent) + " ");
+                    *doing.borrow_mut() = bar.unwrap_or_default() + &text;
+                }
+                Progress::Stalled { reason, .. } if has_retried => bail!(name_flag(&reason)),
+                // The user may have made room since the change stopped.
+                Progress::Stalled { source, .. } => {
+                    if let Some(session) = &mut sessions[usize::from(source)] {
+                        has_retried = reshard::set_goal(session, goal).await.is_ok();
+                    }
+                }
                 // A restored service may go on with a change that a console began.
                 Progress::AwaitsArchive { source, epoch, .. } => {
                     if let Some(session) = &mut sessions[usize::from(source)] {

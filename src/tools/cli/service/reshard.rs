@@ -24,7 +24,7 @@ pub(super) struct Args {
     /// Convert the service although some requests would then fail
     #[arg(long)]
     force: bool,
-    /// Let a cache with an allkeys policy evict the keys that do not fit in fewer shards
+    /// Let a cache with an allkeys policy evict the keys that do not fit in their shard
     #[arg(long)]
     evict: bool,
     #[command(flatten)]

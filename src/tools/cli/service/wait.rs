@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
+use pontoon_admin_client::reshard::STALLED;
 use pontoon_common::input;
 use pontoon_control::events::{Details, PROBLEM, Reason};
 use pontoon_term::progress::NOTICE_DELAY;
@@ -367,7 +368,9 @@ impl Watch {
             || is_restoring(&self.overview)
             || items(&self.overview["nodes"]).any(is_catching_up);
         let is_changing = str_field(&self.overview, "health") == "changing";
+        let lacks_room = str_field(&self.overview, "doing").contains(STALLED);
         match self.blocked_since() {
+            _ if lacks_room => now - self.last_progress >= PROBLEM_TIMEOUT,
             Some(since) if is_copying => now - since >= STALL_TIMEOUT,
             Some(since) => now - since >= PROBLEM_TIMEOUT,
             None if is_copying => false,

@@ -599,7 +599,11 @@ pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
             map.map_or(shards.listed(), |map| map.goal),
         );
         field(text, "cluster_resharding", u8::from(is_resharding));
-        field(text, "cluster_slots_version", map.map_or(0, |map| map.version));
+        field(
+            text,
+            "cluster_slots_version",
+            map.map_or(0, |map| map.version),
+        );
         field(text, "cluster_messages_dropped", shards.dropped_messages());
     }
 }

@@ -14,10 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_common::{background, fault_injection};
 use pontoon_engine::lock_times::{self, Cause};
-use pontoon_engine::{EngineState, Guard, clock, durability, shard, tiering};
+use pontoon_engine::{EngineState, Guard, clock, durability, shard};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::codec::{put_bytes, put_u64};
 use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap, fingerprint};
 use pontoon_net::shard_requests::ShardRequest;
@@ -27,6 +26,7 @@ use pontoon_resp::{Value, slot};
 use super::backlog::{Backlog, CHUNK_LEN, Chunk, Filter, Kind};
 use super::import::BUSY;
 use super::import::NOT_IMPORTING;
+use super::room::{self, NoRoom, Plan};
 use super::snapshot::Snapshot;
 use crate::Server;
 use crate::shards::link::Link;
@@ -85,7 +85,8 @@ pub(super) async fn run(
         link.require(ShardRequest::SyncRules).await?;
     }
 
-    let map = announce(shards, server, era, own, next).await?;
+    let plan = room::plan(shards, &server.engine, &own.map, next, &mut link).await?;
+    let map = announce(shards, server, era, own, plan).await?;
     let shift = begin(server, era, &map, &mut link).await?;
     let mut attempt = Attempt {
         shards,
@@ -128,41 +129,27 @@ async fn announce(
     server: &Server,
     era: u64,
     own: &Ownership,
-    next: Move,
+    plan: Plan,
 ) -> anyhow::Result<SlotMap> {
     let mut core = lock_primary(&server.engine, era).await?;
     let is_current = Ownership::of(&core.ks.system).is_some_and(|now| **now == *own);
     ensure!(is_current, "the slot map has changed");
 
-    let owned = u64::from(own.map.slot_counts()[usize::from(own.number)]);
-    let slots = own.map.slots_of(next).take(slots_max(&core, owned));
-    let (count, last) = slots.fold((0, 0), |(count, _), slot| (count + 1, slot));
-    let map = own.map.attempting(Some(Move { last, ..next }));
+    let map = own.map.attempting(Some(plan.slots));
+    *shards.moves.stall.lock() = None;
     *shards.moves.moving.lock() = Some(Moving {
         epoch: map.epoch,
-        target: next.target,
-        slots: count,
+        target: plan.slots.target,
+        slots: map.slots_of(plan.slots).count() as u16,
         stage: Stage::Copying,
         keys_copied: 0,
-        keys_expected: core.ks.db_size(0).keys as u64 * u64::from(count) / owned,
+        keys_expected: plan.keys,
     });
 
     shards
         .install(server, &mut core, &shards.ownership(map.clone()))
         .map_err(refusal)?;
     Ok(map)
-}
-
-/// The most slots for one move. A full cache cannot evict the keys of a move, so they may take only
-/// about half of its memory.
-fn slots_max(core: &EngineState, owned: u64) -> usize {
-    let maxmemory = core.settings.maxmemory;
-    if maxmemory == 0 || core.settings.eviction.policy == Policy::NoEviction {
-        return usize::MAX;
-    }
-
-    let used = tiering::charged_bytes(core).clamp(1, maxmemory);
-    (owned * maxmemory / used).div_ceil(2) as usize
 }
 
 /// Has the target start an import. Returns what turns this shard's stored times into the target's.
@@ -205,6 +192,9 @@ async fn begin(
 
 fn two_numbers(reply: Value) -> anyhow::Result<(i64, u64)> {
     match (&reply, reply.as_slice()) {
+        (Value::Error(error), _) if error.starts_with("OOM") => {
+            Err(NoRoom("became full while it received keys".into()).into())
+        }
         (Value::Error(error), _) => bail!("{error}"),
         (_, Some([Value::Int(first), Value::Int(time_ms)])) => Ok((*first, *time_ms as u64)),
         _ => bail!("malformed reply"),

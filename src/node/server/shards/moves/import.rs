@@ -1,7 +1,8 @@
 //! The target's side of a move. `moves` lists the steps.
 //!
 //! Invariants: a chunk is applied only if all earlier ones of the same attempt were, and is
-//! acknowledged only after its commit. It can change no key outside the moving slots.
+//! acknowledged only after its commit. It can change no key outside the moving slots. Unless the map
+//! allows it, no key is evicted to make room for an import.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,14 +22,15 @@ use pontoon_net::shard_requests::{Request, ShardRequest};
 use pontoon_resp::{ReplyBuffer, slot};
 
 use super::backlog::{CODE_TABLES, Kind};
-use crate::Session;
 use crate::dispatch::Exec;
 use crate::shards::{Shards, requests};
+use crate::{Server, Session};
 
 pub(super) const BUSY: CommandError =
     CommandError::new("TRYAGAIN the target is still deleting the keys of an earlier move");
 pub(super) const NOT_IMPORTING: CommandError =
     CommandError::new("ERR the target has aborted the move, or has not started it");
+const NO_ROOM: CommandError = CommandError::new("OOM the target has no room for the keys");
 const MALFORMED: CommandError = CommandError::new("ERR malformed chunk");
 
 /// Returns this shard's state, if it is the target of the move with this `epoch`.
@@ -133,9 +135,17 @@ pub(in crate::shards) fn receive(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let own = as_target(shards, exec.core, epoch)?;
+    if shards.moves.overfilled_by.load(Relaxed) == epoch {
+        return Err(NO_ROOM);
+    }
     let before = Hidden::of(&exec.core.ks.system);
     if !matches!(own.phase, Phase::Importing | Phase::Copied) || number != before.chunks + 1 {
         return Err(NOT_IMPORTING);
+    }
+
+    if shard::defers_eviction(exec.core) && shard::is_overfull(exec.core) {
+        free_hidden_keys(exec.server, exec.core);
+        return Err(NO_ROOM);
     }
 
     let visible = exec.core.ks.db_size(0).keys as u64 - before.keys;
@@ -167,6 +177,27 @@ pub(in crate::shards) fn receive(
     }
     reply(exec, after.keys as i64, out);
     Ok(())
+}
+
+/// Gives up an import whose memory this shard needs for its own keys. Returns whether hidden keys
+/// are about to be deleted, so that a write can wait for their memory.
+#[cold]
+pub(crate) fn free_hidden_keys(server: &Server, core: &mut EngineState) -> bool {
+    let own = Ownership::of(&core.ks.system).filter(|_| shard::defers_eviction(core));
+    let Some((shards, own)) = server.live.shards.get().zip(own) else {
+        return false;
+    };
+    if own.has_leftovers {
+        return true;
+    }
+
+    shards.moves.overfilled_by.store(own.map.epoch, Relaxed);
+    let cleaning = Ownership {
+        phase: Phase::Idle,
+        has_leftovers: true,
+        ..Ownership::clone(own)
+    };
+    shards.install(server, core, &cleaning).is_ok()
 }
 
 fn apply(core: &mut EngineState, own: &Ownership, payload: &[u8]) -> Result<(), CommandError> {
