@@ -35,6 +35,19 @@ def free_ports_in_a_row(count):
     raise AssertionError(f"no {count} ports in a row are free")
 
 
+def limit_room(client, limit="maxmemory"):
+    """Makes an empty service a cache with room for about 10 MB in each shard."""
+    client.config_set("maxmemory-policy", "allkeys-lru")
+    client.config_set(limit, client.info("memory")["used_memory"] + 1000 * 10_240)
+
+
+def fill_tag(client, tag, percent):
+    """Fills a share of the room from `limit_room` under one hash tag, and counts the keys."""
+    for _ in range(percent):
+        client.mset({f"{{{tag}}}{os.urandom(8).hex()}": os.urandom(10_000) for _ in range(10)})
+    return 10 * percent
+
+
 def wait_for_shard(shard):
     """Waits until the shard is healthy, and none of its gateways diverts clients."""
 
