@@ -7,6 +7,7 @@ pub mod clock;
 pub mod colocation;
 pub mod durability;
 pub mod events;
+pub mod legacy_keys;
 pub mod model;
 pub mod plan;
 pub mod planner;

@@ -240,6 +240,7 @@ impl Pass<'_> {
             .as_ref()
             .is_err_and(|error| !owned::is_conflict(error));
         result = result.and(self.divert_clients().await);
+        result = result.and(self.record_releases().await);
         if self.observed.primary().is_some() && is_derived {
             // Its primary copies the users and settings from shard 0.
             self.state.configured = self.state.cluster.clone();

@@ -250,6 +250,7 @@ impl Container {
         }
 
         self.check_corruption().await?;
+        crate::shards::releases::forget(&self.node_dir())?;
         let mut copied_config = Vec::new();
         self.copy_config(&mut copied_config).await?;
         let docker = self.docker.clone().with_timeout(START_TIMEOUT);

@@ -94,6 +94,8 @@ def test_shards_share_their_settings_and_are_restored_to_one_time(kube, namespac
     first, second = shards_of(cache)
     for name in ("password", "ca.crt"):
         assert first.connection()[name] == second.connection()[name]
+    mounted = namespace.get("secrets", "wide-shards")["data"]
+    assert [name for name in mounted if name.endswith(".key")] == []
 
     moment = write_around_a_second(cache)
     assert second.client().info("memory")["maxmemory_policy"] == "allkeys-lfu"

@@ -115,6 +115,11 @@ class Sharded(Cluster):
         done = pontoon("cluster", verb, "--dir", self.dir, "--output", "json", *args, **options)
         return json.loads(done.stdout)
 
+    def admin_keys(self):
+        """The admin keys that the nodes are given."""
+        listed = json.loads((self.dir / "shard-directory.json").read_text())["shards"]
+        return [entry["key"] for entry in listed if entry["key"]]
+
     def own_keys(self):
         """The number of keys in each shard."""
         return [int(shard.command("DBSIZE")) for shard in self.shards]

@@ -1,15 +1,17 @@
 """A service of release 0.3.0 is upgraded under load and given shards, and can still be restored to
-a time before that.
+a time before that. The shards of release 0.4.0 are upgraded under load.
 """
 
+import itertools
+import subprocess
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from harness import BIN, pontoon, wait_for
-from inputs import needs_third_release
+from inputs import OLD_BIN, needs_release, needs_third_release
 from ports import free_port
-from shards import Sharded
+from shards import KEYS, Sharded, wait_for_shard
 from test_rolling import Writer, old_service, restart_with, use_program
 
 
@@ -48,3 +50,61 @@ def test_an_upgraded_service_is_converted(tmp_path, backup, launch):
     assert restored.own_keys() == [count]
     for client in (service.client(), restored.client()):
         assert all(client.hget(f"key:{n}", "field") == b"%d" % n for n in writer.acknowledged)
+
+
+@needs_release("0.4.0")
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("supervisor", ["old", "new"])
+def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
+    service = Sharded(tmp_path / "service", "business", 2, ["--program", OLD_BIN])
+    request.addfinalizer(service.stop)
+    if supervisor == "old":
+        service.process = subprocess.Popen([OLD_BIN, "dev", *map(str, service.args)])
+        service.wait_healthy()
+    else:
+        service.start()
+
+    writer = Writer(service.client())
+    writer.start()
+    request.addfinalizer(writer.stop)
+    writer.wait_for_writes()
+
+    def assert_shards_cooperate(number):
+        for shard, other in itertools.permutations(service.shards):
+            number += 100
+            shard.command("CONFIG", "SET", "lfu-log-factor", number)
+            assert str(number) in other.command("CONFIG", "GET", "lfu-log-factor")
+            shard.client().mset(dict.fromkeys(KEYS, number))
+            assert other.client().mget(KEYS) == [b"%d" % number] * 3
+        writer.wait_for_writes()
+
+    # The controller of each release asks a shard of the other.
+    check = ["dev", "reshard", "1", "--dir", service.dir, "--check"]
+    use_program(service, "business", BIN)
+    for shard in service.shards:
+        for program in (OLD_BIN, BIN):
+            subprocess.run([program, *check], check=True, timeout=120)
+
+        for node in [*shard.nodes("witness"), shard.standby(), shard.primary()]:
+            assert len(service.admin_keys()) == 2
+            restarted = restart_with(shard, node["id"], BIN)
+            if node["role"] == "standby":
+                shard.switch_over(restarted)
+                wait_for_shard(shard)
+            assert_shards_cooperate(node["id"])
+
+    if supervisor == "old":
+        # A new supervisor adopts the running nodes.
+        service.process.kill()
+        service.process.wait()
+        service.args[service.args.index("--program") + 1] = BIN
+        service.start()
+    wait_for("the admin keys to be withdrawn", lambda: not service.admin_keys())
+    assert_shards_cooperate(0)
+
+    writer.stop()
+    reads = service.client().pipeline(transaction=False)
+    for number in writer.acknowledged:
+        reads.hget(f"key:{number}", "field")
+    assert reads.execute() == [b"%d" % number for number in writer.acknowledged]

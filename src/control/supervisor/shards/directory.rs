@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use pontoon_control::legacy_keys;
 use pontoon_net::shard_directory::{Directory, Entry};
 
-use super::{DIRECTORY, dirs, read_layout, root_of};
+use super::{DIRECTORY, dirs, read_layout, releases, root_of};
 use crate::cluster_dir::credentials;
 use crate::spec::{Spec, replace, require};
 
@@ -47,8 +48,15 @@ fn changed(root: &Path) -> anyhow::Result<Option<Directory>> {
         return Ok(None);
     }
 
+    let dirs = dirs(root)?;
+    let mut listed = old.iter().flat_map(|old| &old.shards);
+    let had_keys = listed.any(|entry| entry.legacy_credentials().is_some());
+    let records = dirs.iter().flat_map(|dir| releases::of_shard(dir));
+    let needs_keys = dirs.len() > 1 && legacy_keys::are_needed(records, had_keys);
+
     let entry = |(number, dir): (usize, PathBuf)| match require(&dir) {
-        Ok(spec) => Ok(entry_of(&dir, &spec)),
+        Ok(spec) if needs_keys => Ok(with_admin_key(entry_of(&spec), &dir)),
+        Ok(spec) => Ok(entry_of(&spec)),
         // A shard whose directory is lost must not keep the others from starting.
         Err(error) => {
             let kept = old.as_ref().and_then(|old| old.shards.get(number));
@@ -56,7 +64,7 @@ fn changed(root: &Path) -> anyhow::Result<Option<Directory>> {
         }
     };
 
-    let entries: anyhow::Result<_> = dirs(root)?.into_iter().enumerate().map(entry).collect();
+    let entries: anyhow::Result<_> = dirs.into_iter().enumerate().map(entry).collect();
     let new = Some(Directory {
         shards: entries?,
         is_converted: layout.is_converted,
@@ -64,20 +72,27 @@ fn changed(root: &Path) -> anyhow::Result<Option<Directory>> {
     Ok(new.filter(|new| old.as_ref() != Some(new)))
 }
 
-fn entry_of(dir: &Path, spec: &Spec) -> Entry {
+fn entry_of(spec: &Spec) -> Entry {
     let data_nodes = spec.nodes.iter().filter(|node| !spec.is_witness(node));
     let peers: Vec<String> = data_nodes.map(|node| spec.peer_addr(node)).collect();
     let address = |port: u16| format!("{}:{port}", spec.host());
-    let files = credentials(dir);
 
     Entry {
         cluster_id: spec.cluster_id.clone(),
         endpoint: address(spec.port),
         replica_endpoint: (peers.len() > 1).then(|| address(spec.replica_port)),
         peers,
+        ..Entry::default()
+    }
+}
+
+fn with_admin_key(entry: Entry, dir: &Path) -> Entry {
+    let files = credentials(dir);
+    Entry {
         ca: files.ca,
         cert: files.pair.cert,
         key: files.pair.key,
+        ..entry
     }
 }
 
@@ -93,6 +108,12 @@ pub(crate) fn files_for(dir: &Path, config_dir: &Path) -> anyhow::Result<Vec<(St
     let mut directory = Directory::read(&root.join(DIRECTORY))?;
     let mut files = Vec::new();
     for (number, entry) in directory.shards.iter_mut().enumerate() {
+        if entry.legacy_credentials().is_none() {
+            // An upload cannot delete the key that a running container has received earlier.
+            files.push((format!("shard-{number}.key"), Vec::new()));
+            continue;
+        }
+
         entry.ca = config_dir.join("ca.pem");
         for (path, extension) in [(&mut entry.cert, "pem"), (&mut entry.key, "key")] {
             let name = format!("shard-{number}.{extension}");
@@ -108,4 +129,28 @@ pub(crate) fn files_for(dir: &Path, config_dir: &Path) -> anyhow::Result<Vec<(St
 
     files.push((DIRECTORY.into(), serde_json::to_vec(&directory)?));
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_withdrawn_key_is_overwritten_in_containers() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        std::fs::write(credentials(dir).pair.key, "secret").unwrap();
+
+        let legacy = with_admin_key(Entry::default(), dir);
+        for (entry, content) in [(legacy, "secret"), (Entry::default(), "")] {
+            let directory = Directory {
+                shards: vec![entry; 2],
+                is_converted: false,
+            };
+            std::fs::write(dir.join(DIRECTORY), serde_json::to_vec(&directory).unwrap()).unwrap();
+
+            let files = files_for(dir, Path::new("/etc/pontoon")).unwrap();
+            assert!(files.contains(&("shard-1.key".into(), content.into())));
+        }
+    }
 }
