@@ -49,6 +49,8 @@ pub enum ShardRequest<'a> {
         kind: u8,
         payload: &'a [u8],
     },
+    /// Returns the source of a cached script, or null.
+    Script { sha: &'a [u8] },
     /// Turns the connection into a link for routed sessions.
     Route,
 }
@@ -115,6 +117,7 @@ impl<'a> ShardRequest<'a> {
                 let position = named(b"IMPORT").number(epoch).number(number);
                 position.owned(vec![kind]).word(payload)
             }
+            Self::Script { sha } => named(b"SCRIPT").word(sha),
             Self::Route => named(b"ROUTE"),
         };
         encoder.0
@@ -146,6 +149,7 @@ impl<'a> ShardRequest<'a> {
                 kind: *kind,
                 payload,
             },
+            [b"SCRIPT", sha] => Self::Script { sha },
             [b"ROUTE"] => Self::Route,
             _ => return None,
         })

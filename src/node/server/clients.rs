@@ -5,8 +5,8 @@ pub(crate) mod footprint;
 mod names;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Instant;
 
@@ -51,6 +51,12 @@ pub struct Client {
     pub(crate) capa_shards: AtomicBool,
     /// If another shard routes this session here, the version of its slot map; otherwise 0.
     pub(crate) routed_by: AtomicU64,
+    /// The number of that shard, unless it runs release 0.4.0.
+    pub(crate) routed_from: OnceLock<u16>,
+    /// The client has published a message that other shards may not have yet.
+    pub(crate) has_published: AtomicBool,
+    /// The number of running tasks from [`Client::start_shard_task`].
+    shard_tasks: AtomicUsize,
     /// This is a shard session, which may send only the requests of shards.
     pub(crate) is_shard: AtomicBool,
     /// The connection of this session goes on as a link for routed sessions.
@@ -195,6 +201,25 @@ impl Client {
     #[inline]
     pub(crate) fn is_routed(&self) -> bool {
         self.routed_by.load(Ordering::Relaxed) != 0
+    }
+
+    /// Runs an exchange with other shards that the connection waits for, and then wakes it.
+    pub(crate) fn start_shard_task(
+        self: &Arc<Self>,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let client = self.clone();
+        client.shard_tasks.fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(async move {
+            task.await;
+            client.shard_tasks.fetch_sub(1, Ordering::Release);
+            client.wake();
+        });
+    }
+
+    #[inline]
+    pub(crate) fn has_shard_task(&self) -> bool {
+        self.shard_tasks.load(Ordering::Acquire) > 0
     }
 
     /// Queues a pushed message. A client that exceeds its output buffer limits is disconnected.
@@ -472,6 +497,9 @@ impl Clients {
             capa_redirect: AtomicBool::new(false),
             capa_shards: AtomicBool::new(false),
             routed_by: AtomicU64::new(0),
+            routed_from: OnceLock::new(),
+            has_published: AtomicBool::new(false),
+            shard_tasks: AtomicUsize::new(0),
             is_shard: AtomicBool::new(false),
             becomes_link: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),

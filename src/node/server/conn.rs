@@ -184,6 +184,14 @@ struct RequeuedRequest {
     len: usize,
 }
 
+impl RequeuedRequest {
+    /// Encodes the request with what remains of its timeout.
+    fn encode(&self) -> Vec<u8> {
+        let now = tokio::time::Instant::now();
+        self.request.request(self.until.map(|until| until - now))
+    }
+}
+
 impl Conn<forward::Framed> {
     /// Creates the connection for a session that another node forwards to this one. For
     /// `takes_back`, see [`forward::Preamble::takes_back`].
@@ -431,7 +439,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             // into this connection's replies at a time.
             let len = self.pushing.len().min(REPLY_BACKLOG_MAX);
             self.replies.out.raw(&self.pushing[..len]);
-            self.replies.mark(0, 0);
+            if self
+                .router
+                .as_deref()
+                .is_some_and(Router::ends_with_blocking)
+            {
+                self.replies.mark_before_routed();
+            } else {
+                self.replies.mark(0, 0);
+            }
             self.pushing.advance(len);
             if self.pushing.is_empty() {
                 self.pushing = Bytes::new();

@@ -5,6 +5,7 @@
 
 mod execute;
 mod internal;
+mod prerequisites;
 mod repeat;
 pub(crate) mod search;
 pub(crate) mod slots;
@@ -326,6 +327,11 @@ pub fn refuse(
         server.stats.count_error(text.as_bytes());
         out.error(&text);
         return REPLIED;
+    }
+
+    // A router sends a whole transaction at once, whose commands must not run one by one.
+    if spec.is_some_and(|spec| spec.full_name == "multi") && session.client.is_routed() {
+        begin_transaction(session);
     }
 
     server.stats.count_error(error.as_str().as_bytes());

@@ -199,6 +199,9 @@ struct Capabilities {
     capa_shards: bool,
     /// See [`Client::routed_by`]. Only a shard's router sets it.
     routed_by: u64,
+    /// See [`Client::routed_from`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routed_from: Option<u16>,
     /// See [`Client::is_diverted`].
     is_diverted: bool,
 }
@@ -212,6 +215,7 @@ impl Capabilities {
             exposed: client.durability.is_exposed(),
             capa_shards: client.capa_shards.load(Relaxed),
             routed_by: 0,
+            routed_from: None,
             is_diverted: client.is_diverted.load(Relaxed),
         }
     }
@@ -226,6 +230,9 @@ impl Capabilities {
         client
             .uses_replica_endpoint
             .fetch_or(self.uses_replica_endpoint, Relaxed);
+        if let Some(origin) = self.routed_from {
+            let _ = client.routed_from.set(origin);
+        }
         if let Some(choice) = self.durability {
             client.durability.choose(choice);
         }
@@ -318,7 +325,12 @@ impl Preamble {
 
 /// Encodes the first message of a session that runs a plain client's requests on some shard, under
 /// the slot map with this `version`. It has only the state that affects data commands.
-pub(crate) fn routed_opening(session: &Session, proto: Proto, version: u64) -> Vec<u8> {
+pub(crate) fn routed_opening(
+    session: &Session,
+    proto: Proto,
+    origin: u16,
+    version: u64,
+) -> Vec<u8> {
     let client = &session.client;
     let preamble = Preamble {
         addr: client.addr.clone(),
@@ -334,6 +346,7 @@ pub(crate) fn routed_opening(session: &Session, proto: Proto, version: u64) -> V
     let capabilities = Capabilities {
         durability: Some(client.durability.choice()),
         routed_by: version,
+        routed_from: Some(origin),
         ..Capabilities::default()
     };
     capabilities.encode_with(&preamble)

@@ -135,6 +135,14 @@ impl PendingReplies {
         });
     }
 
+    /// Marks the end of a pushed message, which overtakes a routed reply that directly precedes it.
+    pub(crate) fn mark_before_routed(&mut self) {
+        let overtakes = self.spans.back().is_some_and(|span| span.is_routed);
+        let routed = overtakes.then(|| self.spans.pop_back()).flatten();
+        self.mark(0, 0);
+        self.spans.extend(routed);
+    }
+
     /// Whether all replies before the oldest routed one are ready.
     pub(crate) fn awaits_routed(&self) -> bool {
         self.spans.front().is_some_and(|span| span.is_routed)

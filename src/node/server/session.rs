@@ -87,6 +87,9 @@ pub struct Progress {
     pub(crate) values: Option<Readiness>,
     /// Since when the request has waited for its slot.
     pub(crate) slot_wait: Option<Instant>,
+    /// The request was postponed for an exchange with other shards.
+    pub(crate) awaits_shards: bool,
+    pub(crate) has_fetched_scripts: bool,
 }
 
 impl Progress {

@@ -4,6 +4,8 @@
 //!   clients to other shards.
 //! - `maps` spreads the slot map, and `moves` changes it.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
+//! - `scripts` fetches the scripts that other shards have cached.
+//! - `liveness` notices the failovers and outages of other shards.
 //! - `diversion` serves the clients of shard 0 while that has no primary.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
@@ -15,12 +17,14 @@
 
 pub mod diversion;
 mod link;
+mod liveness;
 mod maps;
 mod messages;
 mod moves;
 mod requests;
 pub(crate) mod router;
 mod rules;
+pub(crate) mod scripts;
 mod sessions;
 mod status;
 pub(crate) mod survey;
@@ -43,6 +47,7 @@ use pontoon_engine::command::table::Spec;
 use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
 
+pub(crate) use self::liveness::is_ping;
 use self::messages::Outbox;
 pub(crate) use self::moves::import::{free_hidden_keys, imported_mutations};
 pub(crate) use self::requests::{flags_of, is_request, serve};
@@ -57,10 +62,10 @@ pub(crate) const UNSUPPORTED: CommandError =
 
 /// How often the directory is read again, because nodes and shards come and go.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// The sessions that one shard can have on another: for messages, maps, a move, a change and
-/// a copy of the rules, links that are being opened, and those that a failed primary has left
-/// behind.
-const SESSIONS_PER_SHARD: usize = 12;
+/// The sessions that one shard can have on another: for pings, messages, maps, scripts, a move, a
+/// change and a copy of the rules, links that are being opened, and those that a failed primary has
+/// left behind.
+const SESSIONS_PER_SHARD: usize = 18;
 /// The connections from all shards: their sessions, and a link from each of their client threads.
 const CONNECTIONS_MAX: usize = 4096;
 
@@ -95,6 +100,8 @@ pub(crate) struct Shards {
     rules: rules::State,
     pub moves: moves::State,
     links: router::Links,
+    liveness: liveness::State,
+    scripts: scripts::State,
     pub survey: survey::State,
 }
 
@@ -123,6 +130,8 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         rules: rules::State::default(),
         moves: moves::State::default(),
         links: router::Links::default(),
+        liveness: liveness::State::default(),
+        scripts: scripts::State::default(),
         survey: survey::State::default(),
     };
 
@@ -264,11 +273,14 @@ impl Shards {
         let mut started = 0;
         let mut has_failed = false;
         while self.is_primary().is_some() {
-            for number in self.others().filter(|number| *number >= started) {
-                tokio::spawn(self.clone().send_messages(number));
-                tokio::spawn(self.clone().send_maps(number));
+            while started < self.listed() && self.listed() > 1 {
+                tokio::spawn(self.clone().monitor(started));
+                if started != self.number {
+                    tokio::spawn(self.clone().send_messages(started));
+                    tokio::spawn(self.clone().send_maps(started));
+                }
+                started += 1;
             }
-            started = started.max(self.listed());
             self.close_wide_trackers();
             tokio::time::sleep(RELOAD_INTERVAL).await;
 
@@ -318,6 +330,7 @@ impl Shards {
         for (number, entry) in (0..).zip(&old.shards) {
             if directory.number_of(&entry.cluster_id) != Some(number) {
                 self.links.forget(number);
+                self.peer(number).forget();
             }
         }
         let listed = directory.shards.len().try_into()?;

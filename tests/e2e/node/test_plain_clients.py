@@ -1,13 +1,17 @@
 """Clients without the cluster protocol use a service with shards as one server."""
 
 import concurrent.futures
+import hashlib
 import os
+import random
 import signal
+import uuid
 
 import pytest
 import redis
 
 from harness import wait_for
+from resp import Resp3
 from shards import KEYS, Sharded
 
 
@@ -135,3 +139,87 @@ def test_a_connection_outlives_the_restart_of_another_shard(service):
     assert client.get(KEYS[1]) == b"kept"
     wait_for("the shard", lambda: client.mget(KEYS) == [b"kept"] * 3)
     assert client.client_id() == identity
+
+
+def unique_script():
+    """A new script that increments its key, and its SHA-1."""
+    source = f"return redis.call('INCR', KEYS[1]) -- {uuid.uuid4()}"
+    return source, hashlib.sha1(source.encode()).hexdigest()
+
+
+@pytest.mark.parametrize("first", KEYS)
+def test_a_script_that_eval_has_run_is_known_on_every_shard(service, client, first):
+    # ioredis sends a script's source once on each connection, and waits for no reply.
+    source, sha = unique_script()
+    pipeline = client.pipeline(transaction=False).eval(source, 1, f"{{{first}}}")
+    for key in KEYS:
+        pipeline.evalsha(sha.upper(), 1, key)
+    assert pipeline.execute() == [1] * 4
+
+    source, sha = unique_script()
+    client.pipeline().eval(source, 1, f"{{{first}}}").execute()
+    other = service.shards[1].client()
+    for key in KEYS:
+        assert other.pipeline().incr(key).evalsha(sha, 1, key).execute() == [2, 3]
+
+    source, sha = unique_script()
+    client.eval(source, 1, first)
+    assert other.script_exists(sha, unique_script()[1]) == [True, False]
+
+    client.script_flush()
+    for key in KEYS:
+        with pytest.raises(redis.exceptions.NoScriptError):
+            other.evalsha(sha, 1, key)
+
+
+@pytest.mark.quiet
+@pytest.mark.parametrize("durability", ["sync", "async"])
+def test_messages_keep_their_order_through_transactions_and_scripts(service, durability):
+    subscribers = [shard.client().pubsub() for shard in service.shards]
+    for subscriber in subscribers:
+        subscriber.subscribe("order")
+        assert subscriber.get_message(timeout=60)["type"] == "subscribe"
+
+    source = "return redis.call('PUBLISH', 'order', ARGV[1])"
+    sha = service.client().script_load(source)
+    pipeline = service.client().pipeline(transaction=False)
+    pipeline.execute_command("CLIENT", "DURABILITY", durability)
+    choices = random.Random(1)
+    for number in range(300):
+        key = choices.choice(KEYS)
+        publish = ["PUBLISH", "order", number]
+        forms = [
+            [publish],
+            [["MULTI"], ["SET", key, number], publish, ["EXEC"]],
+            [["EVAL", source, 1, key, number]],
+            [["EVALSHA", sha, 1, key, number]],
+        ]
+        for command in choices.choice(forms):
+            pipeline.execute_command(*command)
+    pipeline.execute()
+
+    for subscriber in subscribers:
+        received = [int(subscriber.get_message(timeout=60)["data"]) for _ in range(300)]
+        assert received == list(range(300))
+        subscriber.close()
+
+
+def test_pushed_messages_overtake_a_request_that_is_blocked_on_another_shard(service):
+    writer, owner = service.client(), service.shards[2].client()
+    with Resp3(service) as waiting:
+        waiting.call("CLIENT", "TRACKING", "ON")
+        waiting.call("MGET", *KEYS)
+        waiting.call("SUBSCRIBE", "pushed")
+        waiting.send("BLPOP", "{a}jobs", 0)
+        wait_for("a blocked client", lambda: owner.info("clients")["blocked_clients"])
+
+        for key in KEYS:
+            writer.set(key, "changed")
+            assert waiting.reply() == ["invalidate", [key]]
+
+        # The reply must not land within a message that is sent in pieces.
+        large = "x" * 6_000_000
+        writer.publish("pushed", large)
+        writer.rpush("{a}jobs", "job")
+        assert waiting.reply() == ["message", "pushed", large]
+        assert waiting.reply() == ["{a}jobs", "job"]

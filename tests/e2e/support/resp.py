@@ -1,4 +1,4 @@
-"""A raw RESP2 connection over TLS, for tests that control how a connection is closed."""
+"""A raw RESP connection over TLS, for tests that control how a connection is closed."""
 
 import contextlib
 import socket
@@ -73,10 +73,10 @@ class Connection:
         while b"\r\n" not in self.buffer:
             self.fill()
         line = self.take(self.buffer.index(b"\r\n"))
-        if line in ("$-1", "*-1"):
+        if line in ("$-1", "*-1", "_"):
             return None
-        if line[0] == "*":
-            return [self.parse() for _ in range(int(line[1:]))]
+        if line[0] in "*>%":
+            return [self.parse() for _ in range(int(line[1:]) * (2 if line[0] == "%" else 1))]
         return self.take(int(line[1:])) if line[0] == "$" else line
 
     def reply(self):
@@ -110,6 +110,18 @@ class Connection:
     def reset(self):
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.socket.close()
+
+
+class Resp3(Connection, contextlib.AbstractContextManager):
+    """A RESP3 session at a service's URI. Maps and pushed messages are lists."""
+
+    def __init__(self, service):
+        status = service.status()
+        super().__init__(status["port"], status["ca"])
+        assert "proto" in self.call("HELLO", 3, "AUTH", "default", status["password"])
+
+    def __exit__(self, *_):
+        self.close()
 
 
 class Connections:

@@ -1,5 +1,7 @@
 //! PUBLISH, the SUBSCRIBE family, and PUBSUB.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use pontoon_common::memory;
@@ -64,6 +66,7 @@ fn publish(
     let channel = Bytes::copy_from_slice(args[1]);
     let payload = Bytes::copy_from_slice(args[2]);
     out.int(exec.server.hub.receivers(&channel, sharded) as i64);
+    exec.session.client.has_published.store(true, Relaxed);
     exec.core.publish(Event::Publish {
         channel,
         payload,

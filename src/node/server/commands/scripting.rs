@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::SCRIPT_CODE_MAX;
 use pontoon_common::memory;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::args::{int, is};
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
@@ -21,6 +22,7 @@ use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp::ReplyBuffer;
 use pontoon_script::sha1_hex;
 
+use crate::Server;
 use crate::dispatch::{self, Exec, Handler};
 use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX, script_share};
 use crate::scripts::caller::{self, Plan, number_of_keys};
@@ -56,7 +58,9 @@ fn eval(
 
     // With a full disk the script still runs, but is not stored. EVALSHA then replies NOSCRIPT.
     if exec.server.disk.for_commands() == Space::Ok {
-        store_script(exec, &sha, args[1])?;
+        exec.wait = exec
+            .wait
+            .max(store_script(exec.server, exec.core, &sha, args[1])?);
     }
     caller::run(exec, &plan, out)
 }
@@ -121,26 +125,46 @@ fn plan<'a>(
     })
 }
 
-/// Stores a script for EVALSHA in the replicated system table.
-fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
-    let system = &exec.core.ks.system;
+/// Stores a script if it compiles. Returns its SHA-1, and the batch that has to commit.
+pub(crate) fn compile_and_store(
+    server: &Server,
+    core: &mut EngineState,
+    body: &[u8],
+) -> Result<(String, u64), CommandError> {
+    let sha = hash_script(body)?;
+    server
+        .scripts
+        .with_vm(&server.engine.kill, &core.ks.system, |vm| {
+            vm.script(&sha, body).map(|_| ())
+        })??;
+    let batch = store_script(server, core, &sha, body)?;
+    Ok((sha, batch))
+}
+
+/// Stores a script for EVALSHA in the replicated system table. Returns the batch that has to commit.
+fn store_script(
+    server: &Server,
+    core: &mut EngineState,
+    sha: &str,
+    body: &[u8],
+) -> Result<u64, CommandError> {
+    let system = &core.ks.system;
     if system.table(Table::Scripts).get(sha.as_bytes()).is_some() {
         // Another client may have stored the script in a batch that is not committed yet. Wait for
         // that commit, or an EVALSHA after this reply could fail.
-        exec.wait = exec.wait.max(exec.core.gate.system());
-        return Ok(());
+        return Ok(core.gate.system());
     }
 
     let grows = Flags::WRITE.union(Flags::DENYOOM);
-    if let Some(error) = dispatch::check_disk_space(exec.server.disk.for_commands(), grows) {
+    if let Some(error) = dispatch::check_disk_space(server.disk.for_commands(), grows) {
         return Err(error);
     }
     if body.len() > SCRIPTS_BYTES_MAX {
-        return Ok(());
+        return Ok(0);
     }
 
     let evicted = eviction_victims(system, sha.as_bytes(), body.len());
-    let mut ctx = exec.core.ctx(0);
+    let mut ctx = core.ctx(0);
     let table = Table::Scripts as u8;
     for name in &evicted {
         ctx.mutate(Mutation::SystemDel { table, name })?;
@@ -150,8 +174,7 @@ fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Comma
         name: sha.as_bytes(),
         value: body,
     })?;
-    exec.wait = exec.wait.max(ctx.wait);
-    Ok(())
+    Ok(ctx.wait)
 }
 
 /// Returns the SHA-1s of the stored scripts to evict, to make room for a new script of `len` bytes.
@@ -184,12 +207,8 @@ fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8
 }
 
 fn load(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let sha = hash_script(args[2])?;
-    let scripts = &exec.server.scripts;
-    scripts.with_vm(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
-        vm.script(&sha, args[2]).map(|_| ())
-    })??;
-    store_script(exec, &sha, args[2])?;
+    let (sha, batch) = compile_and_store(exec.server, exec.core, args[2])?;
+    exec.wait = exec.wait.max(batch);
     out.bulk(sha.as_bytes());
     Ok(())
 }

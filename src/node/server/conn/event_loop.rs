@@ -17,6 +17,7 @@ use super::{Conn, Event, Need};
 use crate::Server;
 use crate::dispatch::tiering;
 use crate::limits::REPLY_BACKLOG_MAX;
+use crate::shards::router::Router;
 
 /// Maximum rounds of the event loop before a connection yields to the other connections of its
 /// thread.
@@ -146,8 +147,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             // be woken when the script ends.
             engine.is_locked_by_script(cx.waker());
         }
-        self.replies
-            .release(|era, batch| engine.outcome(era, batch));
+        if !self.awaits_relay(cx) {
+            self.replies
+                .release(|era, batch| engine.outcome(era, batch));
+        }
         if self.saw_undone_writes() {
             return Break(CLOSED);
         }
@@ -167,17 +170,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Closes the connection once a client that has quit or left has nothing more to receive.
     fn check_finished(&self) -> Step {
         let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
-        let is_running = self.worker_job.is_some() || tiering::is_waiting(&self.session);
+        let is_running = self.worker_job.is_some()
+            || tiering::is_waiting(&self.session)
+            || self.session.progress.awaits_shards;
         let has_left = self.eof && !is_running && !has_backlog;
         // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
         let is_copying = self.session.copy_alone && self.blocked.is_some();
         let has_quit = self.session.closing && !is_copying;
 
-        let is_blocked = self.blocked.is_some()
-            || self
-                .router
-                .as_ref()
-                .is_some_and(|router| router.is_blocked());
+        let is_blocked =
+            self.blocked.is_some() || self.router.as_deref().is_some_and(Router::is_blocked);
         let left_while_blocked = self.eof && is_blocked;
         if (has_quit || has_left) && self.has_sent_all() || left_while_blocked {
             return Break(CLOSED);
@@ -193,6 +195,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         {
             // Move the session to the primary, because subscribers get no messages at a standby.
             self.need = Some(Need::Primary);
+            // A request that is blocked at another shard cannot move, and may never end.
+            if self.router.as_deref().is_some_and(Router::is_blocked) {
+                return Break(CLOSED);
+            }
         }
 
         match self.need.filter(|_| self.has_sent_all()) {
@@ -208,6 +214,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         Backpressure {
             is_held: self.need.is_some()
                 || self.replies.is_withholding()
+                || self.session.client.is_routed() && self.session.client.has_shard_task()
                 || self
                     .router
                     .as_ref()

@@ -72,6 +72,10 @@ struct Turn<'a> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Runs one turn of up to `COMMANDS_PER_TURN_MAX` requests. Returns whether it made progress.
     pub(super) fn execute(&mut self, server: &Server, cx: &mut Context<'_>) -> bool {
+        if self.session.client.is_shard.load(Relaxed) && self.answer_ping() {
+            return true;
+        }
+
         let mut requests = Prefetcher::default();
         requests.is_routing = self.router.is_some();
         self.parse_requests(&mut requests);
@@ -239,7 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if self
                 .router
                 .as_mut()
-                .is_some_and(|router| router.must_drain(core, &args))
+                .is_some_and(|router| router.must_drain(core, &self.session, &args))
             {
                 self.input_unexamined = true;
                 return Break(());
@@ -385,6 +389,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         let is_paused = self.paused_until.is_some()
             && self.session.asleep.is_none()
+            && !self.session.progress.awaits_shards
             && !dispatch::tiering::is_waiting(&self.session);
         self.count_blocked(is_paused || self.blocked.is_some());
         self.consume(turn.consumed);

@@ -193,9 +193,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Puts a blocked request back at the front of the input, with its remaining timeout.
     pub(super) fn requeue_blocked(&mut self, mut requeued: RequeuedRequest) {
-        let remaining =
-            |until: tokio::time::Instant| until.duration_since(tokio::time::Instant::now());
-        let request = requeued.request.request(requeued.until.map(remaining));
+        let request = requeued.encode();
         let rest = std::mem::replace(&mut self.input, BytesMut::from(&request[..]));
         self.input.extend_from_slice(&rest[requeued.len..]);
         self.parser = Parser::new();

@@ -1,7 +1,8 @@
 //! A connection's part in a service with shards: it passes a plain client's requests to its router,
-//! ends a routed session, and ends the subscriptions of slots that have moved.
+//! ends a routed session, answers pings, and ends the subscriptions of slots that have moved.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -17,7 +18,7 @@ use crate::forward::CLOSE_TIMEOUT;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::pending_replies::PendingReplies;
 use crate::pubsub::Kind;
-use crate::shards::router::{Declined, Router};
+use crate::shards::router::{Declined, Router, UNSERVED};
 use crate::{Server, Session, shards};
 
 /// Sends a request that dispatch has left to other shards. Returns false if it needs the primary of
@@ -54,8 +55,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
         let engine = &self.server.engine;
 
+        // A message that overtakes a blocked request must be complete before that request's reply.
+        let is_pushing = !self.pushing.is_empty();
         let mut has_replies = false;
         while self.replies.awaits_routed()
+            && !(is_pushing && router.is_blocked())
             && self.replies.ready.len() < REPLY_BACKLOG_MAX
             && let Poll::Ready(reply) = router.poll_reply(&self.session, cx)
         {
@@ -87,7 +91,54 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         } else {
             Declined::NotPrimary
         };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.stream.write_u8(reason as u8)).await;
+
+        let mut ending = Vec::new();
+        // A router of release 0.4.0 names no origin, and would take the request for a reply.
+        if let Some(requeued) = &self.requeued
+            && self.session.client.routed_from.get().is_some()
+        {
+            ending.push(UNSERVED);
+            ending.extend(requeued.encode());
+        }
+        ending.push(reason as u8);
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.stream.write_all(&ending)).await;
+    }
+
+    /// Whether this is a routed session whose messages are still on their way to the other shards.
+    /// Its replies wait for that, because the client may publish the next message elsewhere.
+    #[inline]
+    pub(super) fn awaits_relay(&self, cx: &Context<'_>) -> bool {
+        let client = &self.session.client;
+        if !client.is_routed() {
+            return false;
+        }
+
+        if client.has_published.load(Relaxed)
+            && let Some(shards) = self.server.live.shards.get()
+        {
+            shards.confirm_messages(client);
+        }
+        if client.has_shard_task() {
+            client.wake_on_kill(cx.waker());
+        }
+        client.has_shard_task()
+    }
+
+    /// Answers another shard's ping without the engine's lock, if that is the only request.
+    #[cold]
+    pub(super) fn answer_ping(&mut self) -> bool {
+        let shards = self.server.live.shards();
+        let shards = shards.filter(|_| shards::is_ping(&self.input));
+        let Some(term) = shards.and_then(|shards| shards.repeat_answer(&self.server.engine)) else {
+            return false;
+        };
+
+        self.replies.out.int(term as i64);
+        self.replies.mark(0, 0);
+        self.parser.restart();
+        self.consume(self.input.len());
+        self.paused_until = None;
+        true
     }
 
     /// Unsubscribes a cluster client from the shard channels that another shard has now, as Redis

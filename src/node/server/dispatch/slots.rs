@@ -166,7 +166,11 @@ impl Request<'_> {
 
         if let Some(own) = own {
             let result = self.check_ownership(own);
-            return self.limit_wait(result);
+            let verdict = self.limit_wait(result);
+            if shards::scripts::may_involve(self.spec) {
+                return self.await_prerequisites(verdict);
+            }
+            return verdict;
         }
 
         if live.shards().is_some_and(|shards| shards.needs_map()) {
@@ -324,7 +328,8 @@ impl Request<'_> {
             Reach::Several => of_keys(spec, args).any(|slot| own.map.is_moving(slot)),
             Reach::None | Reach::All => false,
         };
-        let writes = self.reads_or_writes() && !spec.has(Flags::READONLY);
+        let changes_scripts = matches!(spec.full_name, "script|load" | "script|flush");
+        let writes = changes_scripts || self.reads_or_writes() && !spec.has(Flags::READONLY);
         // A script can reach keys that it has not declared, and a flush deletes all.
         let is_unbounded = spec.has(Flags::NO_MANDATORY_KEYS) || spec.full_name == "exec";
         let is_flush = matches!(spec.full_name, "flushall" | "flushdb");

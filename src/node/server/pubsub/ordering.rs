@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::batch::Event;
@@ -42,6 +43,8 @@ pub(super) struct Order {
     ended: VecDeque<(u64, Kind, Bytes)>,
     /// The clients to signal, each with the change that it waits for, oldest first.
     waiting: VecDeque<(u64, Arc<Client>)>,
+    /// The same for tasks, of which a client has at most one.
+    waiting_tasks: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
 impl Order {
@@ -74,6 +77,13 @@ impl Order {
         {
             client.send_within(Bytes::new(), usize::MAX);
         }
+
+        let count = self
+            .waiting_tasks
+            .partition_point(|(at, _)| *at <= self.reached);
+        for (_, task) in self.waiting_tasks.drain(..count) {
+            let _ = task.send(());
+        }
     }
 
     /// Queues the marker of the latest change, or reaches it at once if no event precedes it.
@@ -104,6 +114,18 @@ impl PubSub {
     pub(crate) fn repeat_marker(&self, core: &mut EngineState) {
         self.state.lock().order.mark_latest(core);
         core.schedule_events();
+    }
+
+    /// Returns a receiver that is ready once the engine has released all messages so far.
+    pub(crate) fn delivered(&self, core: &mut EngineState) -> oneshot::Receiver<()> {
+        let change = self.begin_change(core);
+        core.schedule_events();
+
+        let (sender, receiver) = oneshot::channel();
+        let order = &mut self.state.lock().order;
+        order.waiting_tasks.push_back((change, sender));
+        order.reach(order.reached);
+        receiver
     }
 
     /// Subscribes a client to the messages that are published after `change`.

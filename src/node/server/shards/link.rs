@@ -27,8 +27,17 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const PRIMARY_WAIT: Duration = Duration::from_secs(PRIMARY_WAIT_SECONDS_MAX);
 /// The delay before another attempt to find a shard's primary.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const PROMOTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An argument above this many bytes is sent without copying it.
 const COPY_LEN_MAX: usize = 16 * 1024;
+
+/// What a search for the primary does with the shard's other nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standbys {
+    Skip,
+    /// Keeps asking them, which is quicker than connecting again.
+    AwaitPromotion,
+}
 
 pub(super) struct Link {
     client: AsyncClient<Stream>,
@@ -40,7 +49,29 @@ pub(super) struct Link {
 impl Shards {
     /// Connects to the primary of shard `number`. A node that hangs causes no delay.
     pub(super) async fn open_link(&self, number: u16) -> anyhow::Result<Link> {
-        let mut attempts = Link::attempts(self.connector.connect(self.entry(number)?));
+        self.find_primary(number, Standbys::Skip).await
+    }
+
+    /// Like [`Shards::open_link`]. The search starts again if another one finds a new primary,
+    /// because this one may have asked that node before its promotion.
+    pub(super) async fn find_primary(
+        &self,
+        number: u16,
+        standbys: Standbys,
+    ) -> anyhow::Result<Link> {
+        let peer = self.peer(number);
+        loop {
+            if let Some(found) = peer
+                .during(peer.term(), self.ask_nodes(number, standbys))
+                .await
+            {
+                return found.inspect(|link| self.note_primary(number, link.term));
+            }
+        }
+    }
+
+    async fn ask_nodes(&self, number: u16, standbys: Standbys) -> anyhow::Result<Link> {
+        let mut attempts = Link::attempts(self.connector.connect(self.entry(number)?), standbys);
         let first = async {
             let mut result = Err(anyhow!("the shard has no data node"));
             while result.is_err()
@@ -50,7 +81,9 @@ impl Shards {
             }
             result
         };
-        timeout(PROBE_TIMEOUT, first).await?
+        timeout(PROBE_TIMEOUT, first)
+            .await
+            .context("no primary answers")?
     }
 
     /// Like [`Shards::open_link`], but keeps trying for as long as a failover takes.
@@ -71,10 +104,11 @@ impl Shards {
         known: Option<Link>,
         number: u16,
     ) -> anyhow::Result<Link> {
-        if let Some(mut link) = known
-            && matches!(timeout(PROBE_TIMEOUT, link.probe()).await, Ok(Ok(())))
-        {
-            return Ok(link);
+        if let Some(mut link) = known {
+            let probe = self.peer(number).during(link.term, link.probe());
+            if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Some(Ok(())))) {
+                return Ok(link);
+            }
         }
         self.open_link(number).await
     }
@@ -82,11 +116,18 @@ impl Shards {
 
 impl Link {
     /// Asks each node whether it is the primary, as soon as its connection is open.
-    fn attempts(streams: Connections) -> BoxStream<'static, anyhow::Result<Link>> {
-        streams.map(Link::over).buffer_unordered(usize::MAX).boxed()
+    fn attempts(
+        streams: Connections,
+        standbys: Standbys,
+    ) -> BoxStream<'static, anyhow::Result<Link>> {
+        let attempts = streams.map(move |opened| Link::over(opened, standbys));
+        attempts.buffer_unordered(usize::MAX).boxed()
     }
 
-    async fn over(opened: anyhow::Result<(Stream, Dialect)>) -> anyhow::Result<Link> {
+    async fn over(
+        opened: anyhow::Result<(Stream, Dialect)>,
+        standbys: Standbys,
+    ) -> anyhow::Result<Link> {
         let (stream, dialect) = opened?;
         let client = AsyncClient::new(stream, OPERATOR_REPLY_LEN_MAX, None);
         let mut link = Link {
@@ -94,11 +135,18 @@ impl Link {
             dialect,
             term: 0,
         };
+
+        while standbys == Standbys::AwaitPromotion
+            && matches!(link.ask(ShardRequest::Ping).await?, Value::Error(_))
+        {
+            tokio::time::sleep(PROMOTION_POLL_INTERVAL).await;
+        }
         link.probe().await?;
         Ok(link)
     }
 
-    async fn probe(&mut self) -> anyhow::Result<()> {
+    /// Fails unless the node still is the primary.
+    pub(super) async fn probe(&mut self) -> anyhow::Result<()> {
         let term = self.require(ShardRequest::Ping).await?.as_int();
         self.term = term.context("malformed reply")?.try_into()?;
         Ok(())

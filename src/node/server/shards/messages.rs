@@ -1,15 +1,19 @@
-//! Relays each committed PUBLISH to the primaries of the other shards, and notices which of them
-//! are unavailable.
+//! Relays each committed PUBLISH to the primaries of the other shards.
+//!
+//! A plain client's transactions and scripts publish on the shards of their keys. Before the next
+//! message of that client starts from another shard, the earlier ones are confirmed to have arrived.
 //!
 //! Invariants: a message reaches a shard at most once, and in the order in which this primary
-//! published it. A slow shard never delays a publisher: its messages are dropped and counted.
+//! published it. A shard that fails delays publishers only once, and by at most [`STALL_MAX`]. Its
+//! messages are eventually dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -19,13 +23,17 @@ use pontoon_engine::command::batch::Event;
 use pontoon_net::shard_requests::{Publication, ShardRequest};
 
 use super::Shards;
-use super::link::{Link, RETRY_INTERVAL};
+use super::link::{Link, PRIMARY_WAIT, RETRY_INTERVAL};
+use super::liveness::Peer;
 use crate::Server;
+use crate::clients::Client;
 
 /// How often an idle link is checked.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a message waits for a shard that has no primary.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a shard may take no messages, before their order is no longer kept for it.
+const STALL_MAX: Duration = Duration::from_secs(1);
 /// The bytes after which no further message is added to a request.
 const REQUEST_BYTES: usize = 128 * 1024;
 /// The bytes that a waiting message counts beyond its contents.
@@ -56,13 +64,18 @@ pub(super) struct Outbox {
     queue: Mutex<Queue>,
     added: Notify,
     dropped: AtomicU64,
-    is_down: AtomicBool,
+    has_settled: Notify,
 }
 
 #[derive(Default)]
 struct Queue {
     messages: VecDeque<Message>,
     bytes: usize,
+    /// The numbers of messages that were ever queued, and that have arrived or were dropped since.
+    accepted: u64,
+    settled: u64,
+    /// Since when the shard has taken no message, although there were some.
+    waiting_since: Option<Instant>,
 }
 
 impl Message {
@@ -100,6 +113,8 @@ impl Outbox {
             return;
         }
 
+        queue.accepted += 1;
+        queue.waiting_since.get_or_insert(message.published);
         queue.bytes += message.bytes();
         queue.messages.push_back(message);
         self.added.notify_one();
@@ -131,19 +146,64 @@ impl Outbox {
         }
     }
 
-    /// Sends all messages, including those that arrive meanwhile.
-    async fn send(&self, link: &mut Link) -> anyhow::Result<()> {
+    /// Records that every message outside the queue has arrived or is dropped.
+    fn settle(&self) {
+        let mut queue = self.queue.lock();
+        queue.settled = queue.accepted - queue.messages.len() as u64;
+        self.has_settled.notify_waiters();
+    }
+
+    /// Records that the shard is not stalled.
+    fn note_progress(&self) {
+        let mut queue = self.queue.lock();
+        queue.waiting_since = (!queue.messages.is_empty()).then(Instant::now);
+    }
+
+    /// Discards the messages for a shard that was removed.
+    fn clear(&self) {
+        while !self.take().is_empty() {}
+        self.note_progress();
+        self.settle();
+    }
+
+    /// Waits for the messages that are queued now, unless the shard takes none for `stall_max`.
+    async fn await_sent(&self, stall_max: Duration) {
+        let last = self.queue.lock().accepted;
+        loop {
+            let has_settled = self.has_settled.notified();
+            let waiting_since = {
+                let queue = self.queue.lock();
+                queue.waiting_since.filter(|_| queue.settled < last)
+            };
+            let Some(since) = waiting_since.filter(|since| since.elapsed() < stall_max) else {
+                return;
+            };
+            let _ = tokio::time::timeout_at(since + stall_max, has_settled).await;
+        }
+    }
+
+    /// Sends all messages, including those that arrive meanwhile. Returns `None` if the link fails.
+    async fn send(&self, peer: &Peer, link: &mut Link) -> Option<()> {
+        if self.is_empty() {
+            self.note_progress();
+        }
+
         while !self.is_empty() {
             let messages = self.take();
             let request =
                 ShardRequest::Publish(messages.iter().map(Message::publication).collect());
-            if let Err(error) = link.require(request).await {
+            let reply = peer.during(link.term, link.require(request)).await;
+            if !matches!(reply, Some(Ok(_))) {
                 // The messages may have arrived, so they are not sent again.
                 self.dropped.fetch_add(messages.len() as u64, Relaxed);
-                return Err(error);
+                self.settle();
+                return None;
             }
+
+            self.note_progress();
+            self.settle();
         }
-        Ok(())
+        Some(())
     }
 }
 
@@ -192,9 +252,33 @@ impl Shards {
             .sum()
     }
 
-    /// Whether this node, as a primary, has failed to find the primary of shard `number`.
-    pub(crate) fn is_down(&self, number: u16) -> bool {
-        self.outbox(number).is_down.load(Relaxed)
+    /// Makes `client` wait until the other shards have the messages that it has published here.
+    pub(crate) fn confirm_messages(self: &Arc<Self>, client: &Arc<Client>) {
+        let shards = self.clone();
+        let origin = client.routed_from.get().copied();
+        client.has_published.store(false, Relaxed);
+        client.start_shard_task(async move { shards.await_delivery(origin).await });
+    }
+
+    /// Waits for the messages so far. The publisher's connection is on shard `origin`, if not here.
+    async fn await_delivery(&self, origin: Option<u16>) {
+        let Some(server) = self.server.upgrade() else {
+            return;
+        };
+        let queued = server.hub.delivered(&mut *server.engine.locked().await);
+        drop(server);
+        let _ = queued.await;
+
+        let mut waits = Vec::new();
+        for number in self.others() {
+            // The reply cannot reach the client any sooner than a message reaches its shard.
+            if Some(number) == origin {
+                waits.push(self.outbox(number).await_sent(PRIMARY_WAIT));
+            } else if !self.is_down(number) {
+                waits.push(self.outbox(number).await_sent(STALL_MAX));
+            }
+        }
+        join_all(waits).await;
     }
 
     fn outbox(&self, number: u16) -> &Outbox {
@@ -207,19 +291,19 @@ impl Shards {
         let mut link = None;
         while let Some(is_primary) = self.is_primary() {
             if number >= self.listed() {
-                *outbox.queue.lock() = Queue::default();
+                outbox.clear();
                 link = None;
             } else if is_primary || !outbox.is_empty() {
                 link = self.send_once(number, link).await;
             } else {
                 link = None;
-                outbox.is_down.store(false, Relaxed);
             }
 
             if outbox.is_empty() {
                 let _ = tokio::time::timeout(HEARTBEAT_INTERVAL, outbox.added.notified()).await;
             } else if link.is_none() {
                 outbox.drop_overdue();
+                outbox.settle();
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
@@ -227,22 +311,11 @@ impl Shards {
 
     /// Empties the outbox of shard `number`. Returns the link, unless it has failed.
     async fn send_once(&self, number: u16, known: Option<Link>) -> Option<Link> {
-        let outbox = self.outbox(number);
         // Check the link first. A message that is sent to a former primary would be lost.
-        let opened = self.reuse_link(known, number).await;
-        match (&opened, outbox.is_down.swap(opened.is_err(), Relaxed)) {
-            (Err(error), false) => tracing::warn!(shard = number, "shard unavailable: {error:#}"),
-            (Ok(_), true) => tracing::info!(shard = number, "shard available"),
-            _ => {}
-        }
-
-        let mut link = opened.ok()?;
-        self.note_primary(number, link.term);
-        if number == 0 {
-            self.end_diversion();
-        }
-
-        outbox.send(&mut link).await.ok()?;
+        let mut link = self.reuse_link(known, number).await.ok()?;
+        self.outbox(number)
+            .send(self.peer(number), &mut link)
+            .await?;
         Some(link)
     }
 }

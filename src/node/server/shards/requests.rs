@@ -87,7 +87,8 @@ fn serve_shard(
 ) -> Result<(), CommandError> {
     let is_holder = shards.number == rules::HOLDER;
     match request {
-        ShardRequest::Ping => out.int(exec.core.applied.1 as i64),
+        ShardRequest::Ping => out.int(shards.answer_ping(exec.core) as i64),
+        ShardRequest::Script { sha } => super::scripts::write(exec, sha, out),
         ShardRequest::Status => out.bulk(&json(&status::of(&shards, exec))),
         ShardRequest::Publish(messages) => return publish(exec, &messages),
         ShardRequest::CheckSettings { command }

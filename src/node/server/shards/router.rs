@@ -9,7 +9,9 @@
 //!
 //! Invariants:
 //! - Replies keep the order of the requests, and the requests for one slot run in that order.
-//! - The parts of a request for all shards run under one map, so they cover each slot exactly once.
+//! - The parts of a read of all shards run under one map, so they cover each slot exactly once.
+//! - The pending requests that may publish messages are all on one shard.
+//! - No request waits for a shard that is known to be unavailable, and none of its parts is sent.
 //! - A write that may have run is never sent again. The client's connection is closed instead.
 
 mod links;
@@ -39,8 +41,8 @@ use pontoon_resp::{Proto, ReplyBuffer};
 pub(super) use self::links::Links;
 use self::plan::{Part, Parts, Plan, Watch};
 pub(crate) use self::plan::{can_split, spans_all};
-pub(crate) use self::upstream::Declined;
 use self::upstream::{Answer, Upstream};
+pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::Shards;
 use crate::clients::Client;
 use crate::dispatch::slots;
@@ -64,6 +66,19 @@ struct Pending {
     len: usize,
 }
 
+impl Pending {
+    /// Answers the remaining parts with an `error`.
+    fn fail(&mut self, error: &str) {
+        for part in &mut self.parts {
+            part.reply.get_or_insert_with(|| merge::error(error));
+        }
+    }
+}
+
+fn unavailable(shard: u16) -> String {
+    format!("CLUSTERDOWN shard {shard} is unavailable")
+}
+
 pub(crate) struct Router {
     server: Arc<Server>,
     shards: Arc<Shards>,
@@ -82,6 +97,8 @@ pub(crate) struct Router {
     must_drain: bool,
     /// A pending request has a part for this shard, which no local request may overtake.
     has_own_part: bool,
+    /// The shard of the pending requests that may publish messages.
+    publisher: Option<u16>,
     /// The upstream that has all of the client's watched keys.
     watcher: Option<u64>,
     /// When the oldest request was first declined, and the timer for its next attempt.
@@ -111,6 +128,7 @@ impl Router {
             pending_bytes: 0,
             must_drain: false,
             has_own_part: false,
+            publisher: None,
             watcher: None,
             declined_at: None,
             retry_timer: None,
@@ -128,13 +146,25 @@ impl Router {
             .is_some_and(|request| request.is_blocking)
     }
 
+    /// Whether the newest request is a blocking one. No other runs until it is answered.
+    pub(crate) fn ends_with_blocking(&self) -> bool {
+        self.pending
+            .back()
+            .is_some_and(|request| request.is_blocking)
+    }
+
     /// The memory of the router's buffers.
     pub(crate) fn bytes(&self) -> usize {
         self.pending_bytes + self.upstreams.iter().map(Upstream::bytes).sum::<usize>()
     }
 
     /// Whether the client's next request must wait until the pending ones are answered.
-    pub(crate) fn must_drain(&mut self, core: &EngineState, args: Args<'_>) -> bool {
+    pub(crate) fn must_drain(
+        &mut self,
+        core: &EngineState,
+        session: &Session,
+        args: Args<'_>,
+    ) -> bool {
         let Ok(spec) = table::resolve(args) else {
             return self.must_drain;
         };
@@ -150,7 +180,11 @@ impl Router {
             self.has_own_part && slots::of_keys(spec, args).all(|slot| own.owns(slot))
         };
         let is_full = self.pending.len() >= PENDING_MAX || self.pending_bytes >= PENDING_BYTES_MAX;
-        self.must_drain |= is_keyless || is_full || own.is_none_or(overtakes);
+        let reorders_messages = self.publisher.is_some_and(|shard| {
+            self.shards.may_publish(core, session, spec, args)
+                && slots::of_keys(spec, args).any(|slot| self.map.owner(slot) != shard)
+        });
+        self.must_drain |= is_keyless || is_full || reorders_messages || own.is_none_or(overtakes);
         self.must_drain
     }
 
@@ -166,6 +200,7 @@ impl Router {
         self.refresh_map(core);
         self.refresh_opening(session);
         let spec = table::resolve(args).expect("dispatch has resolved the request");
+        let may_publish = self.shards.may_publish(core, session, spec, args);
         let plan = Plan::of(session, spec, args);
         let mut request = Pending {
             parts: plan.parts(&self.map),
@@ -180,9 +215,9 @@ impl Router {
             .map(|part| size_of::<Pending>() + request.plan.request_of(part).len())
             .sum();
 
-        let is_async = session.is_async(core);
-        for part in &mut request.parts {
-            self.send(&request.plan, part, is_async);
+        self.send_unanswered(&mut request, session.is_async(core));
+        if may_publish {
+            self.publisher = request.parts.first().map(|part| part.shard);
         }
         self.must_drain |= request.is_blocking || request.plan.is_barrier();
         self.pending_bytes += request.len;
@@ -211,12 +246,28 @@ impl Router {
             return;
         }
 
-        let opening = forward::routed_opening(session, self.proto, self.map.version);
+        let opening =
+            forward::routed_opening(session, self.proto, self.shards.number, self.map.version);
         if opening != self.opening {
             self.opening = opening;
             self.upstreams
                 .iter_mut()
                 .for_each(|upstream| upstream.is_current = false);
+        }
+    }
+
+    /// Sends the parts that have no reply, or fails them all if one's shard is unavailable.
+    fn send_unanswered(&mut self, request: &mut Pending, is_async: bool) {
+        let mut unanswered = request.parts.iter().filter(|part| part.reply.is_none());
+        if let Some(part) = unanswered.find(|part| self.shards.peer(part.shard).is_unavailable()) {
+            if request.plan.watch() != Watch::None {
+                self.watcher = None;
+            }
+            return request.fail(&unavailable(part.shard));
+        }
+
+        for part in request.parts.iter_mut().filter(|part| part.reply.is_none()) {
+            self.send(&request.plan, part, is_async);
         }
     }
 
@@ -274,14 +325,16 @@ impl Router {
 
                 match ready!(upstream.poll_answer(&mut part.skips, &session.client, cx)) {
                     Answer::Reply(reply) => part.reply = Some(reply),
-                    Answer::Declined => self.must_drain = true,
+                    Answer::Declined => {
+                        self.must_drain = true;
+                        if let Some(unserved) = upstream.unserved.take() {
+                            request.plan.resume_with(&unserved);
+                        }
+                    }
                     Answer::Unknown => return Poll::Ready(None),
                     Answer::Unreachable => {
                         self.must_drain = true;
-                        part.reply = Some(merge::error(&format!(
-                            "CLUSTERDOWN shard {} is unavailable",
-                            part.shard
-                        )));
+                        part.reply = Some(merge::error(&unavailable(part.shard)));
                     }
                 }
                 part.upstream = None;
@@ -301,6 +354,7 @@ impl Router {
         if self.pending.is_empty() {
             self.must_drain = false;
             self.has_own_part = false;
+            self.publisher = None;
             self.pending.shrink_to(16);
         }
 
@@ -323,6 +377,7 @@ impl Router {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         };
+        let old_map = self.map.clone();
         self.refresh_map(&core);
         let is_async = session.client.is_async(&core);
         drop(core);
@@ -331,18 +386,16 @@ impl Router {
         let Some(mut request) = self.pending.pop_front() else {
             return Poll::Ready(());
         };
-        request.parts = request.plan.parts_again(request.parts, &self.map);
+        request.parts = request.plan.parts_again(request.parts, &old_map, &self.map);
         let is_first = self.declined_at.is_none();
         let declined_at = *self.declined_at.get_or_insert_with(Instant::now);
         // A blocked request is declined at each move of its slot, however long it has waited.
         let has_expired = declined_at.elapsed() > RETRY_TIME_MAX && !request.is_blocking;
 
-        for part in request.parts.iter_mut().filter(|part| part.reply.is_none()) {
-            if has_expired {
-                part.reply = Some(merge::error(MOVING.as_str()))
-            } else {
-                self.send(&request.plan, part, is_async)
-            }
+        if has_expired {
+            request.fail(MOVING.as_str());
+        } else {
+            self.send_unanswered(&mut request, is_async);
         }
         if request.plan.watch() != Watch::None {
             self.watcher = None;

@@ -28,7 +28,8 @@ pub(super) struct Part {
     request: Vec<u8>,
     /// The replies that are still to be discarded. Only that of the last command counts.
     pub skips: usize,
-    /// The numbers of the request's keys that this part has, if the request was split.
+    /// The numbers of the request's keys that this part has, if the request was split. In a
+    /// request for all shards that was declined somewhere, the slots that this part has covered.
     pub keys: Vec<usize>,
     /// The upstream that owes the reply. Without that and a reply, the part was declined.
     pub upstream: Option<u64>,
@@ -44,10 +45,21 @@ pub(super) enum Watch {
     Decides,
 }
 
+/// What a request for all shards changes on each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    None,
+    Keys,
+    /// Scripts or functions. A new shard gets those with its first slots.
+    Code,
+}
+
 pub(super) enum Plan {
     Slot {
         slot: u16,
         request: Vec<u8>,
+        /// The length of CLIENT CACHING at the start of `request`, or 0.
+        prefix_len: usize,
         skips: usize,
         watch: Watch,
         is_repeatable: bool,
@@ -64,8 +76,7 @@ pub(super) enum Plan {
         request: Vec<u8>,
         merge: Merge,
         is_repeatable: bool,
-        /// Running the command twice on one shard gives the same reply.
-        is_idempotent: bool,
+        effect: Effect,
     },
     /// A scan visits the shards in turn, and starts again if slots have moved meanwhile.
     Scan { args: Vec<Bytes> },
@@ -105,6 +116,15 @@ fn merge_of_all(spec: &Spec) -> Option<Merge> {
         | "function|delete" | "function|flush" | "function|restore" => Merge::First,
         _ => return None,
     })
+}
+
+fn effect_of_all(spec: &Spec) -> Effect {
+    match spec.full_name {
+        "flushall" | "flushdb" => Effect::Keys,
+        "script|load" | "script|flush" => Effect::Code,
+        _ if spec.has(Flags::WRITE) => Effect::Code,
+        _ => Effect::None,
+    }
 }
 
 /// Whether the router can divide the keys of a command among shards.
@@ -150,12 +170,13 @@ impl Plan {
 
         match (slots::reach_of_plain(session, spec, args), split_of(spec)) {
             (Ok(Reach::One(slot)), _) => {
-                let caching = usize::from(!request.is_empty());
+                let prefix_len = request.len();
                 let (watch, skips) = put_commands(session, spec, args, &mut request);
                 Plan::Slot {
                     slot,
                     request,
-                    skips: caching + skips,
+                    prefix_len,
+                    skips: usize::from(prefix_len > 0) + skips,
                     watch,
                     is_repeatable: is_repeatable || spec.full_name == "watch",
                 }
@@ -173,10 +194,7 @@ impl Plan {
                 request: encode(args),
                 merge: merge_of_all(spec).unwrap_or(Merge::First),
                 is_repeatable: !spec.has(Flags::WRITE),
-                is_idempotent: !matches!(
-                    spec.full_name,
-                    "function|load" | "function|delete" | "function|restore"
-                ),
+                effect: effect_of_all(spec),
             },
         }
     }
@@ -230,8 +248,21 @@ impl Plan {
         }
     }
 
-    /// Replaces the declined ones among the `old` parts.
-    pub(super) fn parts_again(&self, mut old: Parts, map: &SlotMap) -> Parts {
+    /// Replaces a blocking command with the form in which a shard has returned it.
+    pub(super) fn resume_with(&mut self, unserved: &[u8]) {
+        if let Plan::Slot {
+            request,
+            prefix_len,
+            ..
+        } = self
+        {
+            request.truncate(*prefix_len);
+            request.extend_from_slice(unserved);
+        }
+    }
+
+    /// Replaces the declined ones among the `old` parts, which were sent by `old_map`.
+    pub(super) fn parts_again(&self, mut old: Parts, old_map: &SlotMap, map: &SlotMap) -> Parts {
         match self {
             Plan::Split { .. } => {
                 let declined = old.iter().filter(|part| part.reply.is_none());
@@ -243,14 +274,8 @@ impl Plan {
                 old.extend(self.split(keys, map));
                 old
             }
-            // A shard that has joined meanwhile got the functions from its source.
-            Plan::All {
-                is_idempotent: false,
-                ..
-            } if old.iter().any(|part| part.reply.is_some()) => {
-                let members = map.members();
-                old.retain(|part| part.reply.is_some() || members.contains(&part.shard));
-                old
+            Plan::All { effect, .. } if *effect != Effect::None => {
+                cover_remaining_slots(old, *effect, old_map, map)
             }
             _ => self.parts(map),
         }
@@ -308,6 +333,36 @@ impl Plan {
             }
         }
     }
+}
+
+/// Keeps the parts of a change that have run, and adds one for each owner of the other slots.
+///
+/// A flush aborts the move that its shard takes part in. A shard is therefore flushed again only if
+/// a whole new move has brought it keys from one that was not flushed yet.
+fn cover_remaining_slots(
+    mut parts: Parts,
+    effect: Effect,
+    old_map: &SlotMap,
+    map: &SlotMap,
+) -> Parts {
+    parts.retain(|part| part.reply.is_some());
+    let mut is_covered = vec![false; slot::COUNT.into()];
+    for part in &mut parts {
+        if part.keys.is_empty() {
+            let slots = (0..slot::COUNT).filter(|slot| old_map.owner(*slot) == part.shard);
+            part.keys = slots.map(usize::from).collect();
+        }
+        part.keys.iter().for_each(|slot| is_covered[*slot] = true);
+    }
+
+    for shard in map.members() {
+        let is_remaining = |slot: u16| map.owner(slot) == shard && !is_covered[usize::from(slot)];
+        let has_code = effect == Effect::Code && parts.iter().any(|part| part.shard == shard);
+        if !has_code && (0..slot::COUNT).any(is_remaining) {
+            parts.push(Part::new(shard, Vec::new(), 0));
+        }
+    }
+    parts
 }
 
 fn encode<W: AsRef<[u8]>>(args: &[W]) -> Vec<u8> {
@@ -386,4 +441,47 @@ fn next_cursor(map: &SlotMap, shard: u16, cursor: u64) -> u64 {
     shard.map_or(0, |shard| {
         SERVICE_CURSORS.start | version | u64::from(shard) << SHARD_SHIFT | cursor
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The shards that get a change again, after only those that `have_run` it have answered.
+    fn repeated(effect: Effect, have_run: &[u16], old_map: &SlotMap, map: &SlotMap) -> Vec<u16> {
+        let plan = Plan::All {
+            request: Vec::new(),
+            merge: Merge::First,
+            is_repeatable: false,
+            effect,
+        };
+        let mut parts = plan.parts(old_map);
+        for part in &mut parts {
+            part.reply = have_run.contains(&part.shard).then(BytesMut::new);
+        }
+
+        let parts = plan.parts_again(parts, old_map, map).into_iter();
+        parts
+            .filter(|part| part.reply.is_none())
+            .map(|part| part.shard)
+            .collect()
+    }
+
+    #[test]
+    fn a_declined_change_goes_only_where_it_is_missing() {
+        let two = SlotMap::even(2, 1).with_goal(3, false);
+        // Shard 0 gives shard 2 its first slots.
+        let three = two.attempting(two.next_move()).released();
+
+        for effect in [Effect::Keys, Effect::Code] {
+            assert_eq!(repeated(effect, &[0], &two, &two), [1]);
+            assert_eq!(repeated(effect, &[0], &two, &three), [1]);
+            assert_eq!(repeated(effect, &[1], &two, &three), [0, 2]);
+        }
+        assert_eq!(repeated(Effect::None, &[0], &two, &three), [0, 1, 2]);
+
+        // Shard 0 has received the keys of shard 2, which has declined.
+        assert_eq!(repeated(Effect::Keys, &[0, 1], &three, &two), [0]);
+        assert!(repeated(Effect::Code, &[0, 1], &three, &two).is_empty());
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! The session's shard sends ordinary replies. Before it closes the session in good order, it sends
 //! one [`Declined`] byte, with which no reply starts. That promises that no unanswered request has
-//! run, and that all answered writes are committed.
+//! run, and that all answered writes are committed. If a request was blocked, [`UNSERVED`] and
+//! that request precede the byte.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,6 +29,10 @@ use crate::{Server, forward};
 const READ_LEN: usize = 16 * 1024;
 /// The estimated memory of an idle session on this side.
 const IDLE_BYTES: usize = 1024;
+
+/// Introduces a blocked request in the form in which it must go on: with its remaining timeout, and
+/// with the ID that XREAD's `$` stood for.
+pub(crate) const UNSERVED: u8 = 2;
 
 /// Why a shard has ended a routed session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +65,10 @@ pub(super) struct Upstream {
     pub is_current: bool,
     /// The shard may have acknowledged writes before their commit.
     pub is_exposed: bool,
+    /// The oldest unanswered request, if the shard has returned it as [`UNSERVED`].
+    pub unserved: Option<BytesMut>,
     shards: Arc<Shards>,
+    is_local: bool,
     transport: Transport,
     /// `None` for a session on this node.
     route: Option<Arc<Route>>,
@@ -83,11 +91,13 @@ impl Upstream {
         id: u64,
         opening: &[u8],
     ) -> Upstream {
-        let transport = if shard == shards.number && server.engine.leading() {
+        let is_local = shard == shards.number && server.engine.leading();
+        let transport = if is_local {
             let (near, far) = tokio::io::duplex(READ_LEN);
             tokio::task::spawn_local(forward::accept_session(server.clone(), Box::new(far)));
             Transport::Open(Box::new(near))
         } else {
+            shards.peer(shard).sessions.fetch_add(1, Relaxed);
             Transport::Connecting(tokio::spawn(shards.clone().open_channel(shard)))
         };
 
@@ -96,7 +106,9 @@ impl Upstream {
             shard,
             is_current: true,
             is_exposed: false,
+            unserved: None,
             shards: shards.clone(),
+            is_local,
             transport,
             route: None,
             has_shut_down: false,
@@ -131,7 +143,9 @@ impl Upstream {
     ) -> Poll<Answer> {
         loop {
             // In a pipeline, most replies have arrived together with an earlier one.
-            if self.input.first().is_none_or(|kind| *kind == b'>') || !self.output.is_empty() {
+            if matches!(self.input.first(), None | Some(&(b'>' | UNSERVED)))
+                || !self.output.is_empty()
+            {
                 ready!(self.poll_start(client, cx));
             }
             let answer = match self.take_reply() {
@@ -179,7 +193,16 @@ impl Upstream {
                         continue;
                     }
                     None if self.is_open() => {}
-                    None => self.input.clear(),
+                    None => self.discard_input(),
+                },
+                Some(&UNSERVED) => match self.scanner.scan(&self.input[1..]) {
+                    Some(len) => {
+                        self.input.advance(1);
+                        self.unserved = Some(self.input.split_to(len));
+                        continue;
+                    }
+                    None if self.is_open() => {}
+                    None => self.discard_input(),
                 },
                 Some(_) => return Poll::Ready(()),
                 None if !self.is_open() => return Poll::Ready(()),
@@ -187,6 +210,20 @@ impl Upstream {
             }
             ready!(self.poll_read(cx));
         }
+    }
+
+    /// Drops a message that the end of the session has cut off.
+    fn discard_input(&mut self) {
+        self.input.clear();
+        self.scanner = Scanner::default();
+    }
+
+    /// Whether the shard's primary is gone. One that hangs may never close its connection.
+    fn is_lost(&self) -> bool {
+        let peer = self.shards.peer(self.shard);
+        self.route
+            .as_ref()
+            .is_some_and(|route| peer.has_lost(route.term))
     }
 
     fn is_open(&self) -> bool {
@@ -275,15 +312,7 @@ impl Upstream {
                 pressure::note_growth(buffer.filled().len());
                 self.input.extend_from_slice(buffer.filled());
             }
-            // A former primary that hangs may never close its connection.
-            Poll::Pending
-                if !self
-                    .route
-                    .as_ref()
-                    .is_some_and(|route| self.shards.links.is_replaced(self.shard, route)) =>
-            {
-                return Poll::Pending;
-            }
+            Poll::Pending if !self.is_lost() => return Poll::Pending,
             _ => self.transport = Transport::Closed,
         }
         Poll::Ready(())
@@ -292,6 +321,9 @@ impl Upstream {
 
 impl Drop for Upstream {
     fn drop(&mut self) {
+        if !self.is_local {
+            self.shards.peer(self.shard).sessions.fetch_sub(1, Relaxed);
+        }
         if let Transport::Connecting(connecting) = &self.transport {
             connecting.abort();
         }

@@ -1,0 +1,80 @@
+//! What a plain client's transaction or script needs from other shards before it runs: the scripts
+//! that it names, and the delivery of the client's earlier messages.
+//!
+//! Invariant: a request waits for each of these at most once, and without the engine's lock.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use pontoon_engine::ext::EngineStateExt;
+
+use super::{DispatchResult, Request, Stop};
+use crate::shards::{self, Shards, scripts};
+
+/// A waiting request is woken when it can run, so this is only a safeguard.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Request<'_> {
+    /// Takes the `verdict` on a request's slots, and returns it once the request has what it needs.
+    pub(super) fn await_prerequisites(&mut self, verdict: Result<(), Stop>) -> Result<(), Stop> {
+        let server = self.server;
+        let is_plain = !shards::speaks_cluster(server, self.session);
+        let Some(shards) = server.live.shards().filter(|_| is_plain) else {
+            return verdict;
+        };
+
+        let is_router = self.core.is_primary() && !self.session.client.is_routed();
+        match verdict {
+            Ok(()) => self.prepare_to_run(shards)?,
+            Err(Stop::Retry(DispatchResult::NeedsPrimary)) if is_router => {
+                self.prepare_to_route(shards)?;
+            }
+            Err(_) => {}
+        }
+        verdict
+    }
+
+    fn prepare_to_run(&mut self, shards: &Arc<Shards>) -> Result<(), Stop> {
+        self.await_task()?;
+        if self.session.progress.has_fetched_scripts {
+            return Ok(());
+        }
+
+        let missing = scripts::missing(self.core, self.session, self.spec, self.args);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if !self.core.is_primary() {
+            return Err(Stop::Retry(DispatchResult::NeedsPrimary));
+        }
+
+        let fetch = shards.clone().fetch_scripts(self.core.era(), missing);
+        self.session.progress.has_fetched_scripts = true;
+        self.session.client.start_shard_task(fetch);
+        self.await_task()
+    }
+
+    fn prepare_to_route(&mut self, shards: &Arc<Shards>) -> Result<(), Stop> {
+        let Request { spec, args, .. } = *self;
+        if self.session.client.has_published.load(Relaxed)
+            && shards.may_publish(self.core, self.session, spec, args)
+        {
+            shards.confirm_messages(&self.session.client);
+        }
+        self.await_task()?;
+
+        scripts::store_routed(self.server, self.core, self.session, spec, args);
+        Ok(())
+    }
+
+    fn await_task(&mut self) -> Result<(), Stop> {
+        if !self.session.client.has_shard_task() {
+            return Ok(());
+        }
+
+        self.session.progress.awaits_shards = true;
+        let until = Instant::now() + RETRY_INTERVAL;
+        Err(Stop::Retry(DispatchResult::Held { until }))
+    }
+}

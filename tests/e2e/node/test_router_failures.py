@@ -1,0 +1,164 @@
+"""What a plain client at the URI sees when another shard changes its primary, or has none."""
+
+import contextlib
+import os
+import signal
+import time
+
+import pytest
+import redis
+
+from harness import wait_for
+from resp import CLOSED, Resp3, encode
+from shards import KEYS, Sharded, suspended
+from suspension import suspend
+
+pytestmark = pytest.mark.quiet
+
+# Keys of the first and the second of two shards.
+NEAR, FAR = KEYS[0], KEYS[2]
+UNAVAILABLE = "-CLUSTERDOWN shard 1 is unavailable"
+
+
+@pytest.fixture(scope="module")
+def shards(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("router") / "service"
+    sharded = Sharded(directory, "business", 2, ["--unrestricted"])
+    try:
+        sharded.start()
+        yield sharded
+    finally:
+        sharded.stop()
+
+
+@pytest.fixture
+def service(shards):
+    shards.wait_healthy()
+    wait_for("both shards", lambda: shards.client().flushall())
+    return shards
+
+
+def wait_for_blocked_client(shard):
+    wait_for("a blocked client", lambda: shard.client().info("clients")["blocked_clients"])
+
+
+@contextlib.contextmanager
+def busy(shard):
+    """Keeps a shard's engine locked, so that its routers cannot send a request again."""
+    with Resp3(shard) as looping, Resp3(shard) as killer:
+        assert killer.call("CONFIG", "SET", "busy-reply-threshold", 50) == "+OK"
+        looping.send("EVAL", "while true do end", 0)
+        wait_for("the script", lambda: killer.call("PING").startswith("-BUSY"))
+        try:
+            yield
+        finally:
+            killer.call("SCRIPT", "KILL")
+        assert "killed" in looping.reply()
+
+
+def test_a_blocked_read_from_now_misses_no_entry_in_a_switchover(service):
+    near, far = service.shards
+    far.client().xadd(FAR, {"n": "old"}, id="1-1")
+    with Resp3(service) as reader:
+        reader.send("XREAD", "COUNT", 1, "BLOCK", 0, "STREAMS", FAR, "$")
+        wait_for_blocked_client(far)
+        with busy(near):
+            far.switch_over(far.standby())
+            far.client().xadd(FAR, {"n": "meanwhile"}, id="2-1")
+
+        assert reader.reply() == [FAR, [["2-1", ["n", "meanwhile"]]]]
+
+
+def test_a_flush_that_one_shard_declines_runs_once_on_the_others(service):
+    far = service.shards[1]
+    client = service.client()
+    client.mset({NEAR: "old", FAR: "old"})
+    far.command("CLIENT", "PAUSE", 60_000, "WRITE")
+
+    with Resp3(service) as flushing:
+        flushing.send("FLUSHALL")
+        wait_for_blocked_client(far)
+        wait_for("the first shard's flush", lambda: client.get(NEAR) is None)
+        client.set(NEAR, "new")
+
+        paused = far.primary()
+        far.switch_over(far.standby())
+        far.command("CLIENT", "UNPAUSE")
+        assert flushing.reply() == "+OK"
+
+    far.switch_over(paused)
+    far.command("CLIENT", "UNPAUSE")
+    assert client.mget(NEAR, FAR) == [b"new", None]
+
+
+def test_a_cache_is_invalidated_soon_after_a_hung_primary_is_replaced(service):
+    far = service.shards[1]
+    with Resp3(service) as caching:
+        caching.call("CLIENT", "TRACKING", "ON")
+        assert caching.call("GET", FAR) is None
+
+        standby = far.standby()
+        with suspended(far):
+            wait_for("a write", lambda: far.client(standby).set(FAR, "new"))
+            written = time.monotonic()
+            assert caching.reply() == ["invalidate", None]
+            assert caching.call("GET", FAR) == "new"
+            # Waiting for the old primary to time out would take three seconds from its pause.
+            assert time.monotonic() - written < 1.5
+
+
+@contextlib.contextmanager
+def killed(service, shard):
+    """Kills all nodes of a shard, and keeps the supervisor from restarting them."""
+    suspend(service.process.pid)
+    try:
+        for node in shard.status()["nodes"]:
+            os.kill(node["pid"], signal.SIGKILL)
+        yield
+    finally:
+        service.process.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize(
+    "outage", ["hung", pytest.param("no-majority", marks=pytest.mark.long), "dead"]
+)
+def test_a_shard_without_a_primary_does_not_stall_a_shared_connection(service, outage):
+    far = service.shards[1]
+    fault = {
+        "hung": suspended(far, far.status()["nodes"]),
+        "no-majority": suspended(far, far.nodes("standby") + far.nodes("witness")),
+        "dead": killed(service, far),
+    }[outage]
+
+    with Resp3(service) as shared, Resp3(service) as blocked:
+        assert shared.call("MSET", NEAR, "kept", FAR, "kept") == "+OK"
+        blocked.send("BLPOP", f"{{{FAR}}}jobs", 0)
+        wait_for_blocked_client(far)
+
+        with fault:
+            wait_for("the outage", lambda: shared.call("GET", FAR) == UNAVAILABLE, seconds=25)
+            # The outcome is unknown, unless the primary could still return the request.
+            assert blocked.reply() in (CLOSED, UNAVAILABLE)
+
+            # A wait for each request would exceed the socket's timeout.
+            refused = [["SET", FAR, 1], ["MSET", NEAR, 1, FAR, 1], ["FLUSHALL"]] * 100
+            shared.write(encode("CLIENT", "REPLY", "OFF"))
+            shared.write(b"".join(encode(*request) for request in refused))
+            assert shared.call("CLIENT", "REPLY", "ON") == "+OK"
+            assert [shared.call(*request) for request in refused[:3]] == [UNAVAILABLE] * 3
+            assert shared.call("GET", NEAR) == "kept"
+
+        wait_for("the shard", lambda: shared.call("GET", FAR) == "kept")
+
+
+@pytest.mark.parametrize("cause", ["pause", pytest.param("script", marks=pytest.mark.long)])
+def test_a_shard_that_is_only_slow_is_not_unavailable(service, cause):
+    client = service.client(single_connection_client=True)
+    assert client.incr(FAR) == 1
+
+    if cause == "pause":
+        service.shards[1].command("CLIENT", "PAUSE", 6500, "ALL")
+    else:
+        with pytest.raises(redis.ResponseError, match="[Ss]cript"):
+            client.eval("while true do end", 1, FAR)
+    assert client.incr(FAR) == 2
