@@ -5,6 +5,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
+pub use pontoon_admin_client::reshard::STALLED;
 use pontoon_console_monitoring::alerts::rule::AlertMetric;
 use pontoon_console_monitoring::alerts::thresholds::AlertStatus;
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};

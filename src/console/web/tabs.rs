@@ -4,6 +4,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
 use pontoon_console_base::Error;
+use pontoon_console_core::shards::STALLED;
 use pontoon_control::model::{Health, Overview};
 use pontoon_control::shards::{id_of, service_of, split};
 
@@ -141,7 +142,7 @@ pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
     let console = caller.console();
     let service = &overview.service;
     let progress = console.reshard_progress(&service.id);
-    let is_stalled = progress.is_some() && overview.doing.contains("stopped: ");
+    let is_stalled = progress.is_some() && overview.doing.contains(STALLED);
     let is_troubled = matches!(overview.health, Health::Down | Health::Degraded) || is_stalled;
     let firing = console.firing_alerts(&service.id);
     let (whole, number) = split(&service.id);

@@ -15,15 +15,13 @@ use utoipa::ToSchema;
 use pontoon_admin_client::reshard;
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_console_db::resharding::Resharding;
-use pontoon_net::shard_status::{Stage, Status};
-use pontoon_resp::slot;
+use pontoon_net::shard_status::Status;
+use pontoon_resp::slot::{self, misplaced};
 
 use crate::control_loop::LoopContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The share of a move that counts as done once its keys are copied.
-const COPY_SHARE: f64 = 0.9;
 
 /// The progress of a change of the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
@@ -31,9 +29,9 @@ pub struct ReshardProgress {
     /// The number of shards that the service is being changed to.
     pub shards: u16,
     /// The number of slots that have reached their new shard.
-    pub slots_moved: usize,
+    pub slots_moved: u16,
     /// The number of slots that the change moves in all.
-    pub slots_total: usize,
+    pub slots_total: u16,
     /// An estimate from 0 to 100, which includes the keys that are being copied.
     pub percent: u8,
 }
@@ -46,9 +44,9 @@ pub(crate) struct Distribution {
     pub owners: Vec<u8>,
     /// The number of keys that each shard serves, if it has answered.
     pub keys: Vec<Option<u64>>,
-    slots_total: usize,
-    /// The finished part of the current move, in slots.
-    slots_copied: f64,
+    slots_total: u16,
+    /// The shards' own estimate. Those of release 0.4.0 have none.
+    percent: Option<u8>,
 }
 
 impl Distribution {
@@ -58,7 +56,7 @@ impl Distribution {
             slots_total: misplaced(&owners, goal),
             owners,
             keys: Vec::new(),
-            slots_copied: 0.0,
+            percent: None,
         }
     }
 
@@ -80,36 +78,21 @@ impl Distribution {
             .map(|status| Some(status.as_ref()?.keys))
             .collect();
 
-        let mut moves = answers().filter_map(|status| status.moving.as_ref());
-        let current = moves.find(|moving| moving.epoch == newest.epoch);
-        self.slots_copied = current.map_or(0.0, |moving| {
-            let share = match moving.stage {
-                Stage::Copying => moving.keys_copied as f64 / moving.keys_expected.max(1) as f64,
-                _ => 1.0,
-            };
-            f64::from(moving.slots) * share.min(1.0) * COPY_SHARE
-        });
+        let current = answers().filter(|status| status.map.as_ref() == Some(newest));
+        let percent = current.filter_map(reshard::percent_done).max();
+        self.percent = percent.filter(|_| newest.goal == self.goal);
     }
 
     pub(crate) fn progress(&self) -> ReshardProgress {
         let slots_moved = self.slots_total - misplaced(&self.owners, self.goal);
-        let share = match self.slots_total {
-            0 => 1.0,
-            total => (slots_moved as f64 + self.slots_copied) / total as f64,
-        };
+        let by_slots = (100 * u32::from(slots_moved)).checked_div(self.slots_total.into());
         ReshardProgress {
             shards: self.goal,
             slots_moved,
             slots_total: self.slots_total,
-            percent: (share.min(1.0) * 100.0) as u8,
+            percent: self.percent.unwrap_or(by_slots.unwrap_or(100) as u8),
         }
     }
-}
-
-/// The number of slots that must move for the service to have `goal` shards.
-fn misplaced(owners: &[u8], goal: u16) -> usize {
-    let pairs = owners.iter().zip(slot::layout(goal));
-    pairs.filter(|(owner, wanted)| owner != wanted).count()
 }
 
 /// The running observers, by service, with what each has last seen.
@@ -129,6 +112,7 @@ impl Observers {
 
         if change.is_ending {
             distribution.owners = slot::layout(change.goal).to_vec();
+            distribution.percent = None;
         }
         distribution
     }
