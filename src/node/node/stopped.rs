@@ -136,6 +136,8 @@ impl StoppedNode {
         let scratch = tempfile::tempdir_in(&self.dir)?;
         let files = scratch.path().join("checkpoint");
         let position = self.store.checkpoint(&files).await?;
+        store::integrity::verify(&*self.store.base(), &files, &position)?;
+
         let checkpoint = Checkpoint {
             dir: &files,
             last: log_position(&position),

@@ -2,10 +2,12 @@
 //!
 //! Invariants: only committed entries are sent. Creating a checkpoint needs no other node and
 //! blocks no client request. Checkpoints and entries are read by low-priority threads, and a
-//! checkpoint is sent at a limited rate.
+//! checkpoint is sent at a limited rate. Its stream completes only after it has been verified, and
+//! a node that finds it corrupt stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use openraft::rt::WatchReceiver as _;
 use prost::Message;
@@ -17,7 +19,9 @@ use pontoon_common::background;
 use pontoon_common::transfer::{BYTES_HEADER, DATA_BYTES_HEADER, DATA_LIMIT_HEADER};
 use pontoon_engine::ext::EngineExt;
 use pontoon_engine::tiering;
+use pontoon_proto::snapshot_chunk::Part;
 use pontoon_proto::{BaseHeader, LogEntries, LogEntry, SnapshotChunk};
+use pontoon_store::{Position, integrity};
 use pontoon_wal::Entry;
 
 use super::group::Group;
@@ -27,6 +31,11 @@ use crate::limits;
 
 /// Set while a full backup is being sent. Only one may run at a time.
 static BACKUP_RUNNING: AtomicBool = AtomicBool::new(false);
+
+/// Held while a checkpoint is verified, which may outlast a cancelled backup.
+static VERIFYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// How long a corrupt node keeps running so that the caller of a backup learns the cause.
+const REPORT_DELAY: Duration = Duration::from_millis(200);
 
 struct BackupGuard;
 
@@ -90,6 +99,12 @@ pub(crate) async fn stream_checkpoint(
         digest: position.digest.to_be_bytes().to_vec().into(),
     };
     let header = header.encode_to_vec().into();
+
+    // Files that disappeared during the verification would look like corruption.
+    let dir = Arc::new(dir);
+    let verifying = verify(group.clone(), dir.clone(), position);
+    let dir = SnapshotDir::at(dir.path().into()).held_by(dir);
+
     let (out, mut chunks) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     let load = group.peers.load().clone();
     let reading = group.peers.bulk().spawn(snapshot_stream::send(
@@ -100,20 +115,53 @@ pub(crate) async fn stream_checkpoint(
 
     let (sender, receiver) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     tokio::spawn(async move {
-        let _guard = guard;
-        while let Some(part) = chunks.recv().await {
-            if sender.send(Ok(part)).await.is_err() {
-                return;
+        let all_but_end = async {
+            while let Some(chunk) = chunks.recv().await {
+                if matches!(chunk.part, Some(Part::End(_))) {
+                    return Ok(chunk);
+                }
+                let sent = sender.send(Ok(chunk)).await;
+                sent.map_err(|_| Status::cancelled("the backup was cancelled"))?;
             }
-        }
-        if let Ok(Err(error)) = reading.await {
-            let _ = sender.send(Err(Status::internal(error.to_string()))).await;
-        }
+            let error = reading.await.ok().and_then(Result::err);
+            let error = error.unwrap_or(snapshot_stream::Error::Ended);
+            Err(Status::internal(error.to_string()))
+        };
+
+        let end = tokio::try_join!(all_but_end, verifying).map(|(end, ())| end);
+        drop(guard);
+        let _ = sender.send(end).await;
     });
 
     let mut response = respond(group, receiver).await;
     response.metadata_mut().insert(BYTES_HEADER, bytes.into());
     Ok(response)
+}
+
+/// Verifies the checkpoint in `dir`, and stops the node if it is corrupt.
+async fn verify(
+    group: Arc<Group>,
+    dir: Arc<SnapshotDir>,
+    position: Position,
+) -> Result<(), Status> {
+    let turn = VERIFYING.lock().await;
+    let backend = group.store.base();
+    let check = move || {
+        let _turn = turn;
+        integrity::verify(&*backend, dir.path(), &position)
+    };
+    let checked = group.peers.bulk().spawn(background::blocking(check)).await;
+    let checked = checked.and_then(|inner| inner);
+    let Err(error) = checked.map_err(|e| Status::internal(e.to_string()))? else {
+        return Ok(());
+    };
+
+    let status = Status::internal(error.to_string());
+    tokio::spawn(async move {
+        tokio::time::sleep(REPORT_DELAY).await;
+        integrity::report(&group.store, &error);
+    });
+    Err(status)
 }
 
 /// Returns a response whose headers give the size and the limit of the data, if this node has any.

@@ -17,6 +17,7 @@ mod current;
 mod error;
 pub mod ext;
 mod heap;
+pub mod integrity;
 mod large_rows;
 pub mod limits;
 mod load;
@@ -58,8 +59,7 @@ use pontoon_common::background::SimulatedLatency;
 
 use writer::{Reply, Request, Shared};
 
-/// Called once, on the store's thread, when the store has failed permanently. The node should then
-/// exit.
+/// Called when the store has failed permanently or was found corrupt. The node should then exit.
 pub type FatalHook = Box<dyn Fn(&Error) + Send + Sync>;
 
 /// The settings of a store.

@@ -76,5 +76,15 @@ impl<'a> Checkpoint<'a> {
     }
 }
 
+/// Describes the first block that holds no rows, such as a filter, and has a wrong checksum. Other
+/// errors prove no corruption, because this reader does not support all that RocksDB does.
+pub(crate) fn corrupt_metadata(files: &dyn Files) -> Option<String> {
+    let runs = manifest::sorted_runs(files).ok()?;
+    runs.iter().flatten().find_map(|file| {
+        let what = table::Table::open(files, file).err()?.to_string();
+        what.contains("checksum mismatch").then_some(what)
+    })
+}
+
 #[cfg(test)]
 mod tests;

@@ -117,7 +117,7 @@ pub(crate) struct Shared {
     /// Set once the directory is to be opened for point reads.
     pub point_reads: OnceLock<Tuning>,
     pub latency: Option<SimulatedLatency>,
-    fatal: FatalHook,
+    pub fatal: FatalHook,
     large_rows: Mutex<LargeRows>,
     reopened_at: Mutex<Option<Instant>>,
     /// The size of the store's files when unused memory was last released.

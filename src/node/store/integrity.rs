@@ -1,0 +1,67 @@
+//! Verifies a checkpoint of a running store, for a backup or a scrub.
+//!
+//! Invariant: a checkpoint shares its files with the store, so its corruption is the store's.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::{Backend, Error, Position, Store, sst};
+
+/// Verifies every block of the checkpoint in `dir`, which was created at `position`. Blocks.
+///
+/// # Errors
+/// Returns [`Error::Damage`] if the checkpoint is corrupt, and [`Error::Io`] if it cannot be read.
+pub fn verify(backend: &dyn Backend, dir: &Path, position: &Position) -> Result<(), Error> {
+    // RocksDB may take a corrupt record in its manifest for the end, and open an earlier state.
+    let found = backend.verify(dir)?.index;
+    if found != position.index {
+        let what = format!("it ends at log index {found} instead of {}", position.index);
+        return Err(Error::damage(dir, what));
+    }
+
+    // Reading the rows does not touch the filters of a tiered store.
+    match sst::corrupt_metadata(&Directory(dir)) {
+        Some(what) => Err(Error::damage(dir, what)),
+        None => Ok(()),
+    }
+}
+
+/// Passes corruption to the store's fatal hook, so that the node stops. Ignores any other error.
+pub fn report(store: &Store, error: &Error) {
+    if error.is_damage() {
+        (store.shared.fatal)(error);
+    }
+}
+
+struct Directory<'a>(&'a Path);
+
+impl sst::Files for Directory<'_> {
+    fn size(&self, name: &str) -> Option<u64> {
+        Some(self.0.join(name).metadata().ok()?.len())
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> Box<dyn Read + '_> {
+        let reader = FileReader {
+            path: self.0.join(name),
+            offset: range.start,
+        };
+        Box::new(io::BufReader::new(reader.take(range.end - range.start)))
+    }
+}
+
+/// Opens its file for each read, because [`sst::Files::read`] cannot return an error.
+struct FileReader {
+    path: PathBuf,
+    offset: u64,
+}
+
+impl Read for FileReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = File::open(&self.path)?.read_at(buffer, self.offset)?;
+        self.offset += len as u64;
+        Ok(len)
+    }
+}
