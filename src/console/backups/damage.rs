@@ -5,11 +5,13 @@
 //! that point.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pontoon_backup::chain::{self, Unreachable};
-use pontoon_backup::events;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::target::Target;
+use pontoon_backup::{events, repair};
+use pontoon_console_base::Error;
 use pontoon_console_base::restore_target::{PointInTime, RestoreTarget};
 
 use crate::backups::Backups;
@@ -20,6 +22,26 @@ pub(crate) fn setting(id: &str, timeline: &str) -> String {
 }
 
 impl Backups {
+    /// Repairs all archives of a service. Backup jobs reach neither those of replaced timelines nor
+    /// that of a service which is powered off.
+    pub(crate) async fn repair_archives(&self, id: &str) {
+        // All services do this when the console starts.
+        static REPAIRING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _guard = REPAIRING.lock().await;
+
+        for (cluster, _) in self.store.timelines(id).unwrap_or_default() {
+            let repaired = async {
+                let repository = self.open_repository(id, &cluster, false).await?;
+                Ok::<_, Error>(repair::run(&repository, Duration::MAX).await?)
+            };
+            match repaired.await {
+                Ok(Some(text)) => self.events.note(Some(id), "problem", &text),
+                Ok(None) => {}
+                Err(error) => tracing::warn!(service = id, %error, "{}", events::REPAIR_FAILED),
+            }
+        }
+    }
+
     /// Reads what a restore, fork or verification has found out about a timeline, and makes a full
     /// backup due if the service needs one. Returns the text of an event if there is damage.
     pub async fn review_damage(&self, id: &str, cluster: &str) -> Option<String> {

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use pontoon_backup as backup;
-use pontoon_backup::Repository;
+use pontoon_backup::{Repository, repair};
 use pontoon_console_base::{Error, now_ms};
 
 use crate::backups::Backups;
@@ -57,6 +57,10 @@ impl Backups {
         let name = backup::generation(now.cast_unsigned());
         repository.keep(&name, &plain).await?;
         self.store.set(LAST_BACKUP, &now.to_string())?;
+
+        if let Some(text) = repair::run(&repository, repair::TIME_SLICE).await? {
+            self.events.note(None, "problem", &text);
+        }
         Ok(())
     }
 }

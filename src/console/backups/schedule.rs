@@ -94,6 +94,7 @@ pub async fn keep(backups: Arc<Backups>, id: String) {
     tokio::join!(
         keep_archived(&backups, &id),
         keep_verified(&backups, &id),
+        backups.repair_archives(&id),
         replaced::keep_archived(&backups, &id)
     );
 

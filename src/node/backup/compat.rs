@@ -76,7 +76,7 @@ impl Repository {
         };
 
         let now_ms = crate::now_ms();
-        let period = Period { from_ms, now_ms };
+        let period = Period::since(from_ms, now_ms);
         let anchor = retention::find_anchor(self, &mut trusted, period).await?;
         retention::prune(self, &inventory, anchor).await
     }
@@ -105,7 +105,8 @@ impl Repository {
         let out = out.map_err(|e| Error::Io(file.display().to_string(), e))?;
         check_room(file.parent().unwrap_or(file), part.len)
             .map_err(|e| Error::Io(part.name.clone(), e))?;
-        self.download(part, chain, out).await
+        let side = self.intact_side(part, chain).await?;
+        self.download(part, side, chain, out).await
     }
 }
 

@@ -21,6 +21,7 @@ use super::data_size::{DataSize, header};
 use super::manifest::{Kind, LogPosition, Manifest, Part};
 use super::{Error, Repository, format, meter, time_of};
 use crate::continuity;
+use crate::inventory::Inventory;
 use crate::source::{Client, MESSAGE_LEN, receive};
 
 /// Maximum number of times that a node is polled while waiting for it to apply the committed log.
@@ -49,6 +50,34 @@ fn entries_refused(status: tonic::Status) -> Error {
     } else {
         node_error(status)
     }
+}
+
+/// Takes a full backup from the first of `nodes` that can send one. `on_retry` gets the error of
+/// each node that is passed over, such as one with a corrupt store.
+///
+/// # Errors
+/// Fails if the store fails, or every node does.
+pub async fn base_from_any(
+    repository: &Repository,
+    mut nodes: Vec<Client>,
+    on_retry: impl Fn(&Error),
+) -> Result<Manifest, Error> {
+    // Nodes of earlier releases do not check what they send, so a backup that has failed its
+    // verification is not repeated at the same node.
+    let failures = Inventory::read(repository, 0).await?.failed_full_backups();
+    let skipped = failures.checked_rem(nodes.len()).unwrap_or(0);
+    nodes.rotate_left(skipped);
+
+    let Some(last) = nodes.pop() else {
+        return Err(Error::Reach("there is no node to back up".into()));
+    };
+    for node in nodes {
+        match base(repository, node).await {
+            Err(error @ Error::Node(_)) => on_retry(&error),
+            result => return result,
+        }
+    }
+    base(repository, last).await
 }
 
 /// Takes a full backup from a node: a checkpoint of its store.

@@ -6,6 +6,7 @@ use crate::schedule::gist;
 
 pub const BACKUP_FAILED: &str = "backup failed";
 pub const VERIFY_FAILED: &str = "cannot verify the newest full backup";
+pub const REPAIR_FAILED: &str = "some backup files have no second copy";
 pub const PRUNE_FAILED: &str = "cannot delete expired backups";
 
 pub fn base_taken(index: u64) -> String {
@@ -28,6 +29,19 @@ pub fn damaged(timeline: &str, damage: &str) -> String {
     format!(
         "the archive of {timeline} is damaged, and restores use the files that remain: {damage}"
     )
+}
+
+/// Reports the damaged objects that a repair has `replaced`, if there are any.
+pub(crate) fn repaired(timeline: &str, replaced: &[String]) -> Option<String> {
+    let names = match replaced {
+        [] => return None,
+        [only] => only.clone(),
+        [first, others @ ..] => format!("{first} and {} more", others.len()),
+    };
+    Some(format!(
+        "repaired damaged files in the archive of {timeline} from their copies: {names}; check \
+         the backup store"
+    ))
 }
 
 pub(crate) fn replaced_damaged(damage: &str) -> String {

@@ -1,7 +1,8 @@
 //! Records in an archive which files have passed a verification and which were found damaged, so
 //! that every reader and the archive's owner share that knowledge.
 //!
-//! A finding is an empty object, `check/FILE.verified` or `check/FILE.damaged`.
+//! A finding is an empty object, `check/FILE.verified` or `check/FILE.damaged`. If only one copy of
+//! a backup file or manifest is damaged, it is `check/FILE.degraded`.
 //!
 //! Invariant: a finding is only a hint. It never makes a file trusted, a restore still tries a
 //! file that is marked as damaged if it has no alternative, and pruning reads a verified file again
@@ -17,6 +18,7 @@ use crate::{Error, Repository};
 const DIRECTORY: &str = "check";
 const VERIFIED: &str = "verified";
 const DAMAGED: &str = "damaged";
+const DEGRADED: &str = "degraded";
 
 /// The cause of an [`Error::Io`] for an object that the archive's own disk cannot read.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +57,18 @@ fn name_of(file: &Manifest, finding: &str) -> String {
     format!("{DIRECTORY}/{name}.{finding}")
 }
 
+/// The name of the finding that `object` is degraded. Objects at the top of the archive have none,
+/// because a repair does not need to be pointed to them.
+fn degraded_name(object: &str) -> Option<String> {
+    let (_, name) = object.rsplit_once('/')?;
+    Some(format!("{DIRECTORY}/{name}.{DEGRADED}"))
+}
+
+/// The names of the manifest and the backup file.
+fn objects_of(file: &Manifest) -> [String; 2] {
+    [Manifest::name_of(file.number), file.part.name.clone()]
+}
+
 /// Adds the archive's findings to `inventory`.
 pub(crate) async fn load(repository: &Repository, inventory: &mut Inventory) -> Result<(), Error> {
     let listed = repository.list(DIRECTORY).await?;
@@ -69,35 +83,64 @@ pub(crate) async fn load(repository: &Repository, inventory: &mut Inventory) -> 
             let reason = format!("{} is damaged or missing", file.part.name);
             inventory.damaged.insert(file.number, reason);
         }
+        for object in objects_of(file) {
+            if degraded_name(&object).is_some_and(|name| names.contains(&name)) {
+                inventory.degraded.insert(object);
+            }
+        }
     }
+    inventory
+        .degraded
+        .extend(repository.degraded.lock().clone());
     Ok(())
 }
 
 /// Only warns about a failure, because a reader may have no right to write to the store.
-fn warn_on_failure(file: &Manifest, result: Result<(), Error>) {
+fn warn_on_failure(file: &str, result: Result<(), Error>) {
     if let Err(error) = result {
         let error = error.redacted();
-        tracing::warn!(
-            file = file.part.name,
-            error,
-            "cannot record the check of a backup file"
-        );
+        tracing::warn!(file, error, "cannot record the check of a backup file");
     }
 }
 
 /// Records that `file` is damaged or missing.
 pub async fn record_damaged(repository: &Repository, file: &Manifest) {
-    warn_on_failure(file, repository.touch(&name_of(file, DAMAGED)).await);
+    warn_on_failure(
+        &file.part.name,
+        repository.touch(&name_of(file, DAMAGED)).await,
+    );
+}
+
+/// Records that one of the two copies of `object` is damaged or missing.
+pub(crate) async fn record_degraded(repository: &Repository, object: &str) {
+    let is_new = repository.degraded.lock().insert(object.into());
+    if is_new && let Some(name) = degraded_name(object) {
+        warn_on_failure(object, repository.touch(&name).await);
+    }
+}
+
+pub(crate) async fn forget_degraded(repository: &Repository, object: &str) -> Result<(), Error> {
+    repository.degraded.lock().remove(object);
+    match degraded_name(object) {
+        Some(name) => repository.delete_named(&name).await,
+        None => Ok(()),
+    }
 }
 
 /// Records that `file`, which was marked as damaged, has been read without an error.
 pub(crate) async fn record_repaired(repository: &Repository, file: &Manifest) {
-    warn_on_failure(file, repository.delete_named(&name_of(file, DAMAGED)).await);
+    warn_on_failure(
+        &file.part.name,
+        repository.delete_named(&name_of(file, DAMAGED)).await,
+    );
 }
 
 /// Records that the full backup `base` has just passed a verification.
 pub async fn record_verified(repository: &Repository, base: &Manifest) {
-    warn_on_failure(base, repository.touch(&name_of(base, VERIFIED)).await);
+    warn_on_failure(
+        &base.part.name,
+        repository.touch(&name_of(base, VERIFIED)).await,
+    );
     record_repaired(repository, base).await;
 }
 
@@ -131,6 +174,11 @@ pub(crate) async fn forget(
     }
     if inventory.is_damaged(file) {
         repository.delete_named(&name_of(file, DAMAGED)).await?;
+    }
+    for object in objects_of(file) {
+        if inventory.degraded.contains(&object) {
+            forget_degraded(repository, &object).await?;
+        }
     }
     Ok(())
 }

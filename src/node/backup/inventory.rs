@@ -32,6 +32,8 @@ pub struct Inventory {
     pub verified: BTreeSet<u64>,
     /// The files that were found to be damaged or missing, each with the reason.
     pub damaged: BTreeMap<u64, String>,
+    /// The names of the objects of which one copy is damaged or missing.
+    pub degraded: BTreeSet<String>,
 }
 
 impl Inventory {
@@ -130,15 +132,24 @@ impl Inventory {
 
     /// Whether damage calls for a new full backup now, ahead of the schedule.
     pub fn needs_full_backup(&self) -> bool {
-        let newest_first = self.of_kind(Kind::Base).rev();
-        let failures = newest_first.take_while(|base| self.is_damaged(base));
-        self.is_newest_chain_damaged() && failures.count() < REPLACEMENTS_MAX
+        self.is_newest_chain_damaged() && self.failed_full_backups() < REPLACEMENTS_MAX
     }
 
-    /// The reason for each lost manifest and damaged file, newest first.
+    /// The number of damaged full backups since the last one that is not known to be damaged.
+    pub(crate) fn failed_full_backups(&self) -> usize {
+        let newest_first = self.of_kind(Kind::Base).rev();
+        newest_first
+            .take_while(|base| self.is_damaged(base))
+            .count()
+    }
+
+    /// The reason for each lost manifest and damaged file, newest first, and then the objects that
+    /// have only one intact copy.
     pub fn problems(&self) -> Vec<String> {
         let all: BTreeMap<_, _> = self.lost.iter().chain(&self.damaged).collect();
-        all.into_values().rev().cloned().collect()
+        let describe = |name| format!("one copy of {name} is damaged or missing");
+        let degraded = self.degraded.iter().map(describe);
+        all.into_values().rev().cloned().chain(degraded).collect()
     }
 
     /// Describes the damage in one phrase; `None` if none is known.

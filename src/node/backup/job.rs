@@ -1,5 +1,6 @@
 //! One backup job of the console or the operator: archives a cluster's log, and then takes a full
 //! backup if one is wanted, the archive cannot continue without it, or its newest chain is damaged.
+//! Finally, it repairs the files that have only one intact copy.
 //!
 //! Invariants: the log is archived before and after a full backup, so that the previous full backup
 //! can restore everything up to and including the new one. A slow full backup never delays the log
@@ -13,7 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::inventory::Inventory;
 use crate::manifest::Manifest;
 use crate::schedule::Base;
-use crate::{Client, Error, Repository, events, now_ms};
+use crate::{Client, Error, Repository, events, now_ms, repair};
 
 /// The interface to the console or operator that runs a [`Job`]. It connects to the nodes and
 /// records the completed backups.
@@ -86,8 +87,12 @@ impl Job<'_> {
             }
 
             let started_ms = now_ms();
-            let node = owner.sources().await?.swap_remove(0);
-            let manifest = crate::base(self.repository, node).await?;
+            let nodes = owner.sources().await?;
+            let on_retry = |error: &Error| {
+                let cluster = self.repository.service();
+                tracing::warn!(cluster, %error, "taking the full backup from another node");
+            };
+            let manifest = crate::base_from_any(self.repository, nodes, on_retry).await?;
             owner.record_base(manifest, started_ms).await?;
 
             if let Some(damage) = inventory.damage().filter(|_| is_repair) {
@@ -101,7 +106,22 @@ impl Job<'_> {
                 self.archive_log(owner, false).await?;
             }
         }
+
+        if may_take_base && let Some(text) = self.repair(base).await {
+            owner.warn(text).await;
+        }
         Ok(true)
+    }
+
+    /// Repairs the archive after a job of the kind `base`. Returns the text of an event, if any.
+    async fn repair(&self, base: Base) -> Option<String> {
+        let repaired = repair::run(self.repository, repair::TIME_SLICE).await;
+        repaired.unwrap_or_else(|error| {
+            let text = format!("{}: {}", events::REPAIR_FAILED, error.redacted());
+            tracing::warn!(cluster = self.repository.service(), "{text}");
+            // A lasting failure raises an event with each full backup, not every few minutes.
+            (base != Base::No).then_some(text)
+        })
     }
 
     /// Archives the new log entries and returns true. If the nodes have already purged the entries

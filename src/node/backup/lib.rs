@@ -9,6 +9,7 @@
 //! - `spool` holds a backup in a temporary file while it is verified.
 //! - `writer` and `continuity` prevent a copy of a cluster from writing to the original's archive.
 //! - `inventory` and `findings` describe what an archive holds, and which files are damaged.
+//! - `repair` keeps two intact copies of each file.
 //! - `history` chooses the timeline of a restore, `chain` its files, and `restore` reads them.
 //! - `schedule`, `job`, `retention` and `events` are the backup management that the console and the
 //!   operator share.
@@ -58,14 +59,14 @@ mod tests;
 mod upload;
 pub mod writer;
 
-pub use create::{archive, base, offline};
+pub use create::{archive, base, base_from_any, offline};
 pub use credentials::{MASTER_KEY, StoreCredentials, WorkloadIdentity};
 pub use error::Error;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
 pub use repository::conditional::probe_store;
-pub use repository::{ManifestCache, Repository, meter};
+pub use repository::{ManifestCache, Repository, meter, repair};
 pub use source::Client;
 
 /// The name of the archive for the console's own database. No cluster has this ID.

@@ -1,13 +1,16 @@
 //! The archive of one service in an object store: a local directory, S3, Azure Blob Storage or
 //! Google Cloud Storage.
 //!
-//! A backup file is stored completely before the manifest that names it, and a manifest is never
-//! overwritten.
+//! A backup file is stored completely before the manifest that names it, and a manifest never
+//! changes. Each object is stored twice; see `copies`.
 
 pub(crate) mod conditional;
+pub(crate) mod copies;
+mod data_key;
 mod listing;
+pub mod repair;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path as FsPath, PathBuf};
@@ -33,6 +36,8 @@ use super::stores::{Location, local_dir, store_of, store_with};
 use super::upload::Upload;
 use super::{Error, StoreCredentials, findings, pipe};
 
+use copies::{Side, split_damage};
+use data_key::{KeyFiles, LastKey};
 use listing::Listing;
 pub use listing::ManifestCache;
 pub(crate) use listing::READ_ATTEMPTS_MAX;
@@ -78,6 +83,9 @@ pub struct Repository {
     root: Path,
     service: String,
     pub key: DataKey,
+    last_key: Option<LastKey>,
+    /// The objects of which one copy was found damaged. A reader may be unable to store that.
+    pub(crate) degraded: parking_lot::Mutex<BTreeSet<String>>,
     cache: Arc<ManifestCache>,
     /// The suffix for the names of new backup files.
     suffix: String,
@@ -124,23 +132,22 @@ impl Repository {
         create: bool,
     ) -> Result<Repository, Error> {
         let root = base.join(service);
-        let location = root.clone().join("key");
-        let key = match store.get(&location).await {
-            Ok(found) => master.unwrap(&found.bytes().await?, service)?,
-            Err(object_store::Error::NotFound { .. }) if create => {
-                let key = DataKey::fresh();
-                let wrapped = master.wrap(&key, service)?;
-                // Never overwrite a key that another process has created meanwhile.
-                conditional::create(&*store, &location, wrapped.into()).await?;
-                key
-            }
-            Err(object_store::Error::NotFound { .. }) => {
+        let files = KeyFiles {
+            store: &*store,
+            root: &root,
+            service,
+        };
+        let (key, last_key) = match files.open(master).await? {
+            Some(opened) => opened,
+            None if create => (files.create(master).await?, None),
+            None => {
                 return Err(Error::Reach(format!(
                     "{url} holds no archive of service {service}"
                 )));
             }
-            Err(error) => return Err(error.into()),
         };
+        let is_degraded = last_key.as_ref().is_some_and(|last| last.is_other_damaged);
+        let degraded = BTreeSet::from_iter(is_degraded.then(|| data_key::NAME.to_string()));
 
         Ok(Repository {
             store,
@@ -148,6 +155,8 @@ impl Repository {
             root,
             service: service.to_string(),
             key,
+            last_key,
+            degraded: degraded.into(),
             cache: Arc::default(),
             suffix: String::new(),
             meter: Arc::default(),
@@ -178,12 +187,15 @@ impl Repository {
         for prefix in below.common_prefixes {
             let name = prefix.filename().unwrap_or_default().to_string();
             // Directories such as `.Trashes` and `lost+found` belong to other programs.
-            let is_plain = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            let mut is_archive = name.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && name
                     .chars()
                     .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-            if name != super::CONSOLE && (is_plain || store.head(&prefix.join("key")).await.is_ok())
-            {
+            for side in Side::BOTH {
+                let key = side.path(&prefix, data_key::NAME);
+                is_archive = is_archive || store.head(&key).await.is_ok();
+            }
+            if name != super::CONSOLE && is_archive {
                 services.push(name);
             }
         }
@@ -226,20 +238,13 @@ impl Repository {
         old: &MasterKey,
         new: &MasterKey,
     ) -> Result<bool, Error> {
-        let location = base.join(service).join("key");
-        let wrapped = match store.get(&location).await {
-            Ok(found) => found.bytes().await?,
-            Err(object_store::Error::NotFound { .. }) => return Ok(false),
-            Err(error) => return Err(error.into()),
+        let root = base.join(service);
+        let files = KeyFiles {
+            store: &*store,
+            root: &root,
+            service,
         };
-
-        if new.unwrap(&wrapped, service).is_err() {
-            let key = old.unwrap(&wrapped, service)?;
-            store
-                .put(&location, new.wrap(&key, service)?.into())
-                .await?;
-        }
-        Ok(true)
+        files.rewrap(old, new).await
     }
 
     /// Encrypts and stores a small object, replacing any other of that name.
@@ -250,8 +255,10 @@ impl Repository {
         let mut sealed = Vec::new();
         super::object::seal(&self.key, name, plain, &mut sealed)
             .map_err(|e| Error::Io(name.into(), e))?;
-        self.store.put(&self.path_of(name), sealed.into()).await?;
-        Ok(())
+
+        let sealed = Bytes::from(sealed);
+        self.put_side(Side::Original, name, sealed.clone()).await?;
+        self.put_side(Side::Copy, name, sealed).await
     }
 
     /// Reads an object that [`Repository::keep`] stored.
@@ -259,7 +266,15 @@ impl Repository {
     /// # Errors
     /// Fails if the object is missing or has been tampered with.
     pub async fn kept(&self, name: &str) -> Result<Vec<u8>, Error> {
-        let sealed = self.store.get(&self.path_of(name)).await?.bytes().await?;
+        let sealed = self.get_either(name).await.map_err(|error| match error {
+            // Callers recognize an object that was never stored by the store's own error.
+            Error::Missing(_) => Error::Store(object_store::Error::NotFound {
+                path: self.path_of(name).to_string(),
+                source: error.into(),
+            }),
+            error => error,
+        })?;
+
         let mut plain = Vec::new();
         super::object::open(&self.key, name, &sealed[..], &mut plain)?;
         Ok(plain)
@@ -271,13 +286,19 @@ impl Repository {
     /// # Errors
     /// Fails if the object store cannot be listed.
     pub async fn kept_names(&self, prefix: &str) -> Result<Vec<(String, u64)>, Error> {
-        let listing = self.store.list_with_delimiter(Some(&self.root)).await?;
-        let named = listing.objects.iter().filter_map(|o| {
+        let mut objects = Vec::new();
+        for side in [Side::Copy, Side::Original] {
+            let directory = side.path(&self.root, "");
+            let listing = self.store.list_with_delimiter(Some(&directory)).await?;
+            objects.extend(listing.objects);
+        }
+
+        let named = objects.iter().filter_map(|o| {
             let name = o.location.filename()?.to_string();
             let modified_ms = u64::try_from(o.last_modified.timestamp_millis()).ok()?;
             name.starts_with(prefix).then_some((name, modified_ms))
         });
-        let mut names: Vec<_> = named.collect();
+        let mut names = Vec::from_iter(BTreeMap::from_iter(named));
         names.sort_unstable_by_key(|(_, modified_ms)| std::cmp::Reverse(*modified_ms));
         Ok(names)
     }
@@ -308,8 +329,7 @@ impl Repository {
     }
 
     fn path_of(&self, name: &str) -> Path {
-        name.split('/')
-            .fold(self.root.clone(), |location, part| location.join(part))
+        Side::Original.path(&self.root, name)
     }
 
     /// Returns the metadata of the object at `location`, or `None` if it does not exist.
@@ -388,16 +408,16 @@ impl Repository {
     /// Starts writing a new backup file. In a local archive, the file is written directly in the
     /// archive's directory and synced gradually. Copying a finished file there would need one large
     /// sync, which stalls other syncs on that disk.
-    pub(super) fn draft(&self, name: &str, len_max: u64) -> io::Result<PendingUpload> {
+    pub(super) fn draft(&self, side: Side, name: &str, len_max: u64) -> io::Result<PendingUpload> {
         let Some(dir) = &self.dir else {
             return Ok(PendingUpload::Remote(Upload::new(
                 self.store.clone(),
-                self.path_of(name),
+                side.path(&self.root, name),
                 len_max,
             )));
         };
 
-        let parts = dir.join(self.path_of("part").as_ref());
+        let parts = dir.join(side.path(&self.root, "part").as_ref());
         std::fs::create_dir_all(&parts)?;
         // Use the permissions of the archive's other files, not the private ones of a temporary
         // file.
@@ -428,31 +448,36 @@ impl Repository {
         }
     }
 
-    /// Adds a completed [`Repository::draft`] to the archive: first the file, then its manifest.
+    /// Stores a [`Repository::draft`] under its name.
+    async fn complete(&self, draft: PendingUpload, side: Side, name: &str) -> Result<(), Error> {
+        let file = match draft {
+            PendingUpload::Local(file) => file,
+            PendingUpload::Remote(upload) => return upload.finish().await,
+        };
+
+        let dir = self.dir.clone().unwrap_or_default();
+        let to = dir.join(side.path(&self.root, name).as_ref());
+        let named = to.display().to_string();
+        let naming = tokio::task::spawn_blocking(move || persist(file, &to));
+        let done = naming.await.map_err(io::Error::other);
+        done.and_then(|d| d).map_err(|e| Error::Io(named, e))
+    }
+
+    /// Adds a completed [`Repository::draft`] to the archive: the file, its copy, and its manifest.
     pub(super) async fn add(
         &self,
         draft: PendingUpload,
         part: Part,
         data: Option<DataSize>,
     ) -> Result<Manifest, Error> {
-        let location = self.path_of(&part.name);
-        let local = match draft {
-            PendingUpload::Local(file) => {
-                let dir = self.dir.as_ref();
-                dir.map(|dir| (file, dir.join(location.as_ref())))
-            }
-            PendingUpload::Remote(upload) => upload.finish().await.map(|()| None)?,
-        };
+        self.complete(draft, Side::Original, &part.name).await?;
+        match split_damage(self.copy_part(&part, Side::Original).await) {
+            Ok(read_back) => read_back?,
+            Err(error) => postpone_copy(&part.name, &error),
+        }
 
         // Read the manifests only now, because they may have changed during the upload.
         let listing = self.read_manifests(0).await?;
-        if let Some((draft, to)) = local {
-            let named = to.display().to_string();
-            let naming = tokio::task::spawn_blocking(move || persist(draft, &to));
-            let done = naming.await.map_err(io::Error::other);
-            done.and_then(|d| d).map_err(|e| Error::Io(named, e))?;
-        }
-
         self.append(listing, part, data).await
     }
 
@@ -471,9 +496,12 @@ impl Repository {
             part,
         };
 
-        let sealed = PutPayload::from(manifest.seal_with(&self.key, data)?);
-        let location = self.path_of(&Manifest::name_of(manifest.number));
-        conditional::create(&*self.store, &location, sealed).await?;
+        let sealed = Bytes::from(manifest.seal_with(&self.key, data)?);
+        let name = Manifest::name_of(manifest.number);
+        conditional::create(&*self.store, &self.path_of(&name), sealed.clone().into()).await?;
+        if let Err(error) = self.put_side(Side::Copy, &name, sealed).await {
+            postpone_copy(&name, &error);
+        }
         Ok(manifest)
     }
 
@@ -485,7 +513,7 @@ impl Repository {
         kept: &[&Manifest],
         sweep: bool,
     ) -> Result<usize, Error> {
-        let unneeded: BTreeSet<Path> = old.iter().map(|m| self.path_of(&m.part.name)).collect();
+        let unneeded = self.locations_of(old);
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
@@ -518,13 +546,22 @@ impl Repository {
         kept: Vec<&Manifest>,
         is_obsolete: impl Fn(&ObjectMeta) -> bool,
     ) -> Result<usize, Error> {
-        let named: BTreeSet<Path> = kept.iter().map(|m| self.path_of(&m.part.name)).collect();
-        let mut found = self.list("part").await?;
+        let named = self.locations_of(&kept);
+        let mut found = self.list(&Side::Copy.of("part")).await?;
+        found.extend(self.list("part").await?);
         found.retain(|meta| !named.contains(&meta.location) && is_obsolete(meta));
+
         for meta in &found {
             self.delete(&meta.location).await?;
         }
-        Ok(found.len())
+        let names: BTreeSet<_> = found.iter().map(|meta| meta.location.filename()).collect();
+        Ok(names.len())
+    }
+
+    /// The locations of both copies of `files`.
+    fn locations_of(&self, files: &[&Manifest]) -> BTreeSet<Path> {
+        let both = |file: &&Manifest| Side::BOTH.map(|side| side.path(&self.root, &file.part.name));
+        files.iter().flat_map(both).collect()
     }
 
     /// Deletes the archive. Its data key is deleted first, which makes all other files unreadable.
@@ -551,11 +588,11 @@ impl Repository {
 
     async fn remove_in((store, base): Location, url: &str, service: &str) -> Result<(), Error> {
         let root = base.join(service);
-        match store.delete(&root.clone().join("key")).await {
-            Err(error) if !matches!(error, object_store::Error::NotFound { .. }) => {
-                return Err(error.into());
+        for side in Side::BOTH {
+            match store.delete(&side.path(&root, data_key::NAME)).await {
+                Err(object_store::Error::NotFound { .. }) => {}
+                deleted => deleted?,
             }
-            _ => {}
         }
 
         // The store would leave empty directories behind, and fail on some foreign file names.
@@ -585,15 +622,16 @@ impl Repository {
     pub(super) async fn download(
         &self,
         part: &Part,
+        side: Side,
         chain: &[Manifest],
         mut out: impl AsyncWrite + Unpin,
     ) -> Result<(), Error> {
         let failed = |e| Error::Io(part.name.clone(), e);
-        let size = self.stored_len(part).await?;
+        let size = self.stored_len(part, side).await?;
         let mut hash = manifest::Hasher::new();
         let mut len = 0;
         while len < size {
-            let bytes = self.fetch_from(part, len, size).await?;
+            let bytes = self.fetch_from(part, side, len, size).await?;
             hash.update(&bytes);
             len += bytes.len() as u64;
             out.write_all(&bytes).await.map_err(failed)?;
@@ -604,11 +642,16 @@ impl Repository {
     }
 
     /// Downloads a backup file to `out` without checking it.
-    pub(super) async fn stream(&self, part: &Part, out: pipe::Sender) -> Result<(), Error> {
-        let size = self.stored_len(part).await?;
+    pub(super) async fn stream(
+        &self,
+        part: &Part,
+        side: Side,
+        out: pipe::Sender,
+    ) -> Result<(), Error> {
+        let size = self.stored_len(part, side).await?;
         let mut len = 0;
         while len < size {
-            let bytes = self.fetch_from(part, len, size).await?;
+            let bytes = self.fetch_from(part, side, len, size).await?;
             len += bytes.len() as u64;
             out.send(bytes)
                 .await
@@ -617,15 +660,22 @@ impl Repository {
         Ok(())
     }
 
-    async fn stored_len(&self, part: &Part) -> Result<u64, Error> {
-        let found = self.find(&self.path_of(&part.name)).await?;
+    async fn stored_len(&self, part: &Part, side: Side) -> Result<u64, Error> {
+        let found = self.find(&side.path(&self.root, &part.name)).await?;
         Ok(found.ok_or_else(|| Error::Missing(part.name.clone()))?.size)
     }
 
     /// Downloads the next piece of a backup file that has `size` bytes.
-    async fn fetch_from(&self, part: &Part, start: u64, size: u64) -> Result<Bytes, Error> {
+    async fn fetch_from(
+        &self,
+        part: &Part,
+        side: Side,
+        start: u64,
+        size: u64,
+    ) -> Result<Bytes, Error> {
         let range = start..size.min(start + FETCH_LEN);
-        let bytes = match self.store.get_range(&self.path_of(&part.name), range).await {
+        let location = side.path(&self.root, &part.name);
+        let bytes = match self.store.get_range(&location, range).await {
             Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(part.name.clone())),
             bytes => bytes.map_err(|error| findings::read_error(&part.name, error)),
         };
@@ -638,10 +688,17 @@ pub fn meter(repository: &Repository) -> &Arc<Meter> {
     &repository.meter
 }
 
+/// A backup with one copy is better than none. The repair that follows each backup tries again, and
+/// reports a lasting failure.
+fn postpone_copy(name: &str, error: &Error) {
+    let error = error.redacted();
+    tracing::warn!(name, error, "cannot store the second copy yet");
+}
+
 /// Syncs the temporary file `draft`, renames it to `to`, and syncs the directory.
 fn persist(draft: NamedTempFile, to: &FsPath) -> io::Result<()> {
     draft.as_file().sync_all()?;
-    draft.persist_noclobber(to).map_err(|e| e.error)?;
+    draft.persist(to).map_err(|e| e.error)?;
     let dir = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
     sync_dir(dir)
 }

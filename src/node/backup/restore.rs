@@ -147,6 +147,9 @@ impl<'a> Search<'a> {
                 findings::record_repaired(self.repository, file).await;
             }
         }
+
+        let degraded = self.repository.degraded.lock().clone();
+        self.inventory.degraded.extend(degraded);
         self.inventory
     }
 

@@ -20,13 +20,28 @@ use crate::{Error, Repository, chain, findings};
 pub struct Period {
     pub from_ms: u64,
     pub now_ms: u64,
+    /// Whether two verified full backups stay, even if the period needs only one.
+    keeps_two: bool,
 }
 
 impl Period {
-    /// The `days` before `now_ms`.
+    /// A plan's history: the `days` before `now_ms`, and at least two full backups.
     pub fn of_days(days: u32, now_ms: u64) -> Period {
         let from_ms = now_ms.saturating_sub(u64::from(days) * DAY_MS);
-        Period { from_ms, now_ms }
+        Period {
+            from_ms,
+            now_ms,
+            keeps_two: true,
+        }
+    }
+
+    /// Exactly the time from `from_ms` on.
+    pub fn since(from_ms: u64, now_ms: u64) -> Period {
+        Period {
+            from_ms,
+            now_ms,
+            keeps_two: false,
+        }
     }
 }
 
@@ -55,11 +70,15 @@ pub fn candidates(inventory: &Inventory, period: Period) -> Vec<&Manifest> {
 
     let oldest = inventory.manifests.first().map_or(0, |file| file.number);
     let oldest = inventory.lost.keys().fold(oldest, |a, b| a.min(*b));
+    let is_good = |number: &&u64| !inventory.damaged.contains_key(number);
+    let newest_good = inventory.verified.iter().rfind(is_good);
+
     let is_candidate = |base: &&Manifest| {
         let index = base.part.last.index;
         Some(index) <= start
             && first_within.is_none_or(|first| index < first)
             && !inventory.is_damaged(base)
+            && (!period.keeps_two || Some(&base.number) < newest_good)
             && first_needed(inventory, base) > oldest
     };
 
@@ -74,14 +93,14 @@ async fn is_intact(
     inventory: &mut Inventory,
     file: &Manifest,
 ) -> Result<bool, Error> {
-    let read = repository.download(&file.part, &inventory.manifests, tokio::io::sink());
+    let read = repository.intact_side(&file.part, &inventory.manifests);
     match read.await {
         Err(error) if findings::damaged_object(&error).is_some() => {
             findings::record_damaged(repository, file).await;
             inventory.damaged.insert(file.number, error.redacted());
             Ok(false)
         }
-        read => read.map(|()| true),
+        read => read.map(|_| true),
     }
 }
 
@@ -173,7 +192,7 @@ pub(crate) async fn delete_before(
     let lost = inventory.lost.range(..keep).map(|(number, _)| *number);
     let numbers: BTreeSet<u64> = old.iter().map(|file| file.number).chain(lost).collect();
     for number in numbers {
-        repository.delete_named(&Manifest::name_of(number)).await?;
+        repository.delete_both(&Manifest::name_of(number)).await?;
     }
     for file in &old {
         findings::forget(repository, inventory, file).await?;
@@ -190,10 +209,7 @@ mod tests {
     use crate::testing::{inventory, time_of};
 
     fn numbers(inventory: &Inventory, from: u64) -> Vec<u64> {
-        let period = Period {
-            from_ms: time_of(from),
-            now_ms: time_of(100),
-        };
+        let period = Period::since(time_of(from), time_of(100));
         let bases = candidates(inventory, period);
         bases.iter().map(|base| base.number).collect()
     }
@@ -208,6 +224,20 @@ mod tests {
 
         archive.damaged.insert(5, String::new());
         assert_eq!(numbers(&archive, 50), [3]);
+    }
+
+    #[test]
+    fn a_plan_without_history_keeps_two_verified_full_backups() {
+        let mut archive = inventory(&[(10, 10), (11, 30), (30, 30), (31, 50), (50, 50)]);
+        let period = Period::of_days(0, time_of(100));
+        archive.verified.extend([1, 3]);
+        assert!(candidates(&archive, period).is_empty());
+
+        archive.verified.insert(5);
+        assert_eq!(candidates(&archive, period), [&archive.manifests[2]]);
+
+        archive.damaged.insert(5, String::new());
+        assert!(candidates(&archive, period).is_empty());
     }
 
     #[test]

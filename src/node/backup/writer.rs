@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Error, Repository};
 
 /// The name of the object in the archive that stores the `Claim`.
-const NAME: &str = "writer";
+pub(crate) const NAME: &str = "writer";
 
 #[derive(Serialize, Deserialize)]
 struct Claim {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::spool::Spool;
-use pontoon_backup::{Error, Repository, download, findings, format, meter};
+use pontoon_backup::{Error, Repository, download, findings, format, meter, repair};
 use pontoon_common::transfer::Meter;
 use pontoon_store::sst::{Checkpoint, Files};
 
@@ -94,6 +94,7 @@ pub async fn verify(
         let error = match try_verify(repository, &inventory, full_backup, temp_dir).await {
             Ok(keys) => {
                 findings::record_verified(repository, full_backup).await;
+                repair::scrub(repository, &inventory, full_backup).await?;
                 return Ok((full_backup.clone(), keys));
             }
             Err(Failure::Inconclusive(error)) => return Err(error),

@@ -8,6 +8,7 @@ mod shards;
 mod stopped;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
@@ -369,19 +370,23 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn create(repository: &Repository, mut clients: Vec<Client>) -> anyhow::Result<Printout> {
+async fn create(repository: &Repository, clients: Vec<Client>) -> anyhow::Result<Printout> {
     if let Some(warning) = backup::probe_store(repository).await? {
         eprintln!("backup: warning: {warning}");
     }
 
     eprintln!("backup: creating a full backup");
-    let create = backup::base(repository, clients.swap_remove(0));
+    let on_retry =
+        |error: &backup::Error| eprintln!("warning: trying another node after a {error}");
+    let create = backup::base_from_any(repository, clients, on_retry);
     let created = with_progress(repository, create).await?;
+    repair(repository).await?;
     Ok(describe_manifests(repository, &[created]))
 }
 
 async fn archive(repository: &Repository, clients: Vec<Client>) -> anyhow::Result<Printout> {
     let created = backup::archive(repository, &clients).await?;
+    repair(repository).await?;
 
     let inventory = Inventory::read(repository, 0).await?;
     if inventory.needs_full_backup() {
@@ -389,6 +394,16 @@ async fn archive(repository: &Repository, clients: Vec<Client>) -> anyhow::Resul
         eprintln!("warning: take a new full backup with `pontoon backup create`");
     }
     Ok(describe_manifests(repository, created.as_slice()))
+}
+
+/// Gives every file of the archive two intact copies.
+async fn repair(repository: &Repository) -> anyhow::Result<()> {
+    let repaired = with_progress(repository, backup::repair::run(repository, Duration::MAX)).await;
+    let context = || format!("the backup is stored, but {}", events::REPAIR_FAILED);
+    if let Some(text) = repaired.with_context(context)? {
+        eprintln!("warning: {text}");
+    }
+    Ok(())
 }
 
 async fn list(place: &ArchiveArgs, of: &ArchiveSelection) -> anyhow::Result<()> {
@@ -419,6 +434,7 @@ async fn verify(args: VerifyArgs) -> anyhow::Result<()> {
         eprintln!("backup: reading the full backup to verify it");
         let verify = pontoon_node::verify::verify(repository, args.of.seen, args.number, &scratch);
         let (manifest, keys) = with_progress(repository, verify).await?;
+        warn_of_damage(repository, &Inventory::read(repository, 0).await?);
 
         let number = manifest.number;
         let index = manifest.part.last.index;

@@ -256,8 +256,9 @@ def test_pruning_keeps_the_backup_before_a_damaged_one(archive, is_verified):
     [bad] = archive.run("take")["manifests"]
     if is_verified:
         archive.run("verify")
-    key = f"{archive.id}/{bad['part']['name']}"
-    archive.bucket.objects[key] = archive.bucket.objects[key][:-16] + bytes(16)
+    for directory in (archive.id, f"{archive.id}/copy"):
+        key = f"{directory}/{bad['part']['name']}"
+        archive.bucket.objects[key] = archive.bucket.objects[key][:-16] + bytes(16)
 
     archive.prune()
     assert archive.run("list")["manifests"] == [good, bad]

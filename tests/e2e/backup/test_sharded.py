@@ -71,7 +71,8 @@ def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup
     # The damage is found only after the other shards have been read.
     last = tmp_path / "archive" / archive[1]
     shutil.copytree(last, tmp_path / "intact")
-    max((f for f in last.rglob("*") if f.is_file()), key=lambda f: f.stat().st_size).write_text("")
+    for path in last.glob("**/part/*-base-*"):
+        path.write_text("")
     assert "shard 2" in backup("restore", *archive, check=False).stderr
     shutil.copytree(tmp_path / "intact", last, dirs_exist_ok=True)
 

@@ -223,7 +223,7 @@ def test_wait_fails_with_the_cause(new_console):
 
     service(console, "backup", "test", "--full")
     assert any(part["kind"] == "base" for part in result(console, "backups", "test"))
-    for path in (console.dir / "archive").glob("*/part/*-base-*"):
+    for path in (console.dir / "archive").glob("**/part/*-base-*"):
         path.write_bytes(bytes(path.stat().st_size))
     error = failure(console, "restore", "test", "--yes", "--wait")
     assert f"({service_id}) is not restored: " in error["message"]

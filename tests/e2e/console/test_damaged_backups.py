@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from test_restore_choices import Managed
 
+from damage import both_copies
 from harness import pontoon, stop_process, wait_for
 from ports import free_port
 
@@ -62,9 +63,10 @@ class Shop(Managed):
 
 
 def zero_16_bytes(path):
-    with path.open("r+b") as file:
-        file.seek(path.stat().st_size // 2)
-        file.write(bytes(16))
+    for copy in both_copies(path):
+        with copy.open("r+b") as file:
+            file.seek(copy.stat().st_size // 2)
+            file.write(bytes(16))
 
 
 def with_two_full_backups(console, plan="startup"):
@@ -198,7 +200,8 @@ def test_an_undelete_gets_past_a_missing_full_backup(new_console):
     missing = shop.file(newest)
     shop.console.api("DELETE", shop.path)
     wait_for("the deletion", lambda: shop.console.api("GET", "/deleted-services")[1])
-    missing.unlink()
+    for copy in both_copies(missing):
+        copy.unlink()
 
     done = pontoon("backup", "verify", *shop.flags, check=False)
     assert "is missing from the archive" in done.stderr

@@ -31,7 +31,7 @@ def test_history_survives_a_downgrade_and_is_restored_from_the_tab(new_console):
     assert "prunes 1 day of backup history" in change["consequences"][0]
     assert console.api("PATCH", path, {"plan": "hobbyist"})[0] == 200
     console.wait_running(service_id)
-    # Pruning follows each verification, and a Hobbyist keeps only the newest full backup.
+    # Pruning follows each verification, and a Hobbyist keeps only two full backups.
     user.post(tab, action="base")
     wait_for("the verification", lambda: window()["full_backups"][-1]["verified_ms"])
     assert window()["grace_until_ms"] > (time.time() + 6 * 86400) * 1000

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use pontoon_backup::history::Fate;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::retention::{self, Period};
-use pontoon_backup::{Repository, events, findings, now_ms};
+use pontoon_backup::{Repository, events, findings, now_ms, repair};
 use pontoon_kube::names::reason;
 
 use super::error::Error;
@@ -64,6 +64,14 @@ pub(super) async fn prune(
         }
     }
 
+    // Backup jobs repair only the current timeline.
+    for timeline in stored.record.timelines.iter().rev().skip(1) {
+        if let Err(error) = repair_timeline(&task, &stored, timeline).await {
+            let timeline = &timeline.source.timeline;
+            tracing::warn!(timeline, %error, "{}", events::REPAIR_FAILED);
+        }
+    }
+
     if has_deleted {
         task.note(reason::BACKUP, events::pruned(period.from_ms))
             .await;
@@ -92,6 +100,23 @@ async fn open(
         findings::import_verified(&repository, &mut inventory, &[timeline.base_number]).await?;
     }
     Ok((repository, inventory))
+}
+
+/// Repairs the archive of a timeline, if the cache has written it and still needs it.
+async fn repair_timeline(
+    task: &TaskContext,
+    stored: &Stored,
+    timeline: &Timeline,
+) -> Result<(), Error> {
+    if timeline.is_expired || timeline.is_inherited || timeline.coverage.is_none() {
+        return Ok(());
+    }
+
+    let repository = task.access(stored).open(&timeline.source).await?;
+    if let Some(text) = repair::run(&repository, repair::TIME_SLICE).await? {
+        task.warn(reason::PROBLEM, text).await;
+    }
+    Ok(())
 }
 
 /// Deletes an expired timeline. Returns whether any backup was deleted.

@@ -15,6 +15,7 @@ use crate::data_size::DataSize;
 use crate::key::DataKey;
 use crate::manifest::{Hasher, Manifest, Part};
 use crate::repository::PendingUpload;
+use crate::repository::copies::Side;
 use crate::{Error, Repository, object, pipe};
 
 /// Maximum number of buffers that wait for each thread. A buffer holds one snapshot chunk or one
@@ -94,7 +95,9 @@ impl PartWriter {
     ) -> Result<PartWriter, Error> {
         let name = repository.part_name(index, kind);
         let failed = |e| Error::Io(name.clone(), e);
-        let draft = repository.draft(&name, len_max).map_err(failed)?;
+        let draft = repository
+            .draft(Side::Original, &name, len_max)
+            .map_err(failed)?;
         let store = draft.writer().map_err(failed)?;
 
         let (out, plain) = pipe::new(QUEUE_LEN);

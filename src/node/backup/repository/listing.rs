@@ -1,19 +1,20 @@
 //! Reads the manifests of an archive, which other processes may be adding to and pruning meanwhile.
 //!
-//! Invariants: an object that does not have a manifest's name is ignored. A manifest that is
-//! damaged or missing is reported as lost, and does not hide the others.
+//! Invariants: an object that does not have a manifest's name is ignored. A manifest that has
+//! no intact copy is reported as lost, and does not hide the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectMeta;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStoreExt};
 
 use super::Repository;
+use super::copies::{Side, split_damage};
+use crate::Error;
 use crate::inventory::Inventory;
 use crate::manifest::{self, Link, Manifest};
-use crate::{Error, findings};
 
 /// Maximum number of attempts to read an archive that is being pruned concurrently.
 pub(crate) const READ_ATTEMPTS_MAX: u32 = 5;
@@ -33,6 +34,12 @@ impl ManifestCache {
     pub async fn chain(&self) -> Vec<Manifest> {
         let links = self.links.lock().await;
         links.values().map(|link| link.manifest.clone()).collect()
+    }
+
+    pub(super) async fn largest_file_len(&self) -> u64 {
+        let links = self.links.lock().await;
+        let lens = links.values().map(|link| link.manifest.part.len);
+        lens.max().unwrap_or(0)
     }
 }
 
@@ -100,14 +107,19 @@ impl Repository {
         self.listing_of(found, &mut cache, seen).await
     }
 
+    /// Lists the copies and then the originals, so that an original stands for its manifest.
     pub(super) async fn manifests(&self) -> Result<Vec<ObjectMeta>, Error> {
-        self.list("manifest").await
+        let mut found = self.list(&Side::Copy.of("manifest")).await?;
+        found.extend(self.list("manifest").await?);
+        Ok(found)
     }
 
     /// The number of the manifest at `location`; `None` for a foreign file.
     fn number_at(&self, location: &Path) -> Option<u64> {
         let number = location.filename()?.parse().ok()?;
-        (*location == self.path_of(&Manifest::name_of(number))).then_some(number)
+        let name = Manifest::name_of(number);
+        let own = Side::BOTH.map(|side| side.path(&self.root, &name));
+        own.contains(location).then_some(number)
     }
 
     /// Repairs gaps in a listing of manifests that concurrent changes have caused. A listing is not
@@ -121,13 +133,13 @@ impl Repository {
                 continue;
             }
 
-            if let Some(added) = self.find(&self.path_of(&Manifest::name_of(above))).await? {
+            if let Some(added) = self.find_either(&Manifest::name_of(above)).await? {
                 listed.insert(above, added);
                 continue;
             }
             // Pruning deletes the oldest manifests first. If the manifest below the gap is gone
             // too, pruning caused the gap, so drop all manifests below it.
-            if self.find(&listed[&below].location).await?.is_none() {
+            if self.find_either(&Manifest::name_of(below)).await?.is_none() {
                 *listed = listed.split_off(&above);
                 break;
             }
@@ -138,19 +150,8 @@ impl Repository {
 
     /// Downloads and authenticates one manifest. The inner error is damage to that manifest.
     async fn fetch_link(&self, number: u64, look: u64) -> Result<Result<Link, Error>, Error> {
-        let name = Manifest::name_of(number);
-        let location = self.path_of(&name);
-        let sealed = async { self.store.get(&location).await?.bytes().await };
-        let link = match sealed.await {
-            Ok(sealed) => Link::open(&self.key, number, &sealed, look),
-            Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(name)),
-            Err(error) => Err(findings::read_error(&name, error)),
-        };
-
-        match link {
-            Err(error) if findings::damaged_object(&error).is_none() => Err(error),
-            link => Ok(link),
-        }
+        let sealed = self.get_either(&Manifest::name_of(number)).await;
+        split_damage(sealed.and_then(|sealed| Link::open(&self.key, number, &sealed, look)))
     }
 
     /// Reads the manifests among the objects `found`, of which the oldest may have been pruned

@@ -8,7 +8,8 @@ use crate::inventory::Inventory;
 use crate::manifest::{Kind, LogPosition};
 use crate::target::Target;
 
-/// Adds an empty full backup, and returns its name.
+/// Adds an empty full backup, and returns its name. Its manifest has no second copy, so that one
+/// change damages it.
 async fn add_base(repository: &Repository) -> String {
     let position = LogPosition { term: 1, index: 7 };
     let base = Part {
@@ -19,12 +20,20 @@ async fn add_base(repository: &Repository) -> String {
         last_time_ms: 0,
         digest: None,
         len: 0,
-        sha256: String::new(),
+        sha256: manifest::hash(b""),
     };
     let added = repository
-        .add(repository.draft(&base.name, 0).unwrap(), base, None)
+        .add(
+            repository.draft(Side::Original, &base.name, 0).unwrap(),
+            base,
+            None,
+        )
         .await;
-    added.unwrap().part.name
+
+    let added = added.unwrap();
+    let copy = Side::Copy.of(&Manifest::name_of(added.number));
+    repository.delete_named(&copy).await.unwrap();
+    added.part.name
 }
 
 #[tokio::test]
@@ -42,7 +51,8 @@ async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
     let unfinished = |repository: &Repository| {
         let part = archive.join(repository.part_name(8, "log"));
         std::fs::write(&part, b"without a manifest").unwrap();
-        let PendingUpload::Local(draft) = repository.draft("unused", 0).unwrap() else {
+        let PendingUpload::Local(draft) = repository.draft(Side::Original, "unused", 0).unwrap()
+        else {
             panic!("the archive is a directory");
         };
         [part, draft.keep().unwrap().1]
@@ -284,13 +294,13 @@ async fn a_point_is_too_large_only_if_the_files_around_it_are() {
             last_time_ms: last,
             digest: None,
             len: 0,
-            sha256: String::new(),
+            sha256: manifest::hash(b""),
         };
         let data = DataSize {
             bytes: mib << 20,
             limit: limit_mib << 20,
         };
-        let draft = repository.draft(&part.name, 0).unwrap();
+        let draft = repository.draft(Side::Original, &part.name, 0).unwrap();
         repository.add(draft, part, Some(data)).await.unwrap();
     }
 

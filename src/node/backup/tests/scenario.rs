@@ -14,6 +14,7 @@ use super::service::{Archive, GRACE_MS, Restored, Service};
 use crate::Error;
 use crate::history::Fate;
 use crate::manifest::Manifest;
+use crate::repository::copies::Side;
 use crate::schedule::DAY_MS;
 use crate::target::Target;
 
@@ -233,6 +234,11 @@ impl<'a> Scenario<'a> {
         } else {
             file.name
         };
+        // These sequences are about files of which both copies are lost.
+        archive
+            .repository
+            .delete_named(&Side::Copy.of(&name))
+            .await?;
         let path = archive.path_of(&name);
         let mut bytes = archive.store.get(&path).await?.bytes().await?.to_vec();
         // The sizes of the objects vary with their random names, so they must not affect the draw.

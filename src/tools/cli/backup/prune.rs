@@ -35,10 +35,7 @@ pub(super) struct PruneArgs {
 }
 
 pub(super) async fn run(args: PruneArgs) -> anyhow::Result<()> {
-    let period = Period {
-        from_ms: parse_time(&args.before)?.ms,
-        now_ms: now_ms(),
-    };
+    let period = Period::since(parse_time(&args.before)?.ms, now_ms());
     let archives = shards::open_archives(&args.place, &args.of).await?;
     let scratch = args.scratch.unwrap_or_else(spool::default_dir);
 
