@@ -14,7 +14,7 @@ use crate::inventory::Inventory;
 use crate::target::Target;
 use crate::{Error, Repository};
 
-const NAME: &str = "shards";
+pub(crate) const NAME: &str = "shards";
 /// The number of former shards that a list remembers.
 const FORMER_MAX: usize = 256;
 

@@ -12,7 +12,7 @@ use super::copies::{self, Side, split_damage};
 use super::{Repository, data_key};
 use crate::inventory::Inventory;
 use crate::manifest::{Kind, Manifest};
-use crate::{Error, events, findings, writer};
+use crate::{Error, events, findings, shards, writer};
 
 /// After this time, a repair that delays the archiving of the log starts no further file.
 pub const TIME_SLICE: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ pub async fn run(repository: &Repository, time_limit: Duration) -> Result<Option
         replaced: Vec::new(),
     };
     repair.key().await?;
-    for name in ["shards", writer::NAME] {
+    for name in [shards::NAME, writer::NAME] {
         repair.small_object(name).await?;
     }
 
