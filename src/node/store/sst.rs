@@ -5,7 +5,7 @@
 //! and returns an error for any other.
 //!
 //! Invariants: this reader returns the same rows as RocksDB does for the same files. Every block's
-//! checksum is verified before the block is used. A cursor keeps one index block and one data block
+//! checksum is verified before the block is used. A cursor keeps one index and one data block
 //! in memory for each sorted run.
 
 mod encoding;

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ChecksumType, CompactionDecision, DBCompactionStyle,
-    DBCompressionType, InfoLogger, LogLevel, LruCacheOptions, SliceTransform,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, CompactionDecision,
+    DBCompactionStyle, DBCompressionType, InfoLogger, LogLevel, LruCacheOptions, SliceTransform,
     UniversalCompactOptions,
 };
 
@@ -45,6 +45,8 @@ const COMPACTION_READAHEAD: usize = 128 * 1024;
 /// entry of a Bloom filter. One in 300 filters then causes a needless read.
 const POINT_BLOCK_BYTES: usize = 4096;
 const FILTER_BITS: f64 = 12.0;
+/// With point reads, only one in this many keys of an index is stored with its whole prefix.
+const INDEX_RESTART_INTERVAL: i32 = 16;
 /// With point reads, the cache and a file take the node's memory divided by these. All files of a
 /// full service can then stay open.
 const POINT_CACHE_SHARE: u64 = 10;
@@ -176,6 +178,12 @@ fn tune_for_point_reads(
     tuning: Tuning,
 ) {
     table.set_block_size(POINT_BLOCK_BYTES);
+    // An index has a key for each block, so long keys can make the indexes exceed the cache. Store
+    // common prefixes once, and read a missing index in parts instead of as a whole.
+    table.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_metadata_block_size(POINT_BLOCK_BYTES);
+
     // Filter by prefix only. An entry for each small element would not fit in the cache.
     table.set_bloom_filter(FILTER_BITS, false);
     table.set_whole_key_filtering(false);

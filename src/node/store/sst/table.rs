@@ -25,6 +25,10 @@ const UNCOMPRESSED: u8 = 0;
 const LZ4: u8 = 4;
 /// An upper bound on LZ4's decompression ratio.
 const LZ4_RATIO_MAX: u64 = 255;
+/// The table property that holds the type of the index, and its supported values.
+const INDEX_TYPE: &[u8] = b"rocksdb.block.based.table.index.type";
+const PLAIN_INDEX: u32 = 0;
+const PARTITIONED_INDEX: u32 = 2;
 
 /// The location of a block, without its trailer.
 #[derive(Clone, Copy, Default)]
@@ -38,6 +42,16 @@ impl Handle {
         Ok(Handle {
             offset: varint(input)?,
             len: varint(input)?,
+        })
+    }
+
+    /// Parses the location of the next block, which is stored as the change in length.
+    fn parse_next(self, input: &mut &[u8]) -> io::Result<Handle> {
+        let zigzag = varint(input)?;
+        let change = (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64);
+        Ok(Handle {
+            offset: self.end(),
+            len: self.len.wrapping_add_signed(change),
         })
     }
 
@@ -55,6 +69,8 @@ struct Block {
     bytes: Vec<u8>,
     key: Vec<u8>,
     value: Range<usize>,
+    /// In an index, the block to which the current entry points.
+    target: Handle,
 }
 
 impl Block {
@@ -84,7 +100,8 @@ impl Block {
         let start = self.bytes.len() - rest.len();
         match value_len {
             Some(len) => _ = slice(rest, len)?,
-            None => _ = Handle::parse(rest)?,
+            None if shared == 0 => self.target = Handle::parse(rest)?,
+            None => self.target = self.target.parse_next(rest)?,
         }
         self.value = start..self.bytes.len() - rest.len();
         Ok(true)
@@ -110,6 +127,7 @@ pub(super) struct Table<'a> {
     /// offset.
     salt: u32,
     index: Handle,
+    index_type: u32,
     deleted_ranges: Option<Handle>,
     /// A reader positioned at `offset` in the file. It is reused for consecutive blocks.
     reader: Box<dyn Read + 'a>,
@@ -134,6 +152,7 @@ impl<'a> Table<'a> {
             file,
             salt,
             index: Handle::default(),
+            index_type: PLAIN_INDEX,
             deleted_ranges: None,
             reader,
             offset: file.size,
@@ -152,12 +171,22 @@ impl<'a> Table<'a> {
             match &directory.key[..] {
                 b"rocksdb.index" => table.index = handle,
                 b"rocksdb.range_del" => table.deleted_ranges = Some(handle),
-                // Read the other blocks only to verify their checksums: RocksDB cannot open a file
-                // whose properties block is corrupt.
+                b"rocksdb.properties" => table.read_properties(handle)?,
+                // Read the other blocks only to verify their checksums, because RocksDB uses them.
                 _ => _ = table.read_stored(handle)?,
             }
         }
         Ok(table)
+    }
+
+    fn read_properties(&mut self, handle: Handle) -> io::Result<()> {
+        let mut properties = self.read_block(handle)?;
+        while properties.advance(false)? {
+            if properties.key == INDEX_TYPE {
+                self.index_type = fixed32(&mut properties.value())?;
+            }
+        }
+        Ok(())
     }
 
     fn corrupt(&self, what: &str) -> io::Error {
@@ -223,9 +252,26 @@ impl<'a> Table<'a> {
         }
     }
 
+    /// Reads the blocks of the index that point to data blocks, in key order.
+    fn read_index(&mut self) -> io::Result<Vec<Block>> {
+        let mut top = self.read_block(self.index)?;
+        match self.index_type {
+            PLAIN_INDEX => Ok(vec![top]),
+            PARTITIONED_INDEX => {
+                let mut partitions = Vec::new();
+                while top.advance(true)? {
+                    partitions.push(self.read_block(top.target)?);
+                }
+                Ok(partitions)
+            }
+            other => Err(self.corrupt(&format!("unsupported index type {other}"))),
+        }
+    }
+
     pub(super) fn into_entries(mut self) -> io::Result<Entries<'a>> {
         Ok(Entries {
-            index: self.read_block(self.index)?,
+            index: Block::default(),
+            partitions: self.read_index()?.into_iter(),
             data: Block::default(),
             table: self,
             sequence: 0,
@@ -266,7 +312,9 @@ impl<'a> Table<'a> {
 /// A cursor over the puts and deletes in an SST file. It starts before the first entry.
 pub(super) struct Entries<'a> {
     table: Table<'a>,
+    /// The current block of the index, and those after it.
     index: Block,
+    partitions: std::vec::IntoIter<Block>,
     data: Block,
     pub sequence: u64,
     pub is_put: bool,
@@ -291,15 +339,16 @@ impl Entries<'_> {
             // Free the current block before reading the next, because one large row makes a block
             // large.
             self.data = Block::default();
-            if !self.index.advance(true)? {
-                return Ok(false);
+            while !self.index.advance(true)? {
+                let Some(next) = self.partitions.next() else {
+                    return Ok(false);
+                };
+                self.index = next;
             }
             // A block's key in the index is an upper bound on its keys, so skip the blocks whose
             // index key is below `from`.
             if &self.index.key[..] >= from {
-                self.data = self
-                    .table
-                    .read_block(Handle::parse(&mut self.index.value())?)?;
+                self.data = self.table.read_block(self.index.target)?;
             }
         }
     }
