@@ -134,6 +134,14 @@ impl<'a> KeyRef<'a> {
         self.byte_len().filter(|_| self.type_name() == "string")
     }
 
+    /// The length of a cold string, or the number of a cold collection's elements.
+    pub fn cold_len(&self) -> Option<usize> {
+        match self {
+            KeyRef::Cold(cold) => Some(cold.summary().len as usize),
+            _ => None,
+        }
+    }
+
     /// Returns what is needed to read the value without the keyspace, if it is cold.
     #[inline]
     pub fn cold_key(&self) -> Option<ColdKey> {

@@ -100,7 +100,7 @@ def test_every_type_comes_back_from_disk(new_tiered):
         assert client.execute_command(*request.split()) == expected, request
 
     assert client.eval("return redis.call('HGET', KEYS[1], 'a')", 1, "hash") == b"1"
-    assert client.pipeline().llen("list").scard("set").execute() == [1, 2]
+    assert client.pipeline().lpos("list", text).sismember("set", text).execute() == [0, 1]
     info = tiering(client)
     assert info["disk_reads"] >= 12 and info["disk_reads_blocking"] == 0
 

@@ -20,7 +20,7 @@ use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
 use pontoon_keyspace::{
-    EntryRef, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, ValueRef, evict,
+    EntryRef, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, ValueRef, evict, tiering,
 };
 
 use super::acl::User;
@@ -458,6 +458,27 @@ impl Ctx<'_> {
     pub(crate) fn find_untouched(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
         let position = self.locate_untouched(key)?;
         Some(self.ks.key_at(self.db, position))
+    }
+
+    /// Returns the length of a value without reading it, if it is cold and of this type.
+    ///
+    /// This is no use of the key. A scan for large keys would otherwise make all values look
+    /// popular, and they would be brought into memory.
+    pub(crate) fn cold_len(
+        &mut self,
+        key: &[u8],
+        type_name: &str,
+    ) -> Result<Option<usize>, CommandError> {
+        let is_cold = tiering::has_tiered_rows(self.ks)
+            && matches!(self.peek_key(self.db, key), Some(KeyRef::Cold(_)));
+        if !is_cold {
+            return Ok(None);
+        }
+
+        match self.find_untouched(key) {
+            Some(found) if found.type_name() != type_name => Err(CommandError::WRONG_TYPE),
+            found => Ok(found.and_then(|found| found.cold_len())),
+        }
     }
 
     pub(crate) fn peek_key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {

@@ -102,8 +102,11 @@ pub(super) fn hlen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let hash = ctx.live_hash(args[1])?;
-    out.len_int(hash.map_or(0, LiveHash::len_bounded));
+    let len = match ctx.cold_len(args[1], "hash")? {
+        Some(len) => len,
+        None => ctx.live_hash(args[1])?.map_or(0, LiveHash::len_bounded),
+    };
+    out.len_int(len);
     Ok(())
 }
 

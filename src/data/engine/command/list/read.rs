@@ -51,7 +51,11 @@ pub(super) fn llen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    out.len_int(ctx.list(args[1])?.map_or(0, |list| list.len()));
+    let len = match ctx.cold_len(args[1], "list")? {
+        Some(len) => len,
+        None => ctx.list(args[1])?.map_or(0, |list| list.len()),
+    };
+    out.len_int(len);
     Ok(())
 }
 

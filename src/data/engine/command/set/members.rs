@@ -169,8 +169,11 @@ pub(super) fn scard(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let set = ctx.set(args[1])?;
-    out.len_int(set.map_or(0, Set::len));
+    let len = match ctx.cold_len(args[1], "set")? {
+        Some(len) => len,
+        None => ctx.set(args[1])?.map_or(0, Set::len),
+    };
+    out.len_int(len);
     Ok(())
 }
 

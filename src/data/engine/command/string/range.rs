@@ -168,7 +168,8 @@ pub(super) fn strlen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let len = ctx.find(args[1]).map_or(Some(0), |key| key.string_len());
+    let cold_len = ctx.cold_len(args[1], "string")?;
+    let len = cold_len.or_else(|| ctx.find(args[1]).map_or(Some(0), |key| key.string_len()));
     out.len_int(len.ok_or(CommandError::WRONG_TYPE)?);
     Ok(())
 }

@@ -27,7 +27,11 @@ pub(super) fn zcard(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    out.len_int(ctx.zset(args[1])?.map_or(0, ZSet::len));
+    let len = match ctx.cold_len(args[1], "zset")? {
+        Some(len) => len,
+        None => ctx.zset(args[1])?.map_or(0, ZSet::len),
+    };
+    out.len_int(len);
     Ok(())
 }
 
