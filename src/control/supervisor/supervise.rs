@@ -115,7 +115,10 @@ pub(crate) async fn supervise(
                 };
 
                 let how = status.map_or_else(|| "unknown status".to_string(), |s| s.to_string());
-                let last = if started.elapsed() < Duration::from_secs(3) {
+                let last = if let Some(dir) = spec.output.parent().filter(|dir| is_disk_full(dir)) {
+                    // The process could not write its own error.
+                    format!("the disk of {} is full; free some space", dir.display())
+                } else if started.elapsed() < Duration::from_secs(3) {
                     last_line(&spec.output)
                 } else {
                     String::new()
@@ -147,6 +150,10 @@ pub(crate) async fn supervise(
 
     let name = shared.lock().name.clone();
     let _ = events.send(Event::Exited(name)).await;
+}
+
+fn is_disk_full(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir).is_ok_and(|disk| disk.f_blocks > 0 && disk.f_bavail == 0)
 }
 
 /// The last line of a process's output, which usually says why it exited.

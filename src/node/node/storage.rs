@@ -43,6 +43,7 @@ pub(crate) async fn load_and_accept_clients(
 ) -> anyhow::Result<(Storage, Option<Pool>)> {
     let (log_options, estimate) = disk_limits::log_options(config, env);
     let backend = disk_limits::store_backend(config, env, &log_options, estimate.clone());
+    wal::make_room_to_start(&config.data_dir.join("log"));
 
     let log = open_log(config, server, log_options, estimate, fatal.clone());
     let data = async {

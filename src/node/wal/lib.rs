@@ -42,7 +42,7 @@ mod writer;
 pub use error::Error;
 pub use pontoon_common::disk_space::{DiskSpace, Space};
 pub use pontoon_common::ids::LogId as Id;
-pub use space::SpaceFloors;
+pub use space::{SpaceFloors, make_room_to_start};
 pub use stats::Stats;
 
 use std::collections::VecDeque;

@@ -5,6 +5,7 @@
 //! exception is one exact measurement after the writer has deleted the ballast file.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 
 use pontoon_common::disk_space::Space;
 
+use super::disk::{Disk, Os};
 use super::{Options, Shared};
 
 /// The pause after a measurement of free space, as a multiple of the measurement's duration.
@@ -19,6 +21,8 @@ const PAUSE_FACTOR: u32 = 100;
 /// Replaces [`PAUSE_FACTOR`] when free space is below twice the low-space threshold.
 const PAUSE_FACTOR_NEAR_MARK: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The free bytes that a node needs to open its log and its store.
+const START_BYTES: u64 = 8 << 20;
 
 /// The minimum number of bytes that each kind of work must leave free on the disk. The fields are
 /// in descending order.
@@ -96,7 +100,7 @@ pub(super) fn check(shared: &Shared) {
     let mark = shared.options.space_low;
 
     let free = match (shared.free_estimate)(&shared.dir) {
-        Ok(free) if free < mark / 4 && delete_ballast(shared) => disk.free(&shared.dir),
+        Ok(free) if free < mark / 4 && delete_ballast(&shared.dir) => disk.free(&shared.dir),
         other => other,
     };
     match free {
@@ -175,12 +179,20 @@ pub(super) fn release_ballast(shared: &Shared) {
     let _checking = shared.monitor.checking.lock();
     let space = &shared.options.space;
     space.set(Space::Low.max(space.get()));
-    delete_ballast(shared);
+    delete_ballast(&shared.dir);
+}
+
+/// Deletes the ballast file of the log in `dir` if the disk is full. The log does that by itself
+/// only once it is open, which is too late for the store.
+pub fn make_room_to_start(dir: &Path) {
+    if Os.free(dir).is_ok_and(|free| free < START_BYTES) {
+        delete_ballast(dir);
+    }
 }
 
 /// Deletes the ballast file, and returns whether it existed.
-fn delete_ballast(shared: &Shared) -> bool {
-    let deleted = fs::remove_file(shared.dir.join("ballast")).is_ok();
+fn delete_ballast(dir: &Path) -> bool {
+    let deleted = fs::remove_file(dir.join("ballast")).is_ok();
     if deleted {
         tracing::error!("disk full; deleted the ballast file to free space");
     }

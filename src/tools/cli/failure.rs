@@ -87,7 +87,8 @@ pub(super) fn report(output: Output, error: &anyhow::Error) -> ExitCode {
     let message = redact::error(&format!("{error:#}"));
     pontoon_supervisor::self_exec::report_failure(error, &message);
     match output {
-        Output::Text => eprintln!("pontoon: {message}"),
+        // `eprintln!` would panic if standard error is a file on a full disk.
+        Output::Text => _ = writeln!(std::io::stderr(), "pontoon: {message}"),
         Output::Json => print_json(code_of(error), &message),
     }
     ExitCode::FAILURE
