@@ -31,6 +31,7 @@ use self::fetch::Fetches;
 use crate::EngineState;
 
 pub use self::fetch::Fetch;
+pub(crate) use self::fetch::copies::read_copies;
 pub use self::loading::{has_loaded_much, load_values};
 pub use self::replay::{EntryWait, prepare_entry};
 pub use self::requests::{
@@ -44,7 +45,7 @@ pub const SETTING: &str = "tiered";
 const CACHE_SHARE: u64 = 7;
 /// The cache is assumed to need at most the size of the values that can be cold, divided by this.
 const CACHE_SHARE_OF_VALUES: u64 = 8;
-/// `maxmemory` divided by this is kept for the values that are in use.
+/// `maxmemory` divided by this is kept for the values that are in use, once `maxdata` is reached.
 const WORKING_SET_SHARE: u64 = 5;
 /// Writes wait once memory exceeds its limit by that limit divided by this.
 const SLACK_SHARE: u64 = 32;
@@ -56,6 +57,8 @@ const URGENT_SLICE_BYTES: u64 = 4 << 20;
 const REPLAY_WARM_BYTES: u64 = 32 << 20;
 /// How long memory that was freed for a large request is not filled again.
 const WARMING_PAUSE_US: u64 = 5_000_000;
+/// How long writes wait for disk space before they are refused.
+const DISK_WAIT_US: u64 = 15_000_000;
 
 /// Makes tests meet cold values of any size, although there is enough memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -145,6 +148,8 @@ pub(crate) struct Tiering {
     /// took the previous ones.
     swept: WriteBatch,
     last_sweep: u64,
+    /// The boot clock's time at which a request first found the disk nearly full.
+    disk_low_since_us: Option<u64>,
 }
 
 impl Tiering {
@@ -220,9 +225,58 @@ pub fn charged_bytes(state: &EngineState) -> u64 {
 /// Returns the memory that a tiered service needs at least: for what cannot be cooled, for the
 /// values in use and for the store's cache.
 pub fn memory_needed(state: &EngineState, maxmemory: u64) -> u64 {
+    memory_needed_within(state, maxmemory, state.tiering.options.maxdata)
+}
+
+/// Like [`memory_needed`], for another limit on the data.
+pub fn memory_needed_within(state: &EngineState, maxmemory: u64, maxdata: u64) -> u64 {
     let sizes = tiers::sizes(&state.ks);
-    let working_set = movable_bytes(&sizes).min(maxmemory / WORKING_SET_SHARE);
-    state.memory() - sizes.coolable_bytes + working_set + cache_bytes(&sizes, maxmemory)
+    state.memory() - sizes.coolable_bytes + reserved_bytes(&sizes, maxmemory, maxdata)
+}
+
+/// The memory that is kept for the values in use and for the store's cache.
+///
+/// It is in proportion to the values that can be cold, so each eviction releases a part. Evicting a
+/// cold key frees almost nothing else, and a small excess would otherwise evict most of them.
+fn reserved_bytes(sizes: &Sizes, maxmemory: u64, maxdata: u64) -> u64 {
+    let movable = movable_bytes(sizes);
+    let working_set = maxmemory / WORKING_SET_SHARE;
+    let useful = movable.min(working_set) + cache_bytes(sizes, maxmemory);
+
+    let fullness = match maxdata {
+        0 => 0.0,
+        _ => movable as f64 / maxdata as f64,
+    };
+    let share = (fullness * (working_set + maxmemory / CACHE_SHARE) as f64) as u64;
+    // A service can also fill up with keys, long before it reaches `maxdata`.
+    share.max(sizes.cold_record_bytes / 2).min(useful)
+}
+
+/// Returns the memory that the store's cache may take.
+pub fn cache_limit_bytes(state: &EngineState) -> u64 {
+    let fixed = state.memory() - tiers::sizes(&state.ks).coolable_bytes;
+    match state.settings.maxmemory {
+        0 => u64::MAX,
+        maxmemory => cache_room(maxmemory, fixed),
+    }
+}
+
+/// The cache's part of the memory that the `fixed` bytes, which cannot be cooled, leave free.
+fn cache_room(maxmemory: u64, fixed: u64) -> u64 {
+    maxmemory.saturating_sub(fixed) / (CACHE_SHARE + WORKING_SET_SHARE) * WORKING_SET_SHARE
+}
+
+/// Whether a write should wait instead of being refused, if disk space `is_low`. A compaction or a
+/// purge of the log usually frees the space of a tiered service within moments.
+#[inline]
+pub fn awaits_disk_space(state: &mut EngineState, is_low: bool) -> bool {
+    if !is_low || !is_active(state) {
+        state.tiering.disk_low_since_us = None;
+        return false;
+    }
+
+    let now_us = state.boottime_us();
+    now_us < *state.tiering.disk_low_since_us.get_or_insert(now_us) + DISK_WAIT_US
 }
 
 /// Returns a figure that exceeds `maxmemory` if a tiered service is over either of its limits.
@@ -341,7 +395,8 @@ impl EngineState {
         // Leave some room for values even if the rest exceeds the limit, which cooling cannot fix.
         let limit = self.data_limit();
         let slack = limit / SLACK_SHARE;
-        let cool = (limit - cache_bytes(&sizes, limit)).max(fixed + slack);
+        let cache = cache_bytes(&sizes, limit).min(cache_room(limit, fixed));
+        let cool = (limit - cache).max(fixed + slack);
         let wait = limit.max(cool).saturating_add(slack);
         Some(Thresholds { cool, wait })
     }

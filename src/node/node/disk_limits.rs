@@ -13,6 +13,34 @@ use pontoon_wal::{self as wal, SpaceFloors};
 
 use crate::env::{Env, SYSTEM_BACKEND};
 
+/// The default sizes of the log and the reserve suit a disk of at least this many MiB.
+const DEFAULT_DISK_MIB: u64 = 4096;
+/// They are scaled down no further than for this disk, so that a segment holds the largest entry.
+const SCALED_DISK_MIB_MIN: u64 = 1024;
+
+/// Scales the default sizes down to the small disk of a node that is tiered or has the disk for it.
+/// They would otherwise leave the store no room for a compaction.
+pub(crate) fn fit_to_disk(config: &config::Node, is_tiered: bool) -> config::Node {
+    let mut fitted = config.clone();
+    let disk_mib = capacity(config).unwrap_or(u64::MAX) >> 20;
+    let may_be_tiered = is_tiered || disk_mib >= config.memory_mib * config::TIERED_DISK_FACTOR;
+    if disk_mib >= DEFAULT_DISK_MIB || !may_be_tiered || config.role == config::Role::Witness {
+        return fitted;
+    }
+
+    let defaults = config::Node::default();
+    let scale = |mib: u64| mib * disk_mib.max(SCALED_DISK_MIB_MIN) / DEFAULT_DISK_MIB;
+    if config.disk_low_mib == defaults.disk_low_mib {
+        fitted.disk_low_mib = scale(config.disk_low_mib);
+    }
+    if config.log_segment_bytes == defaults.log_segment_bytes {
+        fitted.log_segment_bytes = scale(config.log_segment_bytes >> 20) << 20;
+        let quarter = scale(DEFAULT_DISK_MIB / 4) << 20;
+        fitted.log_disk_cap_bytes = config.log_disk_cap_bytes.min(quarter);
+    }
+    fitted
+}
+
 pub(crate) fn log_options(config: &config::Node, env: &dyn Env) -> (wal::Options, FreeEstimate) {
     let mut disk = env.disk();
     let mut estimate = disk::exact_estimate(disk.clone());

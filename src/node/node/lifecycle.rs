@@ -88,6 +88,8 @@ async fn start(
 
     // Create the engine and the server, and load the data.
     let engine = engine::start(env, config, extras)?;
+    // The engine has derived `maxdata` from the sizes as they are configured.
+    let config = &crate::disk_limits::fit_to_disk(config, extras.tiered);
     let group_slot = GroupSlot::default();
     let (server, cluster_view) = server::create(env, config, extras, &engine, &group_slot)?;
     server::open_metrics_port(config, &server).await?;

@@ -557,8 +557,10 @@ impl Request<'_> {
 
     /// Refuses what a full disk, min-replicas-to-write or REPLICAOF does not allow.
     #[inline]
-    fn check_writable(&self, flags: Flags) -> Result<(), Stop> {
-        refuse_with(check_disk_space(self.server.disk.for_commands(), flags))?;
+    fn check_writable(&mut self, flags: Flags) -> Result<(), Stop> {
+        let space = self.server.disk.for_commands();
+        self.await_disk_space(space != Space::Ok, flags)?;
+        refuse_with(check_disk_space(space, flags))?;
         refuse_with(check_min_replicas(self.server, self.core, flags))?;
 
         let missing_flags = match &self.session.multi {

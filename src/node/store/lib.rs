@@ -16,6 +16,7 @@ mod compat;
 mod current;
 mod error;
 pub mod ext;
+pub mod headroom;
 mod heap;
 pub mod integrity;
 mod large_rows;
@@ -57,6 +58,7 @@ pub use write_buffer::WriteBuffer;
 
 use pontoon_common::background::SimulatedLatency;
 
+use backend::Directory;
 use writer::{Reply, Request, Shared};
 
 /// Called when the store has failed permanently or was found corrupt. The node should then exit.
@@ -338,7 +340,7 @@ impl Store {
     /// than `free` bytes of temporary space. `data_bytes` is the size of the data set, in bytes.
     /// Blocks, and returns whether it compacted.
     pub fn reclaim(&self, data_bytes: u64, free: u64) -> bool {
-        let Ok(mut db) = self.shared.db() else {
+        let Ok(db) = self.shared.db() else {
             return false;
         };
 
@@ -347,25 +349,31 @@ impl Store {
             .disk_bytes()
             .min((data_bytes + data_bytes / 2).saturating_add(self.shared.window_bytes as u64));
         let should_compact = db.worth_merging(data_bytes) && free > needed_bytes;
-        if should_compact && db.lacked_room() {
+        should_compact && self.compact_all(db, data_bytes, free).is_some()
+    }
+
+    /// Compacts all runs into one. Returns the directory, which is reopened first if its
+    /// compactions have stopped, or `None` if they cannot be resumed now.
+    fn compact_all(
+        &self,
+        mut db: Arc<dyn Directory>,
+        data_bytes: u64,
+        free: u64,
+    ) -> Option<Arc<dyn Directory>> {
+        if db.lacked_room() {
             drop(db);
             let _ = self.call_blocking(Request::Reopen);
-            let Ok(reopened) = self.shared.db() else {
-                return false;
-            };
-            db = reopened;
+            db = self.shared.db().ok().filter(|db| !db.lacked_room())?;
         }
 
-        if should_compact {
-            tracing::info!(
-                free,
-                data = data_bytes,
-                bytes = db.disk_bytes(),
-                "compacting the store to free disk space"
-            );
-            db.merge_all();
-        }
-        should_compact
+        tracing::info!(
+            free,
+            data = data_bytes,
+            bytes = db.disk_bytes(),
+            "compacting the store to free disk space"
+        );
+        db.merge_all();
+        Some(db)
     }
 
     /// Writes all submitted changes and closes the store. Blocks until both are done.

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::backend::OnRow;
+use crate::rocks::tuned;
 use crate::writer::Request;
 use crate::{Error, Store};
 
@@ -35,6 +36,13 @@ pub fn tune(store: &Store, tuning: Tuning) -> Result<bool, Error> {
         shared.reopen()?;
     }
     Ok(shared.db()?.is_tuned_for_point_reads())
+}
+
+/// Shrinks the cache to `bytes`, or lets it grow back up to the size that [`tune`] gave it.
+pub fn limit_cache(store: &Store, bytes: u64) {
+    if let Some(db) = store.shared.db().ok().and_then(|db| tuned::find(&*db)) {
+        db.limit_cache(bytes as usize);
+    }
 }
 
 /// Reads the value of a row from disk. Changes that are still queued are not visible.

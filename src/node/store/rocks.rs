@@ -6,6 +6,7 @@
 //! third of the CPU time of RocksDB's usual write batches and flushes, and no memory for memtables.
 
 mod options;
+pub(crate) mod tuned;
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -366,7 +367,7 @@ impl Backend for Rocks {
         tuning: Tuning,
     ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
         let (db, position) = Db::open_tuned(dir, Some(tuning))?;
-        Ok((Arc::new(db), position))
+        Ok((tuned::register(db), position))
     }
 
     fn position(&self, dir: &Path) -> Result<Position, Error> {
@@ -397,7 +398,7 @@ impl Backend for RocksWithReserve {
         tuning: Tuning,
     ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
         let (db, position) = Db::open_with_reserve(dir, self.0.clone(), Some(tuning))?;
-        Ok((Arc::new(db), position))
+        Ok((tuned::register(db), position))
     }
 
     fn position(&self, dir: &Path) -> Result<Position, Error> {

@@ -21,6 +21,7 @@ use pontoon_common::background::{self, SimulatedLatency};
 use pontoon_common::memory::{self, pressure};
 
 use super::backend::{Backend, Directory};
+use super::headroom::{self, Forecast};
 use super::large_rows::LargeRows;
 use super::point_reads::Tuning;
 use super::write_buffer::WriteBuffer;
@@ -111,7 +112,8 @@ pub(crate) struct Shared {
     pub room: Notify,
     pub durable: watch::Sender<Option<Position>>,
     db: RwLock<Option<Arc<dyn Directory>>>,
-    disk_room: Arc<dyn Fn() -> u64 + Send + Sync>,
+    pub disk_room: Arc<dyn Fn() -> u64 + Send + Sync>,
+    pub forecast: Mutex<Forecast>,
     /// Set at shutdown, so that a write to a full disk fails instead of waiting for space.
     pub closing: AtomicBool,
     /// Set once the directory is to be opened for point reads.
@@ -140,6 +142,7 @@ impl Shared {
             durable: watch::Sender::new(None),
             db: RwLock::new(None),
             disk_room: options.disk_room.clone(),
+            forecast: Mutex::default(),
             closing: AtomicBool::new(false),
             point_reads: OnceLock::new(),
             latency: options.pace.clone(),
@@ -494,6 +497,7 @@ impl Shared {
             std::thread::sleep(STALL_POLL_INTERVAL);
             db.health()?;
         }
+        headroom::pace(self, &*db, buffer.bytes());
 
         let throttle = || {
             if !awaited {

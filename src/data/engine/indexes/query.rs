@@ -18,7 +18,6 @@ use bytes::Bytes;
 
 use pontoon_common::{fault_injection, memory};
 use pontoon_keyspace::indexing::{self, snapshots};
-use pontoon_keyspace::tiering::{self, ColdKey, ValueStore};
 use pontoon_keyspace::{Entry, KeyRef, Keys, evict};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -31,10 +30,13 @@ use crate::command::CommandError;
 use crate::command::blocking::{BlockedReply, Ran, ReplySlot, UnservedRequest};
 use crate::command::modules::{check_scratch, to_command_error};
 use crate::lock_times::{self, Cause};
+use crate::tiering::read_copies;
 use crate::{Engine, EngineState, Guard, Outcome};
 
 /// The bytes of documents that are copied under the lock at once.
 const FETCH_BYTES_MAX: u64 = 128 << 10;
+/// The bytes of documents that are read from disk together.
+const READ_BYTES_MAX: u64 = 1536 << 10;
 /// The number of returned keys whose use is recorded under the lock at once.
 const USES_PER_LOCK: usize = 64;
 
@@ -73,7 +75,6 @@ pub struct Query {
     is_restarted: bool,
     catalog: Catalog,
     cursors: Arc<Cursors>,
-    store: Option<Arc<dyn ValueStore>>,
     limits: TimeLimits,
     handler: Handler,
     args: Vec<Bytes>,
@@ -119,9 +120,6 @@ impl Query {
             is_restarted,
             catalog,
             cursors: state.indexes.cursors.clone(),
-            store: tiering::store(&state.ks)
-                .filter(|_| tiering::has_tiered_rows(&state.ks))
-                .cloned(),
             limits: TimeLimits::of(&state.settings),
             handler,
             args,
@@ -215,8 +213,6 @@ fn lock(engine: &Engine) -> Guard<'_> {
 struct Reader<'a> {
     query: &'a Query,
     engine: &'a Engine,
-    /// Present if a document can be on disk.
-    store: Option<&'a dyn ValueStore>,
     /// Copies of the documents that the query will read next, and the position of the last one
     /// read.
     fetched: RefCell<Vec<Entry>>,
@@ -231,21 +227,12 @@ impl<'a> Reader<'a> {
         Reader {
             query,
             engine,
-            store: query.store.as_deref(),
             fetched: RefCell::default(),
             position: Cell::new(0),
             has_lost_document: Rc::default(),
             observed_expiry: false,
             used_keys: Vec::new(),
         }
-    }
-
-    /// Reads a document that is on disk, without the lock. Returns `None` if it is in memory, or if
-    /// the read fails because it has changed meanwhile.
-    fn read_cold(&self, key: &[u8]) -> Option<Entry> {
-        let store = self.store?;
-        let cold = snapshots::read(&lock(self.engine).ks, self.query.number, key)?.cold_key()?;
-        cold.read(store).ok()
     }
 
     /// Tells the eviction policy about the keys that the query returns. This changes no data.
@@ -279,16 +266,22 @@ impl<'a> Reader<'a> {
 impl Source for Reader<'_> {
     fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
         let fetched = self.fetched.borrow();
-        let mut positions = self.position.get()..fetched.len();
+        // Documents from disk arrive in any order.
+        let mut positions = (self.position.get()..fetched.len()).chain(0..self.position.get());
         if let Some(position) = positions.find(|&at| *fetched[at].key == *key) {
             self.position.set(position);
             return visit_document(KeyRef::Entry(fetched[position].view()), visit);
         }
 
-        if let Some(entry) = self.read_cold(key) {
-            return visit_document(KeyRef::Entry(entry.view()), visit);
+        let mut state = lock(self.engine);
+        let stored = snapshots::read(&state.ks, self.query.number, key);
+        if let Some(cold) = stored.and_then(|stored| stored.cold_key()) {
+            if let Some(copy) = read_copies(self.engine, state, vec![cold]).first() {
+                return visit_document(KeyRef::Entry(copy.view()), visit);
+            }
+            state = lock(self.engine);
         }
-        match snapshots::read(&lock(self.engine).ks, self.query.number, key) {
+        match snapshots::read(&state.ks, self.query.number, key) {
             Some(stored) => visit_document(stored, visit),
             None => self.has_lost_document.set(true),
         }
@@ -301,25 +294,28 @@ impl Source for Reader<'_> {
 
         let state = lock(self.engine);
         let mut room = FETCH_BYTES_MAX;
-        let mut copies = Vec::new();
+        let mut cold_room = READ_BYTES_MAX;
+        let mut cold = Vec::new();
         for stored in keys
             .iter()
             .filter_map(|key| snapshots::read(&state.ks, self.query.number, key))
         {
-            let Some(remaining) = room.checked_sub(stored.bytes()) else {
-                continue;
-            };
-            room = remaining;
-            copies.push(match stored.cold_key() {
-                Some(key) => Err(key),
-                None => Ok(stored.to_entry()),
-            });
+            let bytes = stored.bytes();
+            match stored.cold_key() {
+                Some(key) if bytes <= cold_room => {
+                    cold_room -= bytes;
+                    cold.push(key);
+                }
+                None if bytes <= room => {
+                    room -= bytes;
+                    fetched.push(stored.to_entry());
+                }
+                _ => {}
+            }
         }
-        drop(state);
 
         // A read fails if the document has changed meanwhile. `read` then finds it in the snapshot.
-        let read = |key: ColdKey| key.read(self.store?).ok();
-        fetched.extend(copies.into_iter().filter_map(|c| c.map_or_else(read, Some)));
+        fetched.extend(read_copies(self.engine, state, cold));
     }
 }
 

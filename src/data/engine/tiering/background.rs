@@ -30,7 +30,7 @@ const WARMED_KEYS_MAX: usize = 256;
 const WARMED_BYTES_MAX: u64 = 1 << 20;
 /// The number of keys in each database that one step of [`Forced::Idle`] visits.
 const FORCED_KEYS: usize = 256;
-/// The pause between two passes over the dead values.
+/// The pause between two passes over the dead values, unless the first has found some.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 async fn lock(engine: &Engine) -> Guard<'_> {
@@ -165,27 +165,30 @@ impl EngineState {
 
 /// Deletes the rows of dead values for as long as the node runs.
 pub async fn sweep_dead_rows(engine: &Engine) {
+    // A compaction copies the rows that are not swept yet, so an evicting cache must not pause long.
+    let mut is_busy = false;
     loop {
-        sleep(SWEEP_INTERVAL).await;
+        sleep(if is_busy { INTERVAL } else { SWEEP_INTERVAL }).await;
         let (store, era) = {
             let state = lock(engine).await;
             (state.store_to_sweep(), state.era())
         };
         if let Some(store) = store {
-            sweep_once(engine, &store, era).await;
+            is_busy = sweep_once(engine, &store, era).await;
         }
     }
 }
 
-/// Runs one pass. It ends early if the data is replaced, which changes the era.
-async fn sweep_once(engine: &Engine, store: &Arc<dyn ValueStore>, era: u64) {
+/// Runs one pass, and returns whether it has deleted rows. It ends early if the data is replaced,
+/// which changes the era.
+async fn sweep_once(engine: &Engine, store: &Arc<dyn ValueStore>, era: u64) -> bool {
     let mut first = 0;
     loop {
         let store = store.clone();
         let step = background::blocking(move || sweep::step(&*store, first)).await;
         // After a failed read, the marks are still there for the next pass.
         let Ok(Ok(Some((deletions, next)))) = step else {
-            return;
+            return first > 0;
         };
         first = next;
 
@@ -193,7 +196,7 @@ async fn sweep_once(engine: &Engine, store: &Arc<dyn ValueStore>, era: u64) {
             {
                 let mut state = lock(engine).await;
                 if state.era() != era {
-                    return;
+                    return false;
                 }
                 if state.tiering.swept.is_empty() {
                     state.tiering.swept = deletions;

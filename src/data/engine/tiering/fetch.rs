@@ -5,6 +5,8 @@
 //!
 //! Invariant: the threads touch only the store and their fetch, never the engine.
 
+pub(super) mod copies;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};

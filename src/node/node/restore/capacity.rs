@@ -58,8 +58,8 @@ impl Capacity {
         let tiered = installed.rules.settings.get(tiering::SETTING.as_bytes());
         let is_tiered = tiered.is_some_and(|value| **value == *b"yes");
         let data_bytes = if is_tiered {
-            self.check_maxdata(data, number_setting(installed, "maxdata"))?;
-            tiering::memory_needed(data, limit)
+            let maxdata = self.check_maxdata(data, number_setting(installed, "maxdata"))?;
+            tiering::memory_needed_within(data, limit, maxdata)
         } else {
             tiering::data_bytes(data)
         };
@@ -119,12 +119,13 @@ impl Capacity {
     }
 
     /// Fails if the data of a tiered service exceeds `maxdata` by more than a full cache could.
-    fn check_maxdata(self, data: &EngineState, setting: Option<u64>) -> anyhow::Result<()> {
+    /// Returns that limit.
+    fn check_maxdata(self, data: &EngineState, setting: Option<u64>) -> anyhow::Result<u64> {
         let default = config::maxdata(self.memory_mib, u64::MAX);
         let limit = self.within_plan(setting, default);
         let used = tiering::data_bytes(data);
         if used <= limit.saturating_add(limit / 100 * OVERSHOOT_PERCENT) {
-            return Ok(());
+            return Ok(limit);
         }
 
         let used_mib = used.div_ceil(MIB);

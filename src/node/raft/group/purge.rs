@@ -10,8 +10,8 @@ use openraft::rt::WatchReceiver as _;
 use pontoon_common::background;
 use pontoon_common::disk_space::Space;
 use pontoon_keyspace::tiering;
-use pontoon_store::Store;
 use pontoon_store::ext::StoreExt;
+use pontoon_store::{Store, headroom};
 use pontoon_wal::ext::LogExt;
 
 use super::{Group, PURGE_INTERVAL};
@@ -118,7 +118,7 @@ impl Group {
 async fn reclaim_store_space(store: Arc<Store>, data_bytes: u64, free: u64) -> bool {
     let is_worthwhile = background::blocking({
         let store = store.clone();
-        move || store.is_worth_reclaiming(data_bytes)
+        move || !headroom::is_managed(&store) && store.is_worth_reclaiming(data_bytes)
     });
     if !is_worthwhile.await.unwrap_or(false) {
         return false;

@@ -1,21 +1,103 @@
 //! The background tasks of a tiered service, which run on every data node.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use openraft::rt::WatchReceiver as _;
+use tokio::task::JoinHandle;
 
 use pontoon_common::background;
 use pontoon_engine::tiering;
+use pontoon_store::headroom::{self, Outlook};
+use pontoon_store::point_reads;
+use pontoon_wal::ext::LogExt;
 
 use super::Group;
 use super::sweep::ticks;
 use crate::cold_values;
+
+const HEADROOM_INTERVAL: Duration = Duration::from_millis(200);
+/// The time after a compaction in which the space of its input is expected to become free.
+const RELEASE_TIME: Duration = Duration::from_secs(5);
 
 impl Group {
     pub(super) async fn maintain_tiering(self: Arc<Self>) {
         tokio::join!(
             tiering::background::maintain(&self.engine),
             tiering::background::sweep_dead_rows(&self.engine),
-            self.tune_store(),
+            async {
+                self.tune_store().await;
+                // The simulated store has neither a cache nor compactions that take time.
+                if point_reads::simulated_latency(&self.store).is_none() {
+                    self.keep_headroom().await;
+                }
+            },
         );
+    }
+
+    /// Frees disk space before it runs out; see [`headroom`].
+    async fn keep_headroom(&self) {
+        let mut previous = Outlook::default();
+        let mut compacted_at = Instant::now();
+        let mut compacted_index = point_reads::durable_index(&self.store);
+        let mut compaction: Option<JoinHandle<()>> = None;
+
+        loop {
+            tokio::time::sleep(HEADROOM_INTERVAL).await;
+            let Some(outlook) = self.update_store_limits().await else {
+                continue;
+            };
+            if outlook.has_compacted_since(std::mem::replace(&mut previous, outlook)) {
+                compacted_at = Instant::now();
+                compacted_index = point_reads::durable_index(&self.store);
+            }
+            if !outlook.is_tight {
+                continue;
+            }
+
+            self.replace_snapshot_upto(compacted_index).await;
+            if compaction.as_ref().is_none_or(JoinHandle::is_finished) {
+                // Using the reserve stops writes, so it is the last resort.
+                let free = if compacted_at.elapsed() < RELEASE_TIME {
+                    self.log.free_above_mark()
+                } else {
+                    self.log.spare_bytes()
+                };
+                let store = self.store.clone();
+                let compact = move || headroom::compact(&store, free);
+                compaction = Some(tokio::task::spawn_blocking(compact));
+            }
+        }
+    }
+
+    /// Passes the size of the data and the memory for its cache to the store, unless it is loading.
+    async fn update_store_limits(&self) -> Option<Outlook> {
+        let (data_bytes, cache_bytes) = {
+            let core = self.engine.locked().await;
+            if self.engine.loading() {
+                return None;
+            }
+            let data_bytes = pontoon_keyspace::tiering::data_bytes(&core.ks);
+            (data_bytes, tiering::cache_limit_bytes(&core))
+        };
+
+        let store = self.store.clone();
+        let update = background::blocking(move || {
+            point_reads::limit_cache(&store, cache_bytes);
+            headroom::update(&store, data_bytes)
+        });
+        update.await.ok()?
+    }
+
+    /// Replaces a snapshot that ends at or before `index`, because its hard links keep the input of
+    /// a compaction on disk.
+    async fn replace_snapshot_upto(&self, index: u64) {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let is_outdated = metrics.snapshot.is_some_and(|id| id.index <= index);
+        if is_outdated && metrics.last_applied.is_some_and(|id| id.index > index) {
+            // This fails only if Raft has stopped, which stops the node.
+            let _ = self.raft.trigger().snapshot().await;
+        }
     }
 
     /// Tunes the store for point reads as soon as the service becomes tiered.

@@ -20,10 +20,28 @@ use crate::{Session, shards};
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// How soon a request whose values are being read is tried again without being woken.
 const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How soon a write that waits for disk space is tried again.
+const DISK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 type NamedKeys<'a> = SmallVec<[NamedKey<'a>; 4]>;
 
 impl Request<'_> {
+    /// Postpones a request that may add data for a while, if disk space `is_low`.
+    #[inline]
+    pub(super) fn await_disk_space(&mut self, is_low: bool, flags: Flags) -> Result<(), Stop> {
+        if !tiering::awaits_disk_space(self.core, is_low) || self.session.patient.is_some() {
+            return Ok(());
+        }
+
+        // A script's flags need not say whether it adds data.
+        let is_script = flags.intersects(Flags::NO_MANDATORY_KEYS);
+        if flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE) {
+            self.session.progress.values = Some(Readiness::Busy);
+            return postpone_until(Some(after(DISK_RETRY_INTERVAL)));
+        }
+        Ok(())
+    }
+
     /// Postpones a request whose values are on disk, and a write while memory is overfull.
     #[inline]
     pub(super) fn check_values(&mut self, flags: Flags) -> Result<(), Stop> {
