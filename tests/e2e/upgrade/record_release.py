@@ -10,17 +10,21 @@ import lzma
 import os
 import shutil
 import signal
+import subprocess
 import tarfile
 import time
+from datetime import UTC, datetime
 
 import pytest
 
 import surface
-from harness import pontoon, wait_for
+from harness import BIN, pontoon, wait_for
+from opentofu import Workspace, tofu_binary
 from release_data import (
     API_TOKEN,
-    MASTER_KEY,
     RELEASES,
+    archive_flags,
+    cool_values,
     edit_documents,
     edit_long_values,
     read_console,
@@ -31,11 +35,16 @@ from release_data import (
     write_documents,
     write_expiring_fields,
 )
+from shards import Sharded
+from suspension import suspend
+from tiered_data import wait_tiered
 
 # Keys, and files that a process writes again when it starts. Those name paths of this machine.
 LEFT_OUT = """*.key *.pem password operator-password token archive service.json processes.json
-    node.toml node-*/log gateway* console.log lock edit""".split()
+    node.toml node-*/log gateway* console.log lock edit reshard.lock shard-directory.json
+    service-password""".split()
 SMALL_FILES = ["--set=log_segment_bytes=1048576", "--set=disk_ballast_mib=0"]
+NO_FLUSH = "--set=store_flush_interval_ms=3600000"
 
 
 @pytest.fixture
@@ -49,7 +58,9 @@ def save(release, name, directory, expected, left_out=LEFT_OUT):
     def anonymous(member):
         if any((directory / member.name).match(pattern) for pattern in left_out):
             return None
-        return member.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
+        member.uid = member.gid = member.mtime = 0
+        member.uname = member.gname = ""
+        return member
 
     with tarfile.open(
         release / f"{name}.tar.xz", "x:xz", preset=lzma.PRESET_EXTREME | 6
@@ -63,16 +74,29 @@ def save_json(release, name, expected):
     (release / f"{name}.json").write_text(json.dumps(expected, indent=1, sort_keys=True) + "\n")
 
 
-def test_record_the_surface(release, new_console):
+def crash(cluster, *other_shards):
+    nodes = [node for shard in (cluster, *other_shards) for node in shard.status()["nodes"]]
+    cluster.process.kill()
+    # No node may react to the end of another.
+    for node in nodes:
+        suspend(node["pid"])
+    for node in nodes:
+        os.kill(node["pid"], signal.SIGKILL)
+    cluster.stop()
+
+
+@pytest.mark.downloads(install=tofu_binary)
+def test_record_the_surface(release, new_console, tmp_path):
+    lines = surface.collect(new_console(), Workspace(tmp_path / "tofu"))
     with (release / "surface.txt").open("x") as file:
-        file.writelines(f"{line}\n" for line in sorted(surface.collect(new_console())))
+        file.writelines(f"{line}\n" for line in sorted(lines))
 
 
 def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):
-    cluster = new_cluster("business", *SMALL_FILES, "--set=store_flush_interval_ms=3600000")
-    archive, key = tmp_path / "archive", tmp_path / "master.key"
-    key.write_text(MASTER_KEY)
-    backup = ["--dir", cluster.dir, "--store", archive, "--master-key", key]
+    cluster = new_cluster("business", *SMALL_FILES, NO_FLUSH)
+    archive = tmp_path / "archive"
+    backup = ["--dir", cluster.dir, *archive_flags(tmp_path)]
+    reported = cluster.client().info("server")["redis_version"]
 
     write_data(cluster, "stored")
     write_expiring_fields(cluster, "stored")
@@ -94,14 +118,123 @@ def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):
     # After a crash, the second half of the data is in the logs alone.
     for node in cluster.admin("status")["nodes"]:
         assert index <= node["durable"] < node["applied"] - 50 or node["role"] == "witness"
-    cluster.process.kill()
-    for node in status["nodes"]:
-        os.kill(node["pid"], signal.SIGKILL)
-    cluster.stop()
+    crash(cluster)
 
-    save(release, "cluster", cluster.dir, {"data": data, "rules": rules})
+    save(release, "cluster", cluster.dir, {"data": data, "rules": rules, "reported": reported})
     points = {"service": status["cluster_id"], "index": index}
     save(release, "backups", archive, {**points, "at_index": at_full_backup, "newest": data}, [])
+
+
+def test_record_a_tiered_store_and_its_backups(release, new_cluster, tmp_path):
+    cluster = new_cluster("hobbyist", "--unrestricted", *SMALL_FILES, NO_FLUSH)
+    backup = ["--dir", cluster.dir, *archive_flags(tmp_path)]
+
+    # Rows from before the service became tiered keep their layout.
+    write_data(cluster, "plain")
+    cluster.client().config_set("tiered", "yes")
+    wait_tiered(cluster)
+    cluster.stop()
+    cluster.start()
+    write_data(cluster, "stored")
+    write_expiring_fields(cluster, "stored")
+    write_documents(cluster, "stored")
+    cluster.stop()
+    cluster.start()
+
+    # A cold collection that is deleted leaves a marker, and its elements are swept later.
+    cool_values(cluster)
+    cluster.client().delete("stored:large-set")
+    cluster.client().config_set("debug-cool-values", "no")
+    pontoon("backup", "create", *backup)
+
+    # These changes are in the log alone.
+    cluster.client(db=3).delete("stored:large-hash")
+    cluster.client(db=3).rename("stored:large-zset", "logged:large-zset")
+    for tag in "plain", "stored":
+        edit_long_values(cluster, tag, 2)
+    edit_documents(cluster, "stored", 2)
+    pontoon("backup", "archive", *backup)
+
+    expected = {"data": read_data(cluster), "rules": read_rules(cluster)}
+    points = {"service": cluster.status()["cluster_id"]}
+    [node] = cluster.admin("status")["nodes"]
+    assert node["durable"] < node["applied"] - 50
+    crash(cluster)
+
+    save(release, "tiered", cluster.dir, expected)
+    save(release, "tiered-backups", tmp_path / "archive", points, [])
+
+
+def add_third_shard(service):
+    """Interrupts `reshard 3` once it has created the shard, and before any slot moves."""
+    layout = service.dir / "shards.json"
+    suspend(service.process.pid)
+    with subprocess.Popen([BIN, "dev", "reshard", "3", "--dir", service.dir]) as command:
+        try:
+            wait_for("the shard", lambda: json.loads(layout.read_text())["count"] == 3)
+        finally:
+            command.kill()
+            service.process.send_signal(signal.SIGCONT)
+    service.set_count(3)
+    service.wait_healthy()
+
+
+def waiting_move(service, after_epoch=0):
+    """The source and the epoch of the move that has copied its keys, and awaits their archiving."""
+
+    def find():
+        for shard in service.shards:
+            move = json.loads(shard.command("DEBUG", "SHARD", "STATUS"))["moving"]
+            if move and move["stage"] == "awaiting_archive" and move["epoch"] > after_epoch:
+                return shard, move["epoch"]
+        return None
+
+    return wait_for("a move that waits", find)
+
+
+def passed_time(service):
+    """A time after all earlier writes, and before all later ones."""
+    clocks = [shard.client() for shard in service.shards]
+    second = max(clock.time()[0] for clock in clocks) + 1
+    wait_for("a later time", lambda: all(clock.time()[0] > second for clock in clocks))
+    return datetime.fromtimestamp(second, UTC).isoformat()
+
+
+def test_record_moving_shards_and_their_backups(release, launch, tmp_path):
+    service = launch(Sharded, "hobbyist", 2, ["--unrestricted", *SMALL_FILES, NO_FLUSH])
+    backup = ["--dir", service.dir, *archive_flags(tmp_path)]
+    client = service.client()
+
+    # The slots of these tags move to the third shard, one from each of the others.
+    tags = "{c}", "{a}"
+    for tag in tags:
+        write_data(service, tag, has_shards=True)
+        write_expiring_fields(service, tag)
+    client.mset({f"spread:{n}": n for n in range(60)})
+    pontoon("backup", "create", *backup)
+    before = {"data": read_data(service, has_shards=True), "time": passed_time(service)}
+
+    # As under a console, each move waits for a confirmation. Only the first one gets it.
+    add_third_shard(service)
+    wait_for("the goal", lambda: service.command("DEBUG", "SHARD", "GOAL", 3, "AWAIT-ARCHIVE"))
+    source, epoch = waiting_move(service)
+    source.command("DEBUG", "SHARD", "ARCHIVED", epoch)
+    waiting_move(service, epoch)
+    pontoon("backup", "create", *backup)
+
+    for tag in tags:
+        edit_long_values(service, tag, 2)
+    client.delete(*(f"spread:{n}" for n in range(0, 60, 3)))
+    expected = {"data": read_data(service, has_shards=True), "rules": read_rules(service)}
+    expected["own_keys"] = service.own_keys()
+    points = {"service": service.status()["cluster_id"], "before": before}
+    points["during"] = passed_time(service)
+    pontoon("backup", "archive", *backup)
+    waiting_move(service, epoch)
+    crash(service, *service.shards[1:])
+
+    save(release, "shards", service.dir, expected)
+    save(release, "shards-backups", tmp_path / "archive", points, [])
 
 
 def test_record_a_console(release, new_console, tmp_path):

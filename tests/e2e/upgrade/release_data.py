@@ -19,9 +19,9 @@ STRING_LENGTHS = [1000, 4096, 12_000, 16_384, 16_385, 65_536, 150_000]
 CONSOLE_ROUTES = ["/organizations", "/members", "/tokens"]
 
 
-def write_data(service, tag):
+def write_data(service, tag, has_shards=False):
     """Writes every type, small and large, and changes it in every way that the log records."""
-    for db in 0, 3:
+    for db in [0] if has_shards else [0, 3]:
         run = service.client(db=db).execute_command
         large = [f"member-{n}" for n in range(300)]
         pairs = [word for n, member in enumerate(large) for word in (n, member)]
@@ -55,13 +55,17 @@ def write_data(service, tag):
         run("RPUSH", f"{tag}:large-list", *large)
     write_long_values(service, tag)
     edit_long_values(service, tag, 1)
-    service.client(db=5).set("flushed", 1)
-    service.client(db=5).flushdb()
-    service.client(db=6).set(f"{tag}:swapped", 1)
-    service.client().swapdb(6, 7)
-    library = f"#!lua name={tag}\nredis.register_function('{tag}', function() return 1 end)"
-    service.command("FUNCTION", "LOAD", library)
-    service.command("ACL", "SETUSER", tag, "on", ">password", f"~{tag}:*", "+get")
+    if not has_shards:
+        service.client(db=5).set("flushed", 1)
+        service.client(db=5).flushdb()
+        service.client(db=6).set(f"{tag}:swapped", 1)
+        service.client().swapdb(6, 7)
+
+    name = tag.strip("{}")
+    library = f"#!lua name={name}\nredis.register_function('{name}', function() return 1 end)"
+    load = service.client().execute_command if has_shards else service.command
+    load("FUNCTION", "LOAD", library)
+    service.command("ACL", "SETUSER", name, "on", ">password", f"~{tag}:*", "+get")
     service.command("CONFIG", "SET", "slowlog-max-len", 100 + len(tag))
 
 
@@ -155,6 +159,13 @@ def edit_documents(service, tag, step):
         run("BF.MADD", f"{tag}:{name}", *range(50 * step, 50 * step + 50))
 
 
+def cool_values(service):
+    """Makes a tiered service read its values from the store, although they fit in memory."""
+    client = service.client()
+    service.command("CONFIG", "SET", "debug-cool-values", "always")
+    wait_for("values to leave memory", lambda: client.info("tiering")["keys_on_disk"] > 100)
+
+
 def read_filter(client, key):
     """The filter's answers for items that it has and lacks, and its capacity and count."""
     present = client.execute_command("BF.MEXISTS", key, *range(400))
@@ -213,11 +224,11 @@ READERS = {
 }
 
 
-def read_data(service, databases=16):
+def read_data(service, databases=16, has_shards=False):
     """Every key's value (a long one as its hash) and expiry, the functions and the indexes."""
     found = {}
     client = service.client(single_connection_client=True)
-    for db in range(databases):
+    for db in range(1 if has_shards else databases):
         client.select(db)
         for key in client.keys():
             value = repr(READERS[client.type(key)](client, key))
@@ -226,7 +237,7 @@ def read_data(service, databases=16):
             found[f"{db} {key!r}"] = f"{value}, expires {client.pexpiretime(key)}"
     found["functions"] = sorted(library[1] for library in service.command("FUNCTION", "LIST"))
 
-    if service.admin("status")["vocabulary"] < DOCUMENTS_VERSION:
+    if has_shards or service.admin("status")["vocabulary"] < DOCUMENTS_VERSION:
         return found
     client.select(0)
     indexes = [name.decode() for name in client.execute_command("FT._LIST")]
@@ -258,6 +269,12 @@ def read_history(console, service_id):
                     at_ms = body["start_ms"] + index * body["step_ms"]
                     points[f"{period} {series['name']} {at_ms}"] = value
     return points
+
+
+def archive_flags(directory):
+    """The flags of `pontoon backup` for the subdirectory `archive`, with the fixtures' key."""
+    (directory / "master.key").write_text(MASTER_KEY)
+    return ["--store", directory / "archive", "--master-key", directory / "master.key"]
 
 
 def unpack(release, name, directory):

@@ -10,10 +10,17 @@ import subprocess
 import yaml
 
 from harness import BIN, REPOSITORY, metrics, pontoon, wait_for
+from opentofu import SOURCE
+from tiered_data import wait_tiered
 
 # What --help and CONFIG GET * leave out.
 HIDDEN_SUBCOMMANDS = [("dev", "hold"), ("cluster", "hold"), ("man",)]
-HIDDEN_FLAGS = [("import", "--attached")]
+HIDDEN_FLAGS = [
+    ("import", "--attached"),
+    ("dev", "--single-shard"),
+    ("backup", "archive", "--single-shard"),
+    ("backup", "archive", "--stopped"),
+]
 HIDDEN_PARAMETERS = """allow-list close-subscribers-on-failover functions lua-scripting redirect
     restricted-commands""".split()
 # The routes of the web console, which the OpenAPI document leaves out.
@@ -21,7 +28,9 @@ PAGES = """/ /live /sign-in /sign-out /new /events /events/live /members /style.
     /services/{id} /services/{id}/live /services/{id}/settings /services/{id}/users
     /services/{id}/slow /services/{id}/clients /services/{id}/data /services/{id}/logs
     /alerts /services/{id}/backups /services/{id}/ca.pem /services/{id}/metrics
-    /services/{id}/data/memory""".split()
+    /services/{id}/data/memory /services/{id}/alerts /services/{id}/shards /services/{id}/resize
+    /services/{id}/data/indexes /services/{id}/data/prompt /services/{id}/data/hot-keys
+    /services/{id}/data/export /alerts/destinations /organization""".split()
 
 
 def command_line(path=()):
@@ -125,6 +134,22 @@ def chart_surface():
             yield from accepted_fields(name, version["schema"]["openAPIV3Schema"], {})
 
 
+def provider_surface(tofu):
+    """The arguments and outputs of the Terraform provider and its resources."""
+    schemas = json.loads(tofu.run("providers", "schema", "-json"))["provider_schemas"][SOURCE]
+    for block, schema in {"provider": schemas["provider"], **schemas["resource_schemas"]}.items():
+        attributes = schema["block"]["attributes"]
+        for name, attribute in attributes.items():
+            prefix = f"terraform {block}.{name}"
+            yield f"{prefix}: {json.dumps(attribute['type'])}"
+            yield from (f"{prefix} is {it}" for it in ("optional", "computed") if it in attribute)
+            # An `output` block fails if its value becomes sensitive.
+            yield f"{prefix} is {'sensitive' if 'sensitive' in attribute else 'not sensitive'}"
+
+        required = sorted(name for name in attributes if "required" in attributes[name])
+        yield f"terraform {block} requires {required}"
+
+
 def metric_names(source, text):
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
         yield f"metric {source} {name} {kind}"
@@ -134,7 +159,7 @@ def metric_names(source, text):
 
 def node_surface(service):
     printed = pontoon("node", "--print-config").stdout
-    yield from (f"node.toml {key}" for key in re.findall(r"^(?:# )?(\w+) = ", printed, re.M))
+    yield from (f"node.toml {key}" for key in re.findall(r"^(?:# )?([a-z]\w*) = ", printed, re.M))
     for pattern in "*", *HIDDEN_PARAMETERS:
         yield from (f"config {name}" for name in service.command("CONFIG", "GET", pattern)[::2])
     service.client().set("key", "value")
@@ -144,6 +169,16 @@ def node_surface(service):
     yield from json_fields("json service.json ", service.status())
     for verb in "status", "members", "digest", "snapshot", "log":
         yield from json_fields(f"json admin {verb} ", service.admin(verb))
+    status = pontoon("dev", "status", "--dir", service.dir, "--output", "json").stdout
+    yield from json_fields("json dev status ", json.loads(status))
+
+
+def tiered_shards_surface(service):
+    """The figures that only a tiered service with shards reports."""
+    wait_tiered(service)
+    for section in "tiering", "cluster":
+        yield from (f"info {name}" for name in service.client().info(section))
+    yield from metric_names("node", metrics(service.primary()))
     status = pontoon("dev", "status", "--dir", service.dir, "--output", "json").stdout
     yield from json_fields("json dev status ", json.loads(status))
 
@@ -159,14 +194,17 @@ def console_surface(console, service_id):
 
     def complete_metrics():
         text = console.request("GET", "/metrics")[1]
-        last = "pontoon_service_clients{", "pontoon_service_archived_timestamp_seconds{"
-        return all(name in text for name in last) and text
+        last = "clients", "archived_timestamp_seconds", "verified_timestamp_seconds"
+        return all(f"pontoon_service_{name}{{" in text for name in last) and text
 
     yield from metric_names("console", wait_for("the console's metrics", complete_metrics))
 
 
-def collect(console):
-    """The whole surface, given a running console without services."""
+def collect(console, tofu):
+    """The whole surface, given a running console without services and an empty workspace."""
     service_id = console.create("business")
     lines = {*command_line(), *hidden_command_line(), *console_surface(console, service_id)}
-    return lines | {*node_surface(console.service(service_id)), *chart_surface()}
+    lines |= {*node_surface(console.service(service_id)), *chart_surface(), *provider_surface(tofu)}
+
+    sharded = console.service(console.create("hobbyist", "sharded", shards=2, tiered=True))
+    return lines | {*tiered_shards_surface(sharded)}

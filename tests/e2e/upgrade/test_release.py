@@ -16,12 +16,13 @@ import redis
 
 import surface
 from harness import pontoon, wait_for
+from opentofu import Workspace, tofu_binary
 from ports import free_port
 from release_data import (
     API_TOKEN,
-    MASTER_KEY,
     RELEASES,
     YEAR_2100_MS,
+    archive_flags,
     edit_documents,
     edit_long_values,
     read_console,
@@ -53,10 +54,12 @@ def contains(actual, expected):
     return actual == expected
 
 
-def test_no_public_name_has_gone(new_console):
+@pytest.mark.downloads(install=tofu_binary)
+def test_no_public_name_has_gone(new_console, tmp_path):
     files = RELEASES.glob("*/surface.txt")
     promised = {line for file in files for line in file.read_text().splitlines()}
-    assert sorted(promised - surface.collect(new_console())) == []
+    found = surface.collect(new_console(), Workspace(tmp_path / "tofu"))
+    assert sorted(promised - found) == []
 
 
 def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path):
@@ -67,7 +70,7 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
     assert cluster.status()["cluster_id"] == spec["cluster_id"]
     status = cluster.status()
     assert redis.Redis.from_url(status["replica_uri"], ssl_ca_certs=status["ca"]).ping()
-    assert cluster.client().info("server")["redis_version"] == "7.2.6"
+    assert cluster.client().info("server")["redis_version"] == expected.get("reported", "7.2.6")
 
     for _ in "primary", "standby":
         assert read_data(cluster) == expected["data"]
@@ -97,10 +100,9 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
 
 @pytest.mark.parametrize("point", ["at_index", "newest"])
 def test_a_backup_restores(release, point, new_cluster, tmp_path):
-    archive, key, restored = tmp_path / "archive", tmp_path / "master.key", tmp_path / "restored"
-    expected = unpack(release, "backups", archive)
-    key.write_text(MASTER_KEY)
-    source = ["--store", archive, "--master-key", key, "--service", expected["service"]]
+    restored = tmp_path / "restored"
+    expected = unpack(release, "backups", tmp_path / "archive")
+    source = [*archive_flags(tmp_path), "--service", expected["service"]]
     target = ["--index", expected["index"]] if point == "at_index" else []
     replaces_rules = point == "newest" and (release / "rules.json").exists()
     if replaces_rules:
