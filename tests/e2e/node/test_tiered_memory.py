@@ -13,7 +13,7 @@ import pytest
 from redis.exceptions import OutOfMemoryError, ResponseError
 from test_transaction_memory import LIMIT_MIB, PLAN_MIB, peak_mib, peaks_during
 
-from harness import Cluster, wait_for
+from harness import Cluster, Service, wait_for
 from shards import Sharded
 from tiered_data import tiering, wait_tiered
 
@@ -228,8 +228,9 @@ def test_the_target_of_a_move_follows_changes_of_cold_values(launch):
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
         moved = pool.submit(service.reshard, 2)
-        while not moved.done():
-            run(client, "pipeline", range(KEYS), f"EXPIRE {{a}}# {TTL}")
+        target = Service(service.dir / "shard-1")
+        wait_for("the copy to start", lambda: peak_mib(target.primary()) > PLAN_MIB, 200)
+        run(client, "pipeline", range(KEYS), f"EXPIRE {{a}}# {TTL}")
         moved.result()
 
     assert service.own_keys() == [0, KEYS]
