@@ -16,6 +16,9 @@ use crate::shards::Shards;
 use crate::shards::link::PRIMARY_WAIT;
 use crate::shards::liveness::Peer;
 
+/// The longest wait for a shard that answers pings but accepts no session. Any other outage is
+/// noticed sooner.
+const OPEN_TIMEOUT: Duration = PRIMARY_WAIT.saturating_mul(2);
 /// The delay before another attempt to reach a shard. Clients wait meanwhile.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -60,7 +63,7 @@ impl Shards {
             }
         };
 
-        let opened = tokio::time::timeout(PRIMARY_WAIT, peer.unless(Peer::is_unavailable, open));
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, peer.unless(Peer::is_unavailable, open));
         opened.await?.context("the shard has no primary")
     }
 
