@@ -36,7 +36,7 @@ pub struct Goal {
     pub shards: u16,
     /// Each move waits for [`confirm_archive`].
     pub awaits_archive: bool,
-    /// A cache with an `allkeys` policy may evict the keys that do not fit.
+    /// A cache with an `allkeys` policy may evict keys that do not fit, until the change ends.
     pub may_evict: bool,
 }
 
@@ -197,7 +197,8 @@ pub async fn advance(sessions: &mut [Option<AdminSession>], goal: Goal) -> Resul
             let knows_flag = statuses[holder]
                 .as_ref()
                 .is_some_and(|s| s.may_evict.is_some());
-            let may_evict = goal.may_evict && knows_flag;
+            let is_implied = capacity::grows_full_cache(&statuses, goal.shards);
+            let may_evict = (goal.may_evict || is_implied) && knows_flag;
             start(&mut sessions[holder], Goal { may_evict, ..goal }).await?
         }
     };
@@ -309,7 +310,7 @@ fn next_step(statuses: &[Option<Status>], goal: Goal) -> Step {
             Some(Some(source)) if source.map.as_ref() != Some(map) => {
                 waiting_for(map.holder.into())
             }
-            Some(Some(source)) if source.may_evict == Some(!goal.may_evict) => {
+            Some(Some(source)) if goal.may_evict && source.may_evict == Some(false) => {
                 Step::SetGoal { holder: map.holder }
             }
             Some(Some(source)) => progress_of_source(map.holder, source, left),
@@ -417,6 +418,23 @@ mod tests {
             ..goal(2)
         };
         assert_eq!(next_step(&statuses, evicting), Step::SetGoal { holder: 0 });
+    }
+
+    #[test]
+    fn only_the_growth_of_a_full_cache_implies_eviction() {
+        let implies = |goal: u16, used_bytes: u64, wanted: u16| {
+            let status = Status {
+                used_bytes,
+                maxmemory: 1000,
+                evicts_all_keys: true,
+                ..shards(3, goal).remove(0)
+            };
+            capacity::grows_full_cache(&[Some(status)], wanted)
+        };
+        assert!(implies(3, 999, 4));
+        assert!(!implies(3, 900, 4));
+        assert!(!implies(3, 999, 2));
+        assert!(!implies(2, 999, 3), "going back is not a growth");
     }
 
     #[test]

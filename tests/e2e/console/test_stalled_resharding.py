@@ -17,10 +17,10 @@ def test_a_stalled_shrink_is_a_problem_until_eviction_is_accepted(new_console):
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
 
     reshard = ["service", "reshard", service_id, 1, "--dir", console.dir]
-    source.command("CLIENT", "PAUSE", 600_000, "WRITE")
+    target.command("CLIENT", "PAUSE", 600_000, "WRITE")
     pontoon(*reshard)
-    keys += fill_tag(client, "b", 40)
-    source.command("CLIENT", "UNPAUSE")
+    keys += fill_tag(source.client(), "a", 40)
+    target.command("CLIENT", "UNPAUSE")
 
     waited = pontoon(*reshard, "--wait", check=False)
     assert waited.returncode == 1 and "does not fit" in waited.stderr, waited

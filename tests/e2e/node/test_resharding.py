@@ -140,8 +140,7 @@ def test_a_full_cache_grows_under_writes_and_shrinks_only_with_eviction(launch):
         client.mset({os.urandom(8): os.urandom(1024) for _ in range(100)})
 
     with repeating(write):
-        # The writes can fill the new shard before its last slots arrive.
-        service.reshard(3, "--evict")
+        service.reshard(3)
         assert "would not fit" in refusal(service, 1)
         service.reshard(1, "--evict")
     memory = client.info("memory")

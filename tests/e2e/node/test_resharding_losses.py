@@ -7,7 +7,7 @@ import json
 import pytest
 import redis
 
-from harness import pontoon, wait_for
+from harness import metrics, pontoon, wait_for
 from resp import Connection
 from shards import KEYS, Sharded, fill_tag, limit_room
 
@@ -35,7 +35,7 @@ def hold_move(service, count, source):
     return status(source)["moving"]["epoch"]
 
 
-@pytest.mark.parametrize("limit", ["maxmemory", "maxdata"])
+@pytest.mark.parametrize("limit", ["maxmemory", pytest.param("maxdata", marks=pytest.mark.long)])
 def test_a_shrink_is_planned_by_the_size_of_each_slot(launch, limit):
     service = launch(
         Sharded, "hobbyist", 3, ["--unrestricted"] + ["--tiered"] * (limit == "maxdata")
@@ -54,12 +54,8 @@ def test_a_shrink_is_planned_by_the_size_of_each_slot(launch, limit):
     assert client.dbsize() == keys
 
 
-@pytest.mark.parametrize(
-    ("plan", "growing_tag"),
-    [("hobbyist", "b"), ("hobbyist", "a"), pytest.param("business", "b", marks=pytest.mark.long)],
-    ids=["at-the-target", "at-the-source", "with-failovers"],
-)
-def test_a_move_stops_if_the_data_grows_after_the_check(launch, plan, growing_tag):
+@pytest.mark.parametrize("plan", ["hobbyist", pytest.param("business", marks=pytest.mark.long)])
+def test_a_move_stops_if_clients_fill_its_target(launch, plan):
     service = launch(Sharded, plan, 2, ["--unrestricted"])
     target, source = service.shards
     client = service.client()
@@ -67,8 +63,8 @@ def test_a_move_stops_if_the_data_grows_after_the_check(launch, plan, growing_ta
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
 
     epoch = hold_move(service, 1, source)
-    counted = sum(shard.primary()["keys"] for shard in service.shards)
-    added = fill_tag(client, growing_tag, 40)
+    counted = sum(metrics(shard.primary())["pontoon_keys"] for shard in service.shards)
+    added = fill_tag(client, "b", 40)
     source.command("DEBUG", "SHARD", "ARCHIVED", epoch)
     wait_for("the end of the attempt", lambda: not status(source)["moving"])
     assert client.dbsize() == keys + added and counted == keys
@@ -88,22 +84,32 @@ def test_the_command_fails_when_a_change_stops_and_continues_with_evict(launch):
     client = service.client()
     limit_room(client)
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
-    hold_move(service, 1, service.shards[1])
 
     layout = service.dir / "shards.json"
-    # The pause keeps the source from handing over, until the command is past its check.
-    service.shards[1].command("CLIENT", "PAUSE", 600_000, "WRITE")
+    # The pause keeps the target from receiving keys, while they grow at the source.
+    service.command("CLIENT", "PAUSE", 600_000, "WRITE")
     with concurrent.futures.ThreadPoolExecutor() as pool:
         change = pool.submit(refused_change, service, 1)
         wait_for("the check", lambda: json.loads(layout.read_text()).get("goal") == 1)
-        keys += fill_tag(client, "b", 40)
-        service.shards[1].command("CLIENT", "UNPAUSE")
+        keys += fill_tag(service.shards[1].client(), "a", 40)
+        service.command("CLIENT", "UNPAUSE")
         report = change.result()
     assert "stopped" in report and "--evict" in report and "go back" in report
     assert client.dbsize() == keys
 
     service.reshard(1, "--evict")
     assert keys / 2 < client.dbsize() < keys
+
+
+@pytest.mark.long
+def test_a_growth_is_refused_if_large_slots_would_meet_in_the_new_shard(launch):
+    service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
+    client = service.client()
+    limit_room(client)
+    keys = fill_tag(client, "c", 60) + fill_tag(client, "a", 60)
+
+    assert "would not fit: shard 2" in refused_change(service, 3)
+    assert client.dbsize() == keys
 
 
 def test_a_move_does_not_bring_back_deleted_code(launch):

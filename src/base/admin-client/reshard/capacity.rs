@@ -12,6 +12,8 @@ use crate::resp_client::AdminSession;
 
 /// The advice in a refusal, which a controller replaces with the name of its own option.
 pub const ALLOW_EVICTION: &str = "allow the eviction of keys";
+/// The share of its limit from which a cache counts as evicting, in percent.
+const FULL_PERCENT: u64 = 98;
 
 /// Checks that the shards with these `sessions` and `statuses` can become `wanted` shards. With
 /// `may_evict`, a cache may lose keys that do not fit. This measures every key of the service.
@@ -112,6 +114,19 @@ fn check_parts(statuses: &[Status], parts: &[Vec<Size>], percent: u64) -> Result
         }
     }
     Ok(())
+}
+
+/// Whether `wanted` shards add room to a cache that evicts keys already. Its clients may fill a new
+/// shard before the last slots arrive, and stopping then would only cost more keys.
+pub(super) fn grows_full_cache(statuses: &[Option<Status>], wanted: u16) -> bool {
+    let is_growth = newest_map(statuses.iter().flatten()).map_or(wanted > 1, |map| {
+        wanted > map.goal && slot::misplaced(&map.owners(), map.goal) == 0
+    });
+    let is_evicting = |status: &Status| {
+        let full_bytes = status.maxmemory / 100 * FULL_PERCENT;
+        status.evicts_all_keys && full_bytes > 0 && status.used_bytes >= full_bytes
+    };
+    is_growth && statuses.iter().flatten().any(is_evicting)
 }
 
 /// What a user can do about data that does not fit.

@@ -359,7 +359,7 @@ impl Shards {
             *self.moves.error.lock() = None;
             self.changed.send_replace(());
         }
-        if own.map.goal == goal && (own.map.may_evict == may_evict || own.map.is_settled()) {
+        if own.map.goal == goal && (own.map.may_evict || !may_evict || own.map.is_settled()) {
             return Ok(());
         }
         let holder = own.map.holder();
