@@ -47,8 +47,8 @@ class Writer(threading.Thread):
         except redis.ResponseError as error:
             self.errors.add(str(error))
 
-    def wait_for_writes(self):
-        goal = len(self.acknowledged) + 200
+    def wait_for_writes(self, count=200):
+        goal = len(self.acknowledged) + count
         wait_for("more acknowledged writes", lambda: len(self.acknowledged) >= goal)
 
     def stop(self):

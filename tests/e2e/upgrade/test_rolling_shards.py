@@ -68,7 +68,7 @@ def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
     writer = Writer(service.client())
     writer.start()
     request.addfinalizer(writer.stop)
-    writer.wait_for_writes()
+    writer.wait_for_writes(20)
 
     def assert_shards_cooperate(number):
         for shard, other in itertools.permutations(service.shards):
@@ -77,7 +77,7 @@ def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
             assert str(number) in other.command("CONFIG", "GET", "lfu-log-factor")
             shard.client().mset(dict.fromkeys(KEYS, number))
             assert other.client().mget(KEYS) == [b"%d" % number] * 3
-        writer.wait_for_writes()
+        writer.wait_for_writes(20)
 
     # The controller of each release asks a shard of the other.
     check = ["dev", "reshard", "1", "--dir", service.dir, "--check"]
