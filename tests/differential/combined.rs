@@ -40,9 +40,8 @@ const SERVICE_FLAGS: &[&str] = &[
     "--plan=business",
     "--shards=3",
     "--tiered",
-    // Nine or twelve nodes share the machine's cores and disk.
-    "--set=election_timeout_min_ms=900",
-    "--set=election_timeout_max_ms=1000",
+    // Nine or twelve nodes share the disk.
+    "--set=disk_ballast_mib=0",
     "--set=log_segment_bytes=8388608",
 ];
 
@@ -111,7 +110,12 @@ impl Tally {
 }
 
 pub(crate) fn run(args: &Args, seed: u64) -> anyhow::Result<ExitCode> {
-    let mut servers = Servers::spawn(&args.redis_server, SERVICE_FLAGS)?;
+    let election_min = format!("--set=election_timeout_min_ms={}", args.lease_ms * 9 / 10);
+    let election_max = format!("--set=election_timeout_max_ms={}", args.lease_ms);
+    let mut flags = SERVICE_FLAGS.to_vec();
+    flags.extend([election_min.as_str(), election_max.as_str()]);
+
+    let mut servers = Servers::spawn(&args.redis_server, &flags)?;
     ensure!(
         servers.connect(2)?.peer == PEER,
         "--combined compares with Valkey 9.1; pass its valkey-server as --redis-server"
@@ -153,9 +157,10 @@ pub(crate) fn run(args: &Args, seed: u64) -> anyhow::Result<ExitCode> {
     println!("the nodes' logs are in {}", servers.cluster_dir().display());
     println!(
         "to repeat: tests/differential/run --combined --seed {seed} --round {} --seconds {} \
-         --redis-server {}",
+         --lease-ms {} --redis-server {}",
         args.round,
         args.seconds,
+        args.lease_ms,
         args.redis_server.display()
     );
     let count = run.differences.total();

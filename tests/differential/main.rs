@@ -84,6 +84,9 @@ struct Args {
         requires = "combined"
     )]
     timeout: u64,
+    /// With --combined, the primaries' lease; a busy machine needs a longer one
+    #[arg(long, default_value_t = 1000, requires = "combined")]
+    lease_ms: u64,
     /// With --combined, starts with this round of the seed
     #[arg(long, default_value_t = 0, requires = "combined")]
     round: u64,

@@ -1,6 +1,6 @@
 //! The workloads of blocking reads, which another client serves.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use rand::Rng;
@@ -27,6 +27,8 @@ const POPS: &[[&str; 3]] = &[
 ];
 /// The readers of one stream. Each has its own race with the writer.
 const READERS: usize = 4;
+/// How often blocked readers are looked for, before they count as refused or disconnected.
+const INSPECTIONS_MAX: u32 = 15;
 
 /// A blocked consumer must get one element, and take no other.
 pub(super) fn pops(worker: &mut Worker<'_>) -> anyhow::Result<()> {
@@ -113,9 +115,8 @@ fn wait_until_blocked(
     inspectors: &mut [Inspector],
     name: &str,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + INSPECTION_TIMEOUT;
-    while Instant::now() < deadline {
-        std::thread::sleep(STEP_INTERVAL);
+    for attempt in 1..=INSPECTIONS_MAX {
+        std::thread::sleep(STEP_INTERVAL * attempt);
         for inspector in &mut *inspectors {
             if matches!(inspector.count_blocked(service, name), Ok(READERS)) {
                 return Ok(());

@@ -228,7 +228,7 @@ fn adapt(mut request: Request, prefix: &str, keys: &mut BTreeSet<String>) -> Opt
     Some(request)
 }
 
-/// A transaction must fail if another client has changed its watched key, and can succeed otherwise.
+/// A transaction must fail if another client has changed its watched key.
 pub(super) fn watch(worker: &mut Worker<'_>) -> anyhow::Result<()> {
     worker.retry(|worker| {
         let mut watcher = worker.connect(3)?;

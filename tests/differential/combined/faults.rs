@@ -64,8 +64,8 @@ pub(super) fn plan(round: u64, rng: &mut StdRng) -> Vec<Stage> {
     let other_count = [1, 2, 2, SHARDS_MAX][rng.random_range(0..4)];
     let stages = match round {
         0 => vec![
-            (2, vec![(Switchover, 1), (Outage, 1)]),
-            (3, vec![(Kill, 0), (Hang, 1)]),
+            (2, vec![(Switchover, 1), (Kill, 0)]),
+            (3, vec![(Hang, 1), (Outage, 1)]),
         ],
         1 => vec![(3, vec![(Switchover, 1)])],
         // A service without shards leaves an outage to the client's timeout.

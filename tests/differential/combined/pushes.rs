@@ -14,7 +14,7 @@ use super::client::{Client, request, text, transaction};
 use super::service::{SHARDS_MAX, Service, tag_of};
 use super::worker::{STEP_INTERVAL, Worker};
 use super::{Run, documented};
-use crate::wire::{Reply, Request};
+use crate::wire::{Reply, Request, line};
 
 const MESSAGES_PER_STEP: usize = 8;
 /// How long a subscriber waits for a message before it looks for a reason for its loss.
@@ -111,11 +111,12 @@ pub(super) fn messages(worker: &mut Worker<'_>) -> anyhow::Result<()> {
             let mut missing: BTreeSet<usize> =
                 (published + 1..=published + MESSAGES_PER_STEP).collect();
             published += MESSAGES_PER_STEP;
-            publish(worker, &mut publisher, &channel, &missing)?;
+            let sent = publish(worker, &mut publisher, &channel, &missing)?;
 
             let started = Instant::now();
             loop {
-                receive_messages(&mut subscriber, &mut last_received, &mut missing)?;
+                receive_messages(&mut subscriber, &mut last_received, &mut missing)
+                    .with_context(|| sent.clone())?;
                 if missing.is_empty() {
                     worker.complete_step();
                     break;
@@ -136,7 +137,7 @@ pub(super) fn messages(worker: &mut Worker<'_>) -> anyhow::Result<()> {
                 }
                 ensure!(
                     started.elapsed() < run.service.timeout,
-                    "the messages {missing:?} were lost without a fault"
+                    "{sent}: the messages {missing:?} were lost without a fault"
                 );
                 std::thread::sleep(STEP_INTERVAL);
             }
@@ -145,12 +146,13 @@ pub(super) fn messages(worker: &mut Worker<'_>) -> anyhow::Result<()> {
     })
 }
 
+/// Returns a description of the pipelines, for the report of a difference.
 fn publish(
     worker: &mut Worker<'_>,
     publisher: &mut Client<'_>,
     channel: &str,
     numbers: &BTreeSet<usize>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<String> {
     let mut units: Vec<Vec<Request>> = Vec::new();
     for number in numbers {
         // The key chooses the shard that runs the transaction or script.
@@ -170,14 +172,20 @@ fn publish(
         });
     }
 
+    let mut sent = String::from("after these pipelines");
     for pipeline in units.chunks(worker.rng.random_range(1..=units.len())) {
-        let replies = publisher.pipeline(&pipeline.concat())?;
+        let requests = pipeline.concat();
+        let started = Instant::now();
+        let replies = publisher.pipeline(&requests)?;
         ensure!(
             replies.iter().all(|reply| reply.kind != b'-'),
             "PUBLISH: {replies:?}"
         );
+
+        let lines: Vec<String> = requests.iter().map(|request| line(request)).collect();
+        sent += &format!("\n  {} ({:?})", lines.join("; "), started.elapsed());
     }
-    Ok(())
+    Ok(sent)
 }
 
 /// Removes the messages that have arrived from `missing`, and checks their order.

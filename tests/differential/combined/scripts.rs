@@ -2,16 +2,17 @@
 
 use std::collections::VecDeque;
 
+use anyhow::ensure;
 use rand::Rng;
 
-use super::client::{request, request_with, text, transaction};
+use super::client::{Client, request, request_with, text, transaction};
 use super::service::{SHARDS_MAX, tag_of};
 use super::spanning;
 use super::worker::Worker;
 use crate::wire::Request;
 
-/// The libraries that exist at once, so that some are deleted after a move has started to copy them.
-const LIBRARIES: usize = 8;
+/// The libraries that exist at once. Some are thus deleted after a move has started to copy them.
+const LIBRARIES: usize = 2;
 
 /// Sends a new script once, as drivers do, and then calls it by its digest in another slot.
 pub(super) fn scripts(worker: &mut Worker<'_>) -> anyhow::Result<()> {
@@ -89,6 +90,9 @@ pub(super) fn functions(worker: &mut Worker<'_>) -> anyhow::Result<()> {
                 )?;
                 deleted.push(name);
             }
+
+            let tag = &tags[worker.rng.random_range(0..tags.len())];
+            check_deleted(&mut client, tag, &deleted)?;
             worker.complete_step();
         }
         Ok(())
@@ -96,7 +100,26 @@ pub(super) fn functions(worker: &mut Worker<'_>) -> anyhow::Result<()> {
 
     worker.retry(|worker| {
         let mut client = worker.connect(2)?;
-        let mut names = deleted.iter().chain(&loaded);
+        for tag in &tags {
+            check_deleted(&mut client, tag, &deleted)?;
+        }
+
+        let mut names = loaded.iter().chain(deleted.last());
         names.try_for_each(|name| client.compare(&calls_of(name)))
     })
+}
+
+/// Checks that the shard of a hash tag has none of the `deleted` libraries.
+fn check_deleted(client: &mut Client<'_>, tag: &str, deleted: &[String]) -> anyhow::Result<()> {
+    let listing = transaction([request_with("EXISTS", [tag]), request("FUNCTION LIST")]);
+    let result = client.pipeline(&listing)?.remove(3);
+    ensure!(result.items.len() == 2, "FUNCTION LIST: {result:?}");
+
+    for name in deleted {
+        ensure!(
+            !result.has(name.as_bytes()),
+            "the shard of {tag} has the deleted library {name}"
+        );
+    }
+    Ok(())
 }

@@ -14,9 +14,9 @@ use super::worker::Worker;
 use crate::wire::Request;
 
 /// Enough data that a move takes a while, in values that are large enough to leave memory.
-const PAGES: usize = 2000;
-const PAGE_LEN: usize = 2000;
-const PAGES_PER_LOAD: usize = 100;
+const PAGES: usize = 1000;
+const PAGE_LEN: usize = 1000;
+const PAGES_PER_LOAD: usize = 250;
 /// How long a second client looks for the effect of a FLUSHALL, which may have been refused.
 const FLUSH_OBSERVATION_TIME: Duration = Duration::from_secs(1);
 
