@@ -62,7 +62,7 @@ struct ForkJob {
     /// Set if the source was deleted and this fork restores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted: Option<Tombstone>,
-    /// If the source has shards, the archive and the point that were chosen for each.
+    /// If the source has or had shards, the archive and the point that were chosen for each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     shards: Vec<shards::Source>,
     /// Set if those points may be from different times.
@@ -378,7 +378,7 @@ impl Forks {
             name: self
                 .launcher
                 .dns_name(new)
-                .filter(|_| job.shards.is_empty()),
+                .filter(|_| job.shard_count() == 1),
         };
         self.rules.refresh(id).await;
         request.rules = self.rules.path(id);
@@ -475,7 +475,9 @@ impl Forks {
         }
 
         let first = &sources[0];
-        let shards = sources.iter().filter(|_| sources.len() > 1);
+        // Unless the sources are listed, the restore expects the shards that the service has now.
+        let needs_list = sources.len() > 1 || self.store.resharded_ms(id)?.is_some();
+        let shards = sources.iter().filter(|_| needs_list);
         let job = ForkJob {
             aim: RestoreChoice::from(first.target.clone()).name(),
             timeline: Some(first.timeline.0.clone()),

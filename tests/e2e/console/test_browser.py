@@ -329,7 +329,9 @@ def test_a_service_gets_shards_and_is_forked_with_the_slider(me, console):
     assert me.errors() == []
     check_layout(me, "sharded-backups")
     me.fill("#fork-name", "before its keys")
-    me.follow("Fork", "Services", "before its keys")
+    me.follow("Fork")
+    me.sees("before its keys", "[role=status].success")
+    me.follow("Services", "before its keys")
     me.sees_status("running")
     assert connect(me).dbsize() == 0 and me.text("#shards") == ""
 
