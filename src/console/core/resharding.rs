@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -252,7 +252,8 @@ async fn archive_for_handover(context: &LoopContext, id: &str, target: u16) -> a
     for number in (0..=target).rev() {
         let shard = id_of(id, number);
         if number == target || number == 0 || context.store.timelines(&shard)?.is_empty() {
-            context.backups.back_up(&shard, Base::No).await?;
+            let archived = context.backups.back_up(&shard, Base::No).await;
+            archived.map_err(|error| anyhow!("cannot archive shard {number}: {error}"))?;
         }
     }
     Ok(())

@@ -57,10 +57,7 @@ pub(crate) fn progress_bar(progress: ReshardProgress) -> Markup {
     html! {
         p.resharding {
             progress max="100" value=(progress.percent) aria-label="Resharding" {}
-            span.hint {
-                (progress.percent) "% · " (progress.slots_moved) " of " (progress.slots_total)
-                " slots moved"
-            }
+            span.hint { (progress.percent) "% done" }
         }
     }
 }
