@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import json
+import re
 
 import pytest
 import redis
@@ -26,6 +27,10 @@ def refused_change(service, count):
 
 def status(shard):
     return json.loads(shard.command("DEBUG", "SHARD", "STATUS"))
+
+
+def reported_keys(shard):
+    return int(re.search(r"^pontoon_keys\b\S* (\d+)", metrics(shard.primary()), re.M)[1])
 
 
 def hold_move(service, count, source):
@@ -63,7 +68,7 @@ def test_a_move_stops_if_clients_fill_its_target(launch, plan):
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
 
     epoch = hold_move(service, 1, source)
-    counted = sum(metrics(shard.primary())["pontoon_keys"] for shard in service.shards)
+    counted = sum(map(reported_keys, service.shards))
     added = fill_tag(client, "b", 40)
     source.command("DEBUG", "SHARD", "ARCHIVED", epoch)
     wait_for("the end of the attempt", lambda: not status(source)["moving"])
