@@ -207,7 +207,10 @@ impl Backups {
             request.rules = self.rules.path(id);
         }
 
-        if sources.len() == 1 {
+        // An archive lists removed shards for a while longer, which the restore must not follow.
+        let had_shards =
+            self.store.resharded_ms(id)?.is_some() && self.store.shards(id)?.len() == 1;
+        if sources.len() == 1 && !had_shards {
             return Ok(vec![provider.restore_backup(id, &request).await?]);
         }
         let sources: Vec<_> = sources.iter().map(Source::of_shard).collect();

@@ -47,6 +47,7 @@ def test_a_fork_within_a_shrink_keeps_its_shards_until_their_slots_have_moved(ne
     assert assert_fork_is_whole(service, moment).call("GET")["shards"] == []
 
 
+@pytest.mark.long
 def test_a_growing_service_reports_what_its_shards_have_now(new_console):
     service = filled(new_console(), 1)
     start_ms = service.call("GET", "/recovery-window")["from_ms"]
@@ -89,5 +90,10 @@ def test_each_stage_of_a_change_can_be_forked(new_console, count, goal):
         return overview["health"] == "running"
 
     wait_for("the change", has_finished, 300)
-    for moment in [*moments.values(), time.time()]:
+    end = time.time()
+    for moment in [end, *moments.values()]:
         assert_fork_is_whole(service, moment).call("DELETE", status=202)
+
+    service.client().delete(*DATA)
+    service.restore(time=datetime.fromtimestamp(end, UTC).isoformat())
+    assert service.client().dbsize() == len(DATA)
