@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from harness import BIN, pontoon, wait_for
-from inputs import OLD_BIN, needs_release, needs_third_release
+from inputs import OLD_BIN, needs_fourth_release, needs_third_release
 from ports import free_port
 from shards import KEYS, Sharded, wait_for_shard
 from test_rolling import Writer, old_service, restart_with, use_program
@@ -52,7 +52,7 @@ def test_an_upgraded_service_is_converted(tmp_path, backup, launch):
         assert all(client.hget(f"key:{n}", "field") == b"%d" % n for n in writer.acknowledged)
 
 
-@needs_release("0.4.0")
+@needs_fourth_release
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("supervisor", ["old", "new"])

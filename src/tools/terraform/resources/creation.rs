@@ -18,6 +18,8 @@ use sha2::{Digest, Sha256};
 
 use crate::api::Api;
 
+const DIR: &str = "pontoon-creations";
+
 /// A creation whose service Terraform does not know yet.
 pub(super) struct Creation {
     pub key: String,
@@ -38,14 +40,12 @@ impl Creation {
     }
 
     fn with_file(request: &Json) -> io::Result<Creation> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let data_dir = PathBuf::from(variable("TF_DATA_DIR").unwrap_or(".terraform".into()));
         let workspace = variable("TF_WORKSPACE")
-            .or_else(|| fs::read_to_string(data_dir.join("environment")).ok())
+            .or_else(|| fs::read_to_string(data_dir().join("environment")).ok())
             .unwrap_or("default".into());
         let prefix = hash(&json!([workspace.trim(), request]));
 
-        let dir = data_dir.join("pontoon-creations");
+        let dir = data_dir().join(DIR);
         fs::create_dir_all(&dir)?;
         for entry in fs::read_dir(&dir)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(&prefix)
@@ -89,6 +89,21 @@ impl Creation {
 /// Ensures that no run resumes the creation of this service, from whichever directory.
 pub(super) async fn release_key(api: &Api, id: &str) -> anyhow::Result<()> {
     api.delete(&["services", id, "idempotency-key"]).await
+}
+
+/// The path of a file that exists from a service's creation until a later run finds the service in
+/// its state. It only leads to a warning, so it need not be reliable.
+pub(super) fn unsaved_marker(id: &str) -> PathBuf {
+    let name = format!("unsaved-{}", hash(&json!(id)));
+    data_dir().join(DIR).join(name)
+}
+
+fn data_dir() -> PathBuf {
+    PathBuf::from(variable("TF_DATA_DIR").unwrap_or(".terraform".into()))
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 fn remove_durably(path: &Path) -> io::Result<()> {

@@ -4,6 +4,7 @@
 //! console would refuse its replacement. So it fails before anything is destroyed.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -12,7 +13,7 @@ use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
-use super::creation::{Creation, release_key};
+use super::creation::{Creation, release_key, unsaved_marker};
 use super::protection::{self, Plan, Stage};
 use super::{Resource, Warning, is_same_word, settings, status};
 use crate::api::{Api, if_exists};
@@ -124,7 +125,11 @@ impl Resource for Service {
     }
 
     fn note_stage(&self, state: &Json, stage: Stage) {
-        protection::note_stage(text(&state["id"]), stage);
+        let id = text(&state["id"]);
+        if matches!(stage, Stage::Loaded) {
+            let _ = fs::remove_file(unsaved_marker(id));
+        }
+        protection::note_stage(id, stage);
     }
 
     async fn check_protection(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<Vec<u8>> {
@@ -231,6 +236,7 @@ impl Resource for Service {
             protection::note_stage(id, Stage::Planned);
             let started = finish_creation(api, &service, state).await;
             creation.finish()?;
+            let _ = fs::write(unsaved_marker(id), id);
             state["id"] = json!(id);
             started?;
 
@@ -313,10 +319,10 @@ async fn warn_of_namesake(api: &Api, name: &Json) -> anyhow::Result<Option<Warni
     let overviews = api.send(request).await?;
 
     let namesake = items(&overviews)
-        .filter(|overview| status::is_available(overview))
+        .filter(|overview| !status::is_being_deleted(overview))
         .filter(|overview| is_same_word(&overview["service"]["name"], name))
         .map(|overview| text(&overview["service"]["id"]))
-        .find(|id| !protection::is_in_state(id));
+        .find(|id| !protection::is_in_state(id) && unsaved_marker(id).exists());
     Ok(namesake.map(|id| Warning {
         summary: "A service of this name exists",
         detail: format!(
