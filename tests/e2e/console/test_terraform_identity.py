@@ -114,7 +114,8 @@ def test_no_other_workspace_resumes_a_killed_creation(console, tofu, launch, tmp
     assert len(service_ids(console)) == 3
 
     tofu.run("workspace", "select", "default")
-    assert "Resumed an earlier creation" in tofu.apply()
+    output = tofu.apply()
+    assert "Resumed an earlier creation" in output and "also named" not in output
     assert len(service_ids(console)) == 3
 
 

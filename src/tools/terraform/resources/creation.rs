@@ -40,11 +40,7 @@ impl Creation {
     }
 
     fn with_file(request: &Json) -> io::Result<Creation> {
-        let workspace = variable("TF_WORKSPACE")
-            .or_else(|| fs::read_to_string(data_dir().join("environment")).ok())
-            .unwrap_or("default".into());
-        let prefix = hash(&json!([workspace.trim(), request]));
-
+        let prefix = hash(&json!([workspace(), request]));
         let dir = data_dir().join(DIR);
         fs::create_dir_all(&dir)?;
         for entry in fs::read_dir(&dir)?.flatten() {
@@ -94,8 +90,14 @@ pub(super) async fn release_key(api: &Api, id: &str) -> anyhow::Result<()> {
 /// The path of a file that exists from a service's creation until a later run finds the service in
 /// its state. It only leads to a warning, so it need not be reliable.
 pub(super) fn unsaved_marker(id: &str) -> PathBuf {
-    let name = format!("unsaved-{}", hash(&json!(id)));
+    let name = format!("unsaved-{}", hash(&json!([workspace(), id])));
     data_dir().join(DIR).join(name)
+}
+
+fn workspace() -> String {
+    let selected = || fs::read_to_string(data_dir().join("environment")).ok();
+    let name = variable("TF_WORKSPACE").or_else(selected);
+    name.as_deref().unwrap_or("default").trim().into()
 }
 
 fn data_dir() -> PathBuf {
