@@ -57,8 +57,8 @@ const WORKLOADS: &[Workload] = &[
     ("functions", scripts::functions),
     ("blocking pops", blocking::pops),
     ("stream reads", |worker| blocking::streams(worker, [0, 2])),
-    ("stream reads", |worker| blocking::streams(worker, [1, 1])),
     ("stream reads", |worker| blocking::streams(worker, [1, 2])),
+    ("a slow stream reader", blocking::slow_reader),
     ("invalidations", |worker| pushes::tracking(worker, false)),
     ("invalidations while blocked", |worker| {
         pushes::tracking(worker, true)

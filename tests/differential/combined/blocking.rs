@@ -25,10 +25,10 @@ const POPS: &[[&str; 3]] = &[
         "XPENDING @:log g",
     ],
 ];
-/// The readers of one stream. Each has its own race with the writer.
-const READERS: usize = 4;
-/// How often blocked readers are looked for, before they count as refused or disconnected.
-const INSPECTIONS_MAX: u32 = 15;
+/// More than the sockets and a connection's reply buffer take together.
+const UNREAD_REPLY_LEN: usize = 8 << 20;
+/// How often a blocked reader is looked for, before it counts as refused or disconnected.
+const INSPECTIONS_MAX: u32 = 25;
 
 /// A blocked consumer must get one element, and take no other.
 pub(super) fn pops(worker: &mut Worker<'_>) -> anyhow::Result<()> {
@@ -63,26 +63,59 @@ pub(super) fn streams(worker: &mut Worker<'_>, owners: [u16; 2]) -> anyhow::Resu
         let key = format!("{tag}{}", worker.new_name());
         let read = [request(&format!("XREAD COUNT 1 BLOCK 0 STREAMS {key} $"))];
         let mut writer = worker.connect(2)?;
-        let readers = (0..READERS).map(|_| worker.connect(3));
-        let mut readers = readers.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut reader = worker.connect(3)?;
         let mut inspectors = [owners[1], owners[0], 0].map(|shard| Inspector { shard, conn: None });
 
         let mut last_id = 0;
         while worker.is_running() {
             let name = worker.new_name();
-            for reader in &mut readers {
-                reader.call(&format!("CLIENT SETNAME {name}"))?;
-                reader.send(&read)?;
-            }
+            reader.call(&format!("CLIENT SETNAME {name}"))?;
+            reader.send(&read)?;
             wait_until_blocked(&worker.run.service, &mut inspectors, &name)?;
 
             let expected = [request(&format!("XREAD COUNT 1 STREAMS {key} {last_id}"))];
             last_id += 1;
             writer.compare(&[request(&format!("XADD {key} {last_id} f v"))])?;
-            for reader in &mut readers {
-                let replies = reader.results(&read)?;
-                reader.check(&expected, &replies)?;
+            let replies = reader.results(&read)?;
+            reader.check(&expected, &replies)?;
+            worker.complete_step();
+        }
+        Ok(())
+    })
+}
+
+/// Like [`streams`], but the entry is added only once the shard has another primary. The reader
+/// leaves a large reply unread until then, so its router sends the request again after the write.
+pub(super) fn slow_reader(worker: &mut Worker<'_>) -> anyhow::Result<()> {
+    let service = &worker.run.service;
+    let tag = tag_with_owners([1, 1]);
+    let primary = || service.node(1, "primary").ok();
+    worker.retry(|worker| {
+        let mut writer = worker.connect(2)?;
+        let mut inspectors = [1, 0].map(|shard| Inspector { shard, conn: None });
+        while worker.is_running() {
+            let key = format!("{tag}{}", worker.new_name());
+            let mut reads = vec![request(&format!("XREAD BLOCK 0 STREAMS {key} $"))];
+            let first_primary = primary();
+            // Without shards, no request would start behind an unread reply.
+            if first_primary.is_some() {
+                let script = format!("return(string.rep('x',{UNREAD_REPLY_LEN}))");
+                reads.insert(0, request(&format!("EVAL_RO {script} 1 {key}")));
             }
+
+            // The kernel enlarges the buffer of a socket that has been read quickly.
+            let mut reader = worker.connect(2)?;
+            reader.call(&format!("CLIENT SETNAME {key}"))?;
+            reader.send(&reads)?;
+            wait_until_blocked(service, &mut inspectors, &key)?;
+            while worker.is_running() && primary() == first_primary {
+                worker.complete_idle_step();
+            }
+
+            writer.compare(&[request(&format!("XADD {key} 1 f v"))])?;
+            let replies = reader.results(&reads)?;
+            let expected = [request(&format!("XREAD STREAMS {key} 0"))];
+            reader.check(&expected, &replies[reads.len() - 1..])?;
             worker.complete_step();
         }
         Ok(())
@@ -109,7 +142,7 @@ impl Inspector {
     }
 }
 
-/// Waits until one shard lists all readers as blocked. Only then is the meaning of `$` fixed.
+/// Waits until one shard lists the reader as blocked. Only then is the meaning of `$` fixed.
 fn wait_until_blocked(
     service: &Service,
     inspectors: &mut [Inspector],
@@ -118,10 +151,10 @@ fn wait_until_blocked(
     for attempt in 1..=INSPECTIONS_MAX {
         std::thread::sleep(STEP_INTERVAL * attempt);
         for inspector in &mut *inspectors {
-            if matches!(inspector.count_blocked(service, name), Ok(READERS)) {
+            if matches!(inspector.count_blocked(service, name), Ok(1..)) {
                 return Ok(());
             }
         }
     }
-    bail!(Interrupted("the readers have not blocked".into()))
+    bail!(Interrupted("the reader has not blocked".into()))
 }

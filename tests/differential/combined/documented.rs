@@ -19,6 +19,8 @@ pub(super) const CACHE_FLUSHED: &str =
     "a client's whole cache is invalidated (failures.md#the-primary-crashes-or-hangs)";
 pub(super) const MESSAGE_LOST: &str =
     "a message is lost in a failover, or counted as dropped (shards.md#messages)";
+pub(super) const MESSAGE_OVERTAKEN: &str =
+    "messages lose their order at a shard that has stalled (shards.md#messages)";
 
 /// Whether a reply is [`REFUSED`].
 pub(super) fn is_refusal(reply: &Reply) -> bool {

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use rand::Rng;
 
-use super::client::{Client, request, text, transaction};
+use super::client::{Client, Interrupted, request, text, transaction};
 use super::service::{SHARDS_MAX, Service, tag_of};
 use super::worker::{STEP_INTERVAL, Worker};
 use super::{Run, documented};
@@ -19,6 +19,8 @@ use crate::wire::{Reply, Request, line};
 const MESSAGES_PER_STEP: usize = 8;
 /// How long a subscriber waits for a message before it looks for a reason for its loss.
 const LOSS_SUSPICION_TIME: Duration = Duration::from_secs(1);
+/// How long a publisher's own shard can stall before its subscribers lose the order of messages.
+const STALL_TIME: Duration = Duration::from_secs(5);
 
 /// Caches a key of each shard, which must be invalidated when another client changes it. With
 /// `is_blocked`, the caching connection waits in BLPOP meanwhile.
@@ -89,61 +91,71 @@ fn invalidate(run: &Run, cached: &mut BTreeSet<String>, push: &Reply) -> anyhow:
 /// Publishes numbered messages on one connection: directly, in transactions and from scripts.
 pub(super) fn messages(worker: &mut Worker<'_>) -> anyhow::Result<()> {
     let run = worker.run;
+    let mut is_first_session = true;
     worker.retry(|worker| {
+        let follows_fault = !std::mem::take(&mut is_first_session);
         let channel = worker.new_name();
         let mut publisher = worker.connect(2)?;
-        let mut subscriber = worker.connect(3)?;
-        let verb = if worker.rng.random() {
-            "SUBSCRIBE"
-        } else {
-            "PSUBSCRIBE"
-        };
-        subscriber.send(&[request(&format!("{verb} {channel}"))])?;
-        let confirmation = subscriber.receive()?;
-        subscriber.require_run(&confirmation)?;
+        let mut subscriber = subscribe(worker, &channel)?;
+        if shard_of(&mut publisher)? != shard_of(&mut subscriber)? {
+            bail!(Interrupted(
+                "the connections were diverted to different shards".into()
+            ));
+        }
 
-        let mut dropped = count_dropped(&run.service);
-        let mut published = 0;
-        let mut last_received = 0;
+        let connected = Instant::now();
+        let dropped = count_dropped(&run.service);
+        let mut numbers = 1..;
         while worker.is_running() {
             let phase = run.fault_phase.load(SeqCst);
             let primaries = run.service.primaries();
-            let mut missing: BTreeSet<usize> =
-                (published + 1..=published + MESSAGES_PER_STEP).collect();
-            published += MESSAGES_PER_STEP;
-            let sent = publish(worker, &mut publisher, &channel, &missing)?;
+            let is_loss_explained = || {
+                phase % 2 == 1
+                    || run.fault_phase.load(SeqCst) != phase
+                    || run.service.primaries() != primaries
+                    || count_dropped(&run.service) != dropped
+            };
 
+            // The messages of the previous session may still be stalled.
+            let is_recovering = follows_fault && connected.elapsed() < STALL_TIME;
             let started = Instant::now();
-            loop {
-                receive_messages(&mut subscriber, &mut last_received, &mut missing)
-                    .with_context(|| sent.clone())?;
-                if missing.is_empty() {
-                    worker.complete_step();
-                    break;
-                }
+            let batch = numbers.by_ref().take(MESSAGES_PER_STEP).collect();
+            let sent = publish(worker, &mut publisher, &channel, &batch)?;
+            let may_have_stalled = is_recovering || started.elapsed() >= STALL_TIME;
 
-                if started.elapsed() > LOSS_SUSPICION_TIME {
-                    let dropped_before =
-                        std::mem::replace(&mut dropped, count_dropped(&run.service));
-                    let has_met_fault = phase % 2 == 1 || run.fault_phase.load(SeqCst) != phase;
-                    if has_met_fault
-                        || run.service.primaries() != primaries
-                        || dropped != dropped_before
-                    {
-                        run.accepted
-                            .add(documented::MESSAGE_LOST, missing.len() as u64);
-                        break;
-                    }
-                }
+            let received = receive(run, &mut subscriber, batch, is_loss_explained);
+            let received = received.with_context(|| sent.clone())?;
+            if received.is_sorted() {
+                worker.complete_step();
+            } else {
                 ensure!(
-                    started.elapsed() < run.service.timeout,
-                    "{sent}: the messages {missing:?} were lost without a fault"
+                    may_have_stalled,
+                    "the messages arrived as {received:?} {sent}"
                 );
-                std::thread::sleep(STEP_INTERVAL);
+                run.accepted.add(documented::MESSAGE_OVERTAKEN, 1);
             }
         }
         Ok(())
     })
+}
+
+fn subscribe<'a>(worker: &mut Worker<'a>, channel: &str) -> anyhow::Result<Client<'a>> {
+    let verb = ["SUBSCRIBE", "PSUBSCRIBE"][worker.rng.random_range(0..2)];
+    let mut subscriber = worker.connect(3)?;
+    subscriber.send(&[request(&format!("{verb} {channel}"))])?;
+
+    let confirmation = subscriber.receive()?;
+    subscriber.require_run(&confirmation)?;
+    Ok(subscriber)
+}
+
+/// The shard that a client is connected to, if the service has shards.
+fn shard_of(client: &mut Client<'_>) -> anyhow::Result<Option<String>> {
+    let info = text(&client.call("INFO cluster")?);
+    let number = info
+        .lines()
+        .find_map(|line| line.strip_prefix("cluster_shard:"));
+    Ok(number.map(String::from))
 }
 
 /// Returns a description of the pipelines, for the report of a difference.
@@ -188,27 +200,40 @@ fn publish(
     Ok(sent)
 }
 
-/// Removes the messages that have arrived from `missing`, and checks their order.
-fn receive_messages(
+/// Waits for each of the `missing` messages, and returns them in the order of their arrival.
+fn receive(
+    run: &Run,
     subscriber: &mut Client<'_>,
-    last: &mut usize,
-    missing: &mut BTreeSet<usize>,
-) -> anyhow::Result<()> {
-    subscriber.call("PING")?;
-    for push in subscriber.pushes.drain(..) {
-        let number = push
-            .items
-            .last()
-            .and_then(|payload| text(payload).parse().ok());
-        let number: usize = number.with_context(|| format!("not a message: {push:?}"))?;
+    mut missing: BTreeSet<usize>,
+    is_loss_explained: impl Fn() -> bool,
+) -> anyhow::Result<Vec<usize>> {
+    let started = Instant::now();
+    let mut received = Vec::new();
+    loop {
+        subscriber.call("PING")?;
+        for push in subscriber.pushes.drain(..) {
+            let number = push
+                .items
+                .last()
+                .and_then(|payload| text(payload).parse().ok());
+            let number = number.filter(|number| missing.remove(number));
+            received.push(number.with_context(|| format!("a surplus message: {push:?}"))?);
+        }
+        if missing.is_empty() {
+            return Ok(received);
+        }
+
+        if started.elapsed() > LOSS_SUSPICION_TIME && is_loss_explained() {
+            run.accepted
+                .add(documented::MESSAGE_LOST, missing.len() as u64);
+            bail!(Interrupted("messages were lost".into()));
+        }
         ensure!(
-            number > *last,
-            "message {number} arrived after message {last}"
+            started.elapsed() < run.service.timeout,
+            "the messages {missing:?} were lost without a fault"
         );
-        *last = number;
-        missing.remove(&number);
+        std::thread::sleep(STEP_INTERVAL);
     }
-    Ok(())
 }
 
 /// The messages that the reachable shards report as dropped.

@@ -16,6 +16,7 @@ use super::service::{RECOVERY_TIMEOUT, wait_for};
 
 /// The pause between two steps, which leaves CPU time to the nodes.
 pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(10);
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Progress {
@@ -101,6 +102,13 @@ impl<'a> Worker<'a> {
         self.run.effects.add(self.progress.name, 1);
         self.last_success = Instant::now();
         std::thread::sleep(STEP_INTERVAL);
+    }
+
+    /// Lets the faults go on, for a workload that is waiting for one.
+    pub(super) fn complete_idle_step(&mut self) {
+        self.progress.steps.fetch_add(1, SeqCst);
+        self.last_success = Instant::now();
+        std::thread::sleep(IDLE_INTERVAL);
     }
 
     /// Calls `session`, which opens its own connections, until no fault interrupts it.
