@@ -168,7 +168,7 @@ def test_scripts_and_a_paused_standby_cause_no_kill_or_refusal(cluster, record_p
     rng = random.Random(0)
     client = cluster.client(socket_timeout=STEP_TIMEOUT)
     # As in Redis, other clients would get BUSY during a long script.
-    client.config_set("busy-reply-threshold", 1000 * STEP_TIMEOUT)
+    cluster.command("CONFIG", "SET", "busy-reply-threshold", 1000 * STEP_TIMEOUT)
     numbers = itertools.count()
     shapes = [strings(36, 1024), strings(36, 12_000), large_hashes()]
     loads = [Load(cluster, batches(shape, numbers)) for shape in shapes]

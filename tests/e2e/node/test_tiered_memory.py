@@ -50,7 +50,8 @@ COMMANDS = {
     "zset": ["ZADD key:# 1 x", "ZPOPMIN key:#", "ZSCORE key:# x", "ZRANGESTORE tmp key:# 0 1"],
 }
 EXPIRE = f"EXPIRE key:# {TTL}"
-GENERIC_COMMANDS = [EXPIRE, "COPY key:# tmp REPLACE", "RENAME key:# new:#", "DEL key:#"]
+GENERIC_COMMANDS = [EXPIRE, "COPY key:# tmp REPLACE"]
+REMOVALS = ["RENAME key:# new:#", "DEL key:#"]
 
 
 def fill(client, kind, names=NAMES):
@@ -186,7 +187,7 @@ def test_sort_and_debug_hold_one_value_at_a_time(new_filled):
     patterns = {"by": "key:*->1", "get": "key:*->2", "alpha": True}
     found = within_limit(cluster, lambda: client.sort("numbers", **patterns))
     assert found == [ELEMENTS[2].encode()] * KEYS
-    within_limit(cluster, lambda: cluster.command("DEBUG", "DIGEST-VALUE", *NAMES))
+    within_limit(cluster, lambda: client.execute_command("DEBUG", "DIGEST-VALUE", *NAMES))
 
 
 @pytest.mark.long
@@ -244,11 +245,14 @@ def test_random_requests_over_cold_values_stay_within_the_limit(new_filled, seed
     kind = list(VALUES)[seed % len(VALUES)]
     cluster = new_filled("business", kind)
 
-    for _ in range(6):
+    for is_last in [False] * 5 + [True]:
         how = rng.choice(["script", "script", "transaction", "pipeline"])
         count = rng.choice([10, 60, 130, KEYS])
         first = rng.randrange(KEYS - count + 1)
         commands = rng.sample(COMMANDS[kind] + GENERIC_COMMANDS, rng.randint(1, 2))
+        # An earlier removal would leave the other requests nothing to read.
+        if is_last:
+            commands.append(rng.choice(REMOVALS))
         print(how, first, count, commands)
         check_whole_or_refused(cluster, how, range(first, first + count), *commands)
         if rng.random() < 0.2:
