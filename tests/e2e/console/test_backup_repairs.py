@@ -18,6 +18,7 @@ def verified_backup(shop):
     return full
 
 
+@pytest.mark.long
 def test_a_hobbyist_keeps_two_full_backups(new_console):
     shop = Shop(new_console(), "hobbyist")
     oldest = shop.file(verified_backup(shop))
