@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from cache_load import value
-from harness import wait_for
+from harness import BIN, wait_for
 from suspension import suspend
 from tiered_data import batches, fill, keys_for, tiering, wait_tiered
 
@@ -168,14 +168,18 @@ def small_disk(tmp_path):
     subprocess.run(["umount", "--lazy", disk], check=True)
 
 
-def kill_on_a_full_disk(cluster, filler):
-    node = cluster.primary()
-    suspend(node["pid"])
+def fill_disk(node, filler):
     # The last block of a log file has room for a few more lines.
     for path in [filler, *Path(node["dir"]).glob("log/*")]:
         with contextlib.suppress(OSError), path.open("ab", buffering=0) as file:
             while file.write(b"\n" * 65536):
                 pass
+
+
+def kill_on_a_full_disk(cluster, filler):
+    node = cluster.primary()
+    suspend(node["pid"])
+    fill_disk(node, filler)
     os.kill(node["pid"], signal.SIGKILL)
     return node
 
@@ -200,9 +204,20 @@ def test_a_node_without_a_free_byte_starts_or_says_why_not(small_disk, new_cache
 
     # The first start has used up the ballast.
     kill_on_a_full_disk(cluster, filler)
-    wait_for("a failed start", lambda: "exit status" in cluster.log.read_text())
-    line = next(line for line in cluster.log.read_text().splitlines() if "exit status" in line)
-    assert 'exit status: 1"' in line and "is full; free some space" in line
+
+    def is_reported():
+        # A failed start can free a few blocks, in which the node then reports its own error.
+        fill_disk(killed, filler)
+        return "is full; free some space" in cluster.log.read_text()
+
+    wait_for("the supervisor to name the cause", is_reported)
+    assert "exit status: 101" not in cluster.log.read_text()
 
     filler.unlink()
     assert wait_for("the key", lambda: cluster.client().get("key")) == b"value"
+
+
+def test_an_error_that_cannot_be_printed_is_no_panic(tmp_path):
+    with Path("/dev/full").open("w") as full:
+        done = subprocess.run([BIN, "node", "--config", tmp_path / "no"], stderr=full, check=False)
+    assert done.returncode == 1
