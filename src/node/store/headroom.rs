@@ -99,6 +99,7 @@ pub(crate) fn pace(shared: &Shared, db: &dyn Directory, bytes: usize) {
     let started = Instant::now();
     while started.elapsed() + POLL_INTERVAL <= delay
         && !shared.closing.load(Ordering::Relaxed)
+        && !shared.has_urgent_request()
         && Usage::of(shared, db).is_some_and(must_wait)
     {
         std::thread::sleep(POLL_INTERVAL);

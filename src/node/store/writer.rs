@@ -324,6 +324,12 @@ impl Shared {
             requests.first(),
             Some(Request::Install(..) | Request::Close)
         );
+        if !discarded
+            && requests.iter().all(Request::is_flush)
+            && let Ok(db) = self.db()
+        {
+            headroom::pace(self, &*db, buffer.bytes());
+        }
         let written = match last {
             Some(last) if !discarded => self.write(&buffer, last, !requests.is_empty()),
             _ => Ok(()),
@@ -364,6 +370,12 @@ impl Shared {
             return Err(Error::Stopped(reason.clone()));
         }
         self.process_queue().map(drop)
+    }
+
+    /// Whether a request other than a flush is queued. It may be the checkpoint that frees the
+    /// space of an old snapshot.
+    pub(crate) fn has_urgent_request(&self) -> bool {
+        !self.queue.lock().requests.iter().all(Request::is_flush)
     }
 
     /// Whether a request is queued or a flush is due.
@@ -434,7 +446,7 @@ impl Shared {
     /// flushes or one other request.
     fn take_work(&self) -> (WriteBuffer, Option<Position>, Vec<Request>) {
         let mut queue = self.queue.lock();
-        let is_exclusive = |request: &Request| !matches!(request, Request::Flush(_));
+        let is_exclusive = |request: &Request| !request.is_flush();
         let count = match queue.requests.iter().position(is_exclusive) {
             // An install or close discards the buffer, so earlier flushes must be handled
             // separately.
@@ -497,7 +509,6 @@ impl Shared {
             std::thread::sleep(STALL_POLL_INTERVAL);
             db.health()?;
         }
-        headroom::pace(self, &*db, buffer.bytes());
 
         let throttle = || {
             if !awaited {
@@ -611,6 +622,10 @@ impl Shared {
 }
 
 impl Request {
+    fn is_flush(&self) -> bool {
+        matches!(self, Request::Flush(_))
+    }
+
     fn fail(self, error: &Error) {
         match self {
             Self::Flush(reply) => reply(Err(error.clone())),

@@ -134,7 +134,7 @@ impl Disk for Quota {
 }
 
 /// The disk space used by the files below `dir`, in bytes. A file with several hard links, as in a
-/// snapshot, counts once.
+/// snapshot, counts once, even if links are added or removed during the walk.
 fn disk_usage(dir: &Path) -> io::Result<u64> {
     let mut pending_dirs = vec![dir.to_path_buf()];
     let mut seen_inodes = HashSet::new();
@@ -155,7 +155,7 @@ fn disk_usage(dir: &Path) -> io::Result<u64> {
             };
             if metadata.is_dir() {
                 pending_dirs.push(entry.path());
-            } else if metadata.nlink() < 2 || seen_inodes.insert(metadata.ino()) {
+            } else if seen_inodes.insert(metadata.ino()) {
                 total += metadata.blocks() * 512;
             }
         }

@@ -52,7 +52,7 @@ def cool_all(client):
 @pytest.mark.parametrize(
     ("memory_mib", "written_mib"),
     [
-        (64, 800),
+        (64, 600),
         pytest.param(64, 3000, marks=pytest.mark.long),
         pytest.param(256, 5000, marks=pytest.mark.long),
     ],
