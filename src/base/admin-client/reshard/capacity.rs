@@ -134,7 +134,7 @@ pub(super) fn advice(status: &Status) -> String {
     if status.evicts_all_keys {
         format!("delete keys, choose a larger plan, or {ALLOW_EVICTION}")
     } else {
-        "delete keys or choose a larger plan".into()
+        "delete keys or choose a larger plan (eviction needs an allkeys policy)".into()
     }
 }
 

@@ -216,8 +216,8 @@ async fn selected_sources(
         archives = shards::archives_at(&args.place, archives.swap_remove(0), ms).await?;
     }
     ensure!(
-        archives.len() == 1 || args.index.is_none() && !args.full_backup,
-        "each shard has its own log and full backups; choose the restore point with --time"
+        archives.len() == 1 || args.index.is_none(),
+        "each shard has its own log; pass a --time just before that of the index, or --full-backup"
     );
 
     let seen = args.of.seen;
