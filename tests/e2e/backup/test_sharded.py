@@ -59,6 +59,22 @@ def test_a_fork_has_one_time_on_all_shards_and_never_reaches_the_original(launch
     assert all(shard.client().acl_users() == ["default"] for shard in original.shards)
 
 
+def test_the_full_backups_restore_a_service_whose_log_is_lost(launch, backup, tmp_path):
+    original = launch(Sharded, "hobbyist", 2)
+    write(original, "in the full backups")
+    backup("create", "--dir", original.dir)
+    write(original, "in the log")
+    backup("archive", "--dir", original.dir)
+    for path in (tmp_path / "archive").glob("**/part/*-log-*"):
+        path.write_text("")
+
+    to = ["--to", tmp_path / "fork", "--port", free_ports_in_a_row(2)]
+    assert "cannot be read" in backup("restore", *to, check=False).stderr
+    backup("restore", *to, "--full-backup")
+    fork = launch(Sharded, "hobbyist", 2, directory=tmp_path / "fork")
+    assert values(fork) == ["in the full backups"] * 3
+
+
 def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup, tmp_path):
     service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
     write(service, "archived")

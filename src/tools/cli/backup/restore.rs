@@ -217,7 +217,7 @@ async fn selected_sources(
     }
     ensure!(
         archives.len() == 1 || args.index.is_none(),
-        "each shard has its own log; pass a --time just before that of the index, or --full-backup"
+        "each shard has its own log; choose the restore point with --time or --full-backup"
     );
 
     let seen = args.of.seen;
