@@ -117,6 +117,24 @@ def test_a_growth_is_refused_if_large_slots_would_meet_in_the_new_shard(launch):
     assert client.dbsize() == keys
 
 
+@pytest.mark.long
+def test_a_cache_that_evicts_already_grows_without_the_flag(launch):
+    service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
+    client = service.client()
+    limit_room(client)
+    for tag, percent in ("b", 110), ("c", 10), ("a", 30):
+        fill_tag(client, tag, percent)
+
+    # The tag c moves first, and then fills the new shard before the tag a arrives.
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        change = pool.submit(service.reshard, 3)
+        wait_for("the goal", lambda: status(service)["map"]["goal"] == 3)
+        while not change.done():
+            fill_tag(client, "c", 5)
+        change.result()
+    assert service.own_keys()[1] == 0 and status(service)["may_evict"]
+
+
 def test_a_move_does_not_bring_back_deleted_code(launch):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
     first, second = service.shards
