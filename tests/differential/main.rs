@@ -73,7 +73,8 @@ struct Args {
     /// Runs all kinds of client at once on a tiered service whose shards move, fail over and hang;
     /// needs Valkey as --redis-server
     #[arg(long, conflicts_with_all = [
-        "commands", "resp", "planted", "family", "nodes", "forwarded", "nearly_full", "tiered", "each",
+        "commands", "resp", "planted", "family", "nodes", "forwarded", "nearly_full", "tiered",
+        "each",
     ])]
     combined: bool,
     /// With --combined, the time after which a missing reply or message is a difference

@@ -206,6 +206,25 @@ def test_differential_with_a_later_server(peer, run):
     run(TESTS / path, *args, "--redis-server", peer_binary(peer))
 
 
+@pytest.mark.differential
+@pytest.mark.step(name="differential")
+@pytest.mark.heavy
+@pytest.mark.timeout(40 * 60)
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param(command, marks=[marker, *builds("differential")], id=marker.name)
+        for command, marker in [
+            ("differential/run --combined --seed 11 --seconds 0 --lease-ms 2000", pytest.mark.ci),
+            ("chaos/run combined --seconds 1200", pytest.mark.long),
+        ]
+    ],
+)
+def test_all_features_combined(command, run):
+    path, *args = shlex.split(command)
+    run(TESTS / path, *args, "--redis-server", peer_binary("valkey-9.1"))
+
+
 @needs_redis_checkout
 @pytest.mark.compat
 @pytest.mark.step(name="suite")
