@@ -350,8 +350,8 @@ spec:
                 properties:
                   evict:
                     description: >-
-                      Lets a cache with an allkeys policy evict the keys that do not fit in fewer
-                      shards.
+                      Lets a cache with an allkeys policy evict the keys that do not fit in their
+                      shard.
                     type: boolean
                   force:
                     description: Converts a cache without shards although some of its requests would then fail.
@@ -1525,6 +1525,9 @@ spec:
                       The cluster whose data was to be replaced. Empty if the cache was created from
                       a backup.
                     type: string
+                  slots:
+                    description: The slot map of a shard's restored data, in a form that only the operator reads.
+                    type: string
                   time:
                     description: The time of that log entry, if it is known.
                     type: string
@@ -1545,11 +1548,17 @@ spec:
                     phase:
                       description: The phase of this shard alone.
                       type: string
+                    plannedSlots:
+                      description: The number that it will serve once the number of shards has changed.
+                      format: int64
+                      maximum: 65535.0
+                      minimum: 0
+                      type: integer
                     primary:
                       description: The pod of its primary.
                       type: string
                     slots:
-                      description: The number of hash slots that it serves, or will serve once slots have moved.
+                      description: The number of hash slots that it serves.
                       format: int64
                       maximum: 65535.0
                       minimum: 0
