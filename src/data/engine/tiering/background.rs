@@ -165,7 +165,8 @@ impl EngineState {
 
 /// Deletes the rows of dead values for as long as the node runs.
 pub async fn sweep_dead_rows(engine: &Engine) {
-    // A compaction copies the rows that are not swept yet, so an evicting cache must not pause long.
+    // A compaction copies the rows that are not swept yet, so an evicting cache must not pause
+    // long.
     let mut is_busy = false;
     loop {
         sleep(if is_busy { INTERVAL } else { SWEEP_INTERVAL }).await;

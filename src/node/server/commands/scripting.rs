@@ -141,7 +141,8 @@ pub(crate) fn compile_and_store(
     Ok((sha, batch))
 }
 
-/// Stores a script for EVALSHA in the replicated system table. Returns the batch that has to commit.
+/// Stores a script for EVALSHA in the replicated system table. Returns the batch that has to
+/// commit.
 fn store_script(
     server: &Server,
     core: &mut EngineState,

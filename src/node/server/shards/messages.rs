@@ -1,7 +1,8 @@
 //! Relays each committed PUBLISH to the primaries of the other shards.
 //!
 //! A plain client's transactions and scripts publish on the shards of their keys. Before the next
-//! message of that client starts from another shard, the earlier ones are confirmed to have arrived.
+//! message of that client starts from another shard, the earlier ones are confirmed to have
+//! arrived.
 //!
 //! Invariants: a message reaches a shard at most once, and in the order in which this primary
 //! published it. A shard that fails delays publishers only once, and by at most [`STALL_MAX`]. Its

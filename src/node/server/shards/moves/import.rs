@@ -1,8 +1,8 @@
 //! The target's side of a move. `moves` lists the steps.
 //!
 //! Invariants: a chunk is applied only if all earlier ones of the same attempt were, and is
-//! acknowledged only after its commit. It can change no key outside the moving slots. Unless the map
-//! allows it, no key is evicted to make room for an import.
+//! acknowledged only after its commit. It can change no key outside the moving slots. Unless the
+//! map allows it, no key is evicted to make room for an import.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -96,8 +96,8 @@ pub(in crate::shards) fn begin(
     Ok(())
 }
 
-/// Deletes the scripts and functions that a shard without slots has from an earlier attempt. Clients
-/// may have deleted them on the other shards since.
+/// Deletes the scripts and functions that a shard without slots has from an earlier attempt.
+/// Clients may have deleted them on the other shards since.
 fn delete_code(exec: &mut Exec<'_>) -> Result<(), CommandError> {
     for table in [Table::Scripts, Table::Libraries] {
         let entries = exec.core.ks.system.table(table).iter();
