@@ -134,7 +134,7 @@ def test_a_protected_service_is_not_deleted_and_password_reads_are_recorded(new_
         assert console.api("GET", path)[1]["connection"]["password"]
         assert "Allow deletion" in me.get(path).text
     readers = [event["by"] for event in events(console, "kind=Password_Read")]
-    assert len(readers) == 2 and "operator" in readers
+    assert readers == ["token file"], "opening the overview does not read the password"
 
     assert console.api("DELETE", path)[0] == 409
     assert me.post(path, action="delete", name="shop").status == 409
