@@ -1,5 +1,6 @@
 //! Runs a backup job for a service, and records its result in the console's database.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,6 +17,7 @@ use pontoon_console_state::admin_client;
 use pontoon_control::model::Node;
 
 use crate::backups::{Backups, UNVERIFIED, ensure_on};
+use crate::schedule::PRUNE_DUE;
 
 /// How long a job waits for a data node to become reachable.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,6 +73,9 @@ impl Backups {
         if !recorder.added.is_empty() || matches!(result, Ok(true)) {
             recorder.commit(&started_ms.to_string())?;
         }
+        if result.as_ref().is_err_and(is_out_of_space) {
+            self.store.set(&format!("{PRUNE_DUE}/{id}"), "1")?;
+        }
         if result? && has_primary {
             self.record_complete(id, started_ms)?;
         }
@@ -82,6 +87,21 @@ impl Backups {
         }
         Ok(added.iter().rev().map(Backup::from).collect())
     }
+}
+
+fn is_out_of_space(error: &Error) -> bool {
+    let Error::Failed(error) = error else {
+        return false;
+    };
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    causes.any(|cause| {
+        matches!(
+            cause.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        )
+    })
 }
 
 /// Collects the files that a job adds to a service's archive.

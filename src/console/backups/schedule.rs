@@ -24,6 +24,8 @@ use crate::replaced;
 
 /// How often the schedule is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The per-service setting that requests pruning, because a backup has run out of space.
+pub(crate) const PRUNE_DUE: &str = "prune-due";
 
 impl Backups {
     /// Whether the service's daily full backup is due.
@@ -123,11 +125,28 @@ async fn keep_verified(backups: &Backups, id: &str) {
             // Skip a service that is being deleted: its nodes are about to be removed, and its
             // backups are not pruned during the grace period.
             Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
-            Ok(Some(service)) => verify_and_prune(backups, &service, &mut failure).await,
+            Ok(Some(service)) => {
+                verify_and_prune(backups, &service, &mut failure).await;
+                prune_if_due(backups, id).await;
+            }
             Ok(None) => return,
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prunes without a new full backup, for which only pruning may be able to make room.
+async fn prune_if_due(backups: &Backups, id: &str) {
+    let setting = format!("{PRUNE_DUE}/{id}");
+    if !matches!(backups.store.setting(&setting), Ok(Some(_))) {
+        return;
+    }
+
+    // The backup's next failure repeats the request.
+    backups.store.forget_task(&setting);
+    if let Err(error) = backups.prune(id).await {
+        tracing::warn!(service = id, %error, "{}", events::PRUNE_FAILED);
     }
 }
 

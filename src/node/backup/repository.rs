@@ -9,6 +9,7 @@ pub(crate) mod copies;
 mod data_key;
 mod listing;
 pub mod repair;
+mod reserve;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -440,7 +441,8 @@ impl Repository {
         let stats = rustix::fs::statvfs(dir.as_path()).map_err(|e| failed(e.into()))?;
         let free = stats.f_bavail.saturating_mul(stats.f_frsize);
         if free < len.saturating_add(limits::LOG_SPACE_LOW) {
-            Err(failed(io::Error::other(
+            Err(failed(io::Error::new(
+                io::ErrorKind::StorageFull,
                 "not enough disk space for a full backup",
             )))
         } else {

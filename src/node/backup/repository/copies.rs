@@ -151,8 +151,8 @@ impl Repository {
     /// only a hard link in a directory.
     pub(super) async fn copy_part(&self, part: &Part, from: Side) -> Result<(), Error> {
         let failed = |error| Error::Io(from.other().of(&part.name), error);
-        // Copies must leave room for the next full backup, without which nothing is pruned.
-        let reserve = self.cache.largest_file_len().await.max(part.len);
+        // Copies must leave room for the next full backup of any archive in the store.
+        let reserve = self.reserve().await.max(part.len);
         self.check_space(part.len.saturating_add(reserve))?;
 
         let draft = self.draft(from.other(), &part.name, part.len);

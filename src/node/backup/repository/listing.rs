@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
@@ -27,6 +28,8 @@ const CONCURRENT_READS_MAX: usize = 32;
 pub struct ManifestCache {
     pub(super) links: tokio::sync::Mutex<BTreeMap<u64, Link>>,
     pub(crate) inventory: parking_lot::Mutex<Option<Arc<Inventory>>>,
+    /// When the largest full backup in the whole store was measured, and its size.
+    pub(super) store_reserve: parking_lot::Mutex<Option<(Instant, u64)>>,
 }
 
 impl ManifestCache {

@@ -313,3 +313,16 @@ async fn a_point_is_too_large_only_if_the_files_around_it_are() {
         assert!(error.contains(&format!("holds {mib} MiB")), "{error}");
     }
 }
+
+#[tokio::test]
+async fn copies_leave_room_for_the_full_backup_of_another_archive() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let repository = Repository::open(&url, &master, "one", true).await.unwrap();
+    let other = dir.path().join("two");
+    std::fs::create_dir_all(other.join("part")).unwrap();
+    std::fs::write(other.join(repository.part_name(7, "base")), [0; 500]).unwrap();
+
+    assert_eq!(repository.reserve().await, 500);
+}
