@@ -23,6 +23,8 @@ use crate::{damage, replaced};
 
 /// The per-service setting that stores the [`Hold`].
 const HOLD: &str = "history-hold";
+/// The per-timeline setting with the service of a removed shard, and the time of the removal.
+pub(crate) const REMOVED_SHARD: &str = "removed-shard";
 
 /// A retention hold: after a downgrade, the previous plan's longer retention period (`days`) still
 /// applies until `until_ms`.
@@ -93,6 +95,30 @@ impl Backups {
         self.store
             .set_json(&format!("{HOLD}/{}", service.id), &hold)?;
         Ok(true)
+    }
+
+    /// Ties the archives of `shard`, which is about to be removed, to the service `id`'s retention.
+    pub fn retain_removed_shard(&self, id: &str, shard: &str) -> anyhow::Result<()> {
+        for (cluster, _) in self.store.timelines(shard)? {
+            let setting = format!("{REMOVED_SHARD}/{cluster}");
+            self.store.set_json(&setting, &(id, now_ms()))?;
+        }
+        Ok(())
+    }
+
+    /// Whether `cluster` is a removed shard's timeline that its service still needs at `at_ms`.
+    pub(crate) fn needs_removed_shard(&self, cluster: &str, at_ms: i64) -> anyhow::Result<bool> {
+        let setting = format!("{REMOVED_SHARD}/{cluster}");
+        let Some((id, removed_ms)) = self.store.json::<(String, i64)>(&setting)? else {
+            return Ok(false);
+        };
+        let Some(service) = self.store.service(&id)? else {
+            // A deleted service can be restored for as long as it has archives.
+            return Ok(!self.store.timelines(&id)?.is_empty());
+        };
+
+        let days = self.retention_days(&service)?;
+        Ok(days.is_none_or(|days| at_ms < removed_ms + i64::from(days) * DAY_MS))
     }
 
     /// Deletes the backups and timelines that the retention period no longer needs.

@@ -21,6 +21,7 @@ use pontoon_control::model::{DesiredState, Overview, Service};
 
 use crate::backups::{Backups, UNVERIFIED};
 use crate::replaced;
+use crate::retention::REMOVED_SHARD;
 
 /// How often the schedule is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -362,6 +363,9 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
             // The service is being restored from these archives.
             continue;
         }
+        if backups.needs_removed_shard(&id, now_ms())? {
+            continue;
+        }
 
         for (cluster, _) in backups.store.timelines(&id)? {
             // A failing store is skipped for the rest of this pass. The timeline stays in the
@@ -382,6 +386,7 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
         }
 
         if result.is_ok() {
+            backups.store.unset(&format!("{REMOVED_SHARD}/{id}"))?;
             backups.store.forget_grave(&id)?;
             let text = format!("deleted the expired backups of {id}");
             backups.events.note(None, "backup", &text);
@@ -437,6 +442,24 @@ mod tests {
         assert!(!may_prune());
         backups.store.end_restore("s-1", "index=7").unwrap();
         assert!(may_prune());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_removed_shard_follows_the_current_retention_of_its_service() {
+        let dir = tempfile::tempdir().unwrap();
+        let backups = backups_with_one(dir.path());
+        let store = &backups.store;
+        store.archived("s-1", "c-old", 1).unwrap();
+        backups.retain_removed_shard("s-1", "s-1").unwrap();
+        store.bury_timeline("s-1", "c-old", 0).unwrap();
+
+        let hold = crate::retention::Hold {
+            days: 30,
+            until_ms: i64::MAX,
+        };
+        store.set_json("history-hold/s-1", &hold).unwrap();
+        remove_expired_archives(&backups).await.unwrap();
+        assert_eq!(store.graves(1).unwrap(), ["c-old"]);
     }
 
     #[test]

@@ -29,7 +29,6 @@ use crate::control_loop::LoopContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// The running tasks, by service, with what each is doing.
 #[derive(Default)]
@@ -218,12 +217,10 @@ impl Task {
             }
             resize::shrink(&backups.cluster_dir(&self.id)?, count)?;
 
-            let days = services
-                .catalog
-                .plan(&shards[0].plan)
-                .map_or(0, |plan| plan.history_days);
-            let retention_ms = GRACE_MS.max(i64::from(days) * DAY_MS);
-            store.remove_shards(&self.id, count, now_ms() + retention_ms)?;
+            for shard in empty {
+                backups.retain_removed_shard(&self.id, &shard.id)?;
+            }
+            store.remove_shards(&self.id, count, now_ms() + GRACE_MS)?;
         }
 
         for id in (count..SHARDS_MAX).map(|number| id_of(&self.id, number)) {
