@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::shards::coverage::{self, RestoredShard};
+use pontoon_kube::names::reason;
 use pontoon_kube::status::RestoreReport;
 
 use super::is_derived;
@@ -35,7 +36,12 @@ impl Pass<'_> {
         let restored: Option<Vec<_>> = reports.iter().map(decode).collect();
         match restored.as_deref().map(coverage::check) {
             None => {}
-            Some(Ok(_)) => self.state.layout.expect_slot_map(),
+            Some(Ok(_)) => {
+                self.state.layout.expect_slot_map();
+                if let Some(text) = restored.as_deref().and_then(coverage::stale_copy_warning) {
+                    self.ctx.warn(self.cache, reason::PROBLEM, text).await;
+                }
+            }
             Some(Err(error)) => {
                 let text = format!("the restored shards do not cover all slots: {error}");
                 self.state.slot_check = Some(SlotCheck::Failed(text.clone()));

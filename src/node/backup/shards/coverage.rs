@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 
 use pontoon_common::time::stamp;
-use pontoon_keyspace::shard::{FIRST_EPOCH, Ownership, SlotMap};
+use pontoon_keyspace::shard::{FIRST_EPOCH, Ownership, Phase, SlotMap};
 
 /// What the restored data of one shard says about its slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +97,28 @@ pub fn check(restored: &[RestoredShard]) -> anyhow::Result<Layout> {
     })
 }
 
+/// Returns a warning if a shard was given slots of which it has only the first copy. The source has
+/// released them, so the writes between that copy and the handover are in no restored shard.
+pub fn stale_copy_warning(restored: &[RestoredShard]) -> Option<String> {
+    let maps = restored.iter().filter_map(RestoredShard::map);
+    let newest = maps.max_by_key(|map| map.epoch)?;
+
+    let warnings = restored.iter().filter_map(|shard| {
+        let own = shard.own.as_ref()?;
+        (own.phase == Phase::Copied && own.keeps_copy(newest)).then(|| {
+            format!(
+                "the data of shard {} ends during a move of slots to it, so the last writes to \
+                 those slots may be missing; for a consistent state, restore all shards to the \
+                 time {}",
+                own.number,
+                stamp(shard.time_ms)
+            )
+        })
+    });
+    let warnings = Vec::from_iter(warnings);
+    (!warnings.is_empty()).then(|| warnings.join("; "))
+}
+
 /// Whether shard 0 has all slots and no map, while the archives of removed shards still have one.
 fn has_lost_its_shards(restored: &[RestoredShard], newest: &SlotMap) -> bool {
     let first = &restored[0];
@@ -132,8 +154,6 @@ fn needed_count(restored: &[RestoredShard], newest: &SlotMap) -> anyhow::Result<
 
 #[cfg(test)]
 mod tests {
-    use pontoon_keyspace::shard::Phase;
-
     use super::*;
 
     fn shard(number: u16, map: &SlotMap, phase: Phase) -> RestoredShard {
@@ -177,6 +197,8 @@ mod tests {
 
                 assert!(check(&all[..last.into()]).is_err());
                 assert!(check(&with_target(Phase::Importing)).is_err());
+                assert_eq!(stale_copy_warning(&all), None);
+                assert!(stale_copy_warning(&with_target(Phase::Copied)).is_some());
             }
         }
     }

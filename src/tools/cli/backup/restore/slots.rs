@@ -15,7 +15,13 @@ pub(super) fn check(restored: &[&NodeRestored]) -> anyhow::Result<Layout> {
         has_keys: slots.has_keys,
         time_ms: point.time_ms,
     });
-    coverage::check(&Vec::from_iter(shards))
+    let shards = Vec::from_iter(shards);
+    let layout = coverage::check(&shards)?;
+
+    if let Some(warning) = coverage::stale_copy_warning(&shards) {
+        eprintln!("warning: {warning}");
+    }
+    Ok(layout)
 }
 
 /// Removes the further shards of the stopped service in `root`.
