@@ -3,7 +3,7 @@
 //! Invariants: only committed entries are sent. Creating a checkpoint needs no other node and
 //! blocks no client request. Checkpoints and entries are read by low-priority threads, and a
 //! checkpoint is sent at a limited rate. Its stream completes only after it has been verified, and
-//! a node that finds it corrupt stops.
+//! a node that finds it corrupt stops, unless it is the only voter with data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +37,11 @@ static VERIFYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// How long a corrupt node keeps running so that the caller of a backup learns the cause.
 const REPORT_DELAY: Duration = Duration::from_millis(200);
 
+/// The uptime at which the only data node last found its store corrupt, and the error.
+static CORRUPTION: parking_lot::Mutex<Option<(Duration, String)>> = parking_lot::Mutex::new(None);
+/// How long that error is repeated without reading the store. Callers retry within seconds.
+const RECHECK_DELAY: Duration = Duration::from_secs(600);
+
 struct BackupGuard;
 
 impl BackupGuard {
@@ -68,6 +73,13 @@ pub(crate) async fn stream_checkpoint(
         return Err(Status::failed_precondition(
             "a witness has no data; back up from a data node",
         ));
+    }
+
+    let corruption = CORRUPTION.lock().clone();
+    if let Some((found, text)) = corruption
+        && group.started.elapsed() < found + RECHECK_DELAY
+    {
+        return Err(Status::internal(text));
     }
 
     let guard = BackupGuard::acquire()?;
@@ -138,7 +150,7 @@ pub(crate) async fn stream_checkpoint(
     Ok(response)
 }
 
-/// Verifies the checkpoint in `dir`, and stops the node if it is corrupt.
+/// Verifies the checkpoint in `dir`, and stops the node if it is corrupt and can be replaced.
 async fn verify(
     group: Arc<Group>,
     dir: Arc<SnapshotDir>,
@@ -155,6 +167,19 @@ async fn verify(
     let Err(error) = checked.map_err(|e| Status::internal(e.to_string()))? else {
         return Ok(());
     };
+
+    let mut members = group.members().into_iter();
+    let is_replaceable = members.any(|m| m.id != group.id && m.is_voter && m.has_data);
+    if error.is_damage() && !is_replaceable {
+        // Stopping would lose the writes that are not archived yet.
+        let text = format!(
+            "{error}; the only data node keeps running, but may not start again; archive its log \
+             and restore the service"
+        );
+        tracing::error!("{text}");
+        *CORRUPTION.lock() = Some((group.started.elapsed(), text.clone()));
+        return Err(Status::internal(text));
+    }
 
     let status = Status::internal(error.to_string());
     tokio::spawn(async move {
