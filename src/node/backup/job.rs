@@ -81,7 +81,9 @@ impl Job<'_> {
             (Base::Due, false) => Base::No,
             (base, _) => base,
         };
-        if let Some(_permit) = base_permit(self.bases, base).await {
+        let permit = base_permit(self.bases, base).await;
+        let takes_base = permit.is_some();
+        if let Some(_permit) = permit {
             if let Some(warning) = crate::probe_store(self.repository).await? {
                 owner.warn(warning).await;
             }
@@ -107,20 +109,24 @@ impl Job<'_> {
             }
         }
 
-        if may_take_base && let Some(text) = self.repair(base).await {
+        if may_take_base && let Some(text) = self.repair(takes_base).await {
             owner.warn(text).await;
         }
         Ok(true)
     }
 
-    /// Repairs the archive after a job of the kind `base`. Returns the text of an event, if any.
-    async fn repair(&self, base: Base) -> Option<String> {
-        let repaired = repair::run(self.repository, repair::TIME_SLICE).await;
+    /// Repairs the archive at the end of a job. Returns the text of an event, if any.
+    async fn repair(&self, took_base: bool) -> Option<String> {
+        let repaired = if took_base {
+            repair::run(self.repository, repair::TIME_SLICE).await
+        } else {
+            repair::run_briefly(self.repository).await
+        };
         repaired.unwrap_or_else(|error| {
             let text = format!("{}: {}", events::REPAIR_FAILED, error.redacted());
             tracing::warn!(cluster = self.repository.service(), "{text}");
             // A lasting failure raises an event with each full backup, not every few minutes.
-            (base != Base::No).then_some(text)
+            took_base.then_some(text)
         })
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: an object is overwritten only with bytes that have just been authenticated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tokio::io::sink;
@@ -16,6 +16,31 @@ use crate::{Error, events, findings, shards, writer};
 
 /// After this time, a repair that delays the archiving of the log starts no further file.
 pub const TIME_SLICE: Duration = Duration::from_secs(30);
+/// The limits of [`run_briefly`]: the time after which it starts no file, and the size of a file.
+const BRIEF_TIME_SLICE: Duration = Duration::from_secs(3);
+const BRIEF_FILE_LEN_MAX: u64 = 64 << 20;
+
+/// The locations of the backup files that this process is repairing, one for each running repair.
+static CLAIMED: parking_lot::Mutex<BTreeSet<String>> = parking_lot::Mutex::new(BTreeSet::new());
+
+/// Keeps other repairs in this process from copying the same file.
+struct Claim(String);
+
+impl Claim {
+    fn acquire(repository: &Repository, name: &str) -> Option<Claim> {
+        let location = format!("{}/{}", repository.store, repository.path_of(name));
+        if !CLAIMED.lock().insert(location.clone()) {
+            return None;
+        }
+        Some(Claim(location))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        CLAIMED.lock().remove(&self.0);
+    }
+}
 
 /// Reads both copies of the files from the previous full backup to the next one, as part of the
 /// verification of `base`. Damage is recorded for the next [`run`].
@@ -72,6 +97,19 @@ async fn record_corruption(
 /// # Errors
 /// Fails if the store fails or is full. The repair can then be repeated.
 pub async fn run(repository: &Repository, time_limit: Duration) -> Result<Option<String>, Error> {
+    run_within(repository, time_limit, u64::MAX).await
+}
+
+/// Like [`run`], but skips large files, because handovers and forks wait for the log's archiving.
+pub(crate) async fn run_briefly(repository: &Repository) -> Result<Option<String>, Error> {
+    run_within(repository, BRIEF_TIME_SLICE, BRIEF_FILE_LEN_MAX).await
+}
+
+async fn run_within(
+    repository: &Repository,
+    time_limit: Duration,
+    file_len_max: u64,
+) -> Result<Option<String>, Error> {
     let mut repair = Repair {
         repository,
         replaced: Vec::new(),
@@ -94,7 +132,11 @@ pub async fn run(repository: &Repository, time_limit: Duration) -> Result<Option
         if is_suspect(&name) {
             repair.small_object(&name).await?;
         }
-        if is_suspect(&file.part.name) && !inventory.is_damaged(file) {
+        if is_suspect(&file.part.name)
+            && !inventory.is_damaged(file)
+            && file.part.len <= file_len_max
+            && let Some(_claim) = Claim::acquire(repository, &file.part.name)
+        {
             repair.backup_file(file).await?;
         }
         if started.elapsed() >= time_limit {
