@@ -35,10 +35,27 @@ impl KeyFiles<'_> {
         &self,
         master: &MasterKey,
     ) -> Result<Option<(DataKey, Option<LastKey>)>, Error> {
+        self.open_sides(master, false).await
+    }
+
+    /// With `is_strict`, a failure of the store for one file is an error even if the other opens.
+    async fn open_sides(
+        &self,
+        master: &MasterKey,
+        is_strict: bool,
+    ) -> Result<Option<(DataKey, Option<LastKey>)>, Error> {
         let mut opened = Vec::new();
+        let mut store_failure = None;
         let mut failure = None;
         for side in Side::BOTH {
-            let read = split_damage(copies::get(self.store, self.root, side, NAME).await)?;
+            let read = match split_damage(copies::get(self.store, self.root, side, NAME).await) {
+                Ok(read) => read,
+                Err(error) if is_strict => return Err(error),
+                Err(error) => {
+                    store_failure = Some(error);
+                    continue;
+                }
+            };
             match read.and_then(|wrapped| Ok((master.unwrap(&wrapped, self.service)?, wrapped))) {
                 Ok((key, wrapped)) => opened.push((key, side, wrapped)),
                 Err(Error::Missing(_)) => {}
@@ -46,9 +63,10 @@ impl KeyFiles<'_> {
             }
         }
 
-        let is_last = opened.len() == 1;
+        // A file that the store did not return may be intact, so it is not repaired.
+        let is_last = opened.len() == 1 && store_failure.is_none();
         let Some((key, side, wrapped)) = opened.into_iter().next() else {
-            return failure.map_or(Ok(None), Err);
+            return store_failure.or(failure).map_or(Ok(None), Err);
         };
         let last = LastKey {
             side,
@@ -71,10 +89,10 @@ impl KeyFiles<'_> {
 
     /// Wraps the data key with `new` in both files. Returns false if there is no archive.
     pub(super) async fn rewrap(&self, old: &MasterKey, new: &MasterKey) -> Result<bool, Error> {
-        let opened = match self.open(new).await {
+        let opened = match self.open_sides(new, true).await {
             Ok(Some((_, None))) => return Ok(true),
             Err(error @ Error::Store(_)) => return Err(error),
-            Err(_) => self.open(old).await?,
+            Err(_) => self.open_sides(old, true).await?,
             Ok(opened) => opened,
         };
         let Some((key, last)) = opened else {

@@ -326,3 +326,19 @@ async fn copies_leave_room_for_the_full_backup_of_another_archive() {
 
     assert_eq!(repository.reserve().await, 500);
 }
+
+#[tokio::test]
+async fn a_store_error_for_one_key_file_prevents_only_a_rotation() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let repository = Repository::open(&url, &master, "one", true).await.unwrap();
+    let copy = dir.path().join(repository.service()).join("copy/key");
+    std::fs::remove_file(&copy).unwrap();
+    std::os::unix::fs::symlink(&copy, &copy).unwrap();
+
+    Repository::open(&url, &master, "one", false).await.unwrap();
+    let new = MasterKey::parse(&"cd".repeat(32)).unwrap();
+    let rotated = Repository::rewrap(&url, "one", &master, &new).await;
+    assert!(matches!(rotated, Err(Error::Store(_))), "{rotated:?}");
+}
