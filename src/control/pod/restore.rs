@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
+use pontoon_backup::restore::later_data_warning;
 use pontoon_backup::rules::{self, Installed, Replacement, Report, SavedRules};
 use pontoon_backup::shards::coverage::RestoredShard;
 use pontoon_backup::{Error, Repository, events};
@@ -216,6 +217,12 @@ async fn stage(
         shift_expiry: restore.shift_expiry,
         seen: restore.source.seen,
     };
+    if request.seen == 0
+        && let Some(warning) = later_data_warning(repository, request.target).await
+    {
+        tracing::warn!("{warning}");
+    }
+
     let ((done, installed, inventory), slots) =
         restore_shard(repository, request, staging, &node).await?;
     if let Some(damage) = inventory.damage() {

@@ -16,6 +16,7 @@ use crate::download::read_part;
 use crate::inventory::Inventory;
 use crate::manifest::{LogPosition, Manifest};
 use crate::repository::READ_ATTEMPTS_MAX;
+use crate::repository::copies::Side;
 use crate::target::Target;
 use crate::{Error, Repository, findings, format, time_of};
 
@@ -188,6 +189,33 @@ impl<'a> Search<'a> {
         }
         Ok(cursor.reached)
     }
+}
+
+/// Returns a warning if `target` lies at the archive's end, and a stored file has later writes than
+/// any manifest. Without a known manifest number, nothing else shows that the newest ones are lost.
+pub async fn later_data_warning(repository: &Repository, target: Target) -> Option<String> {
+    // The restore itself reports a store that cannot be read. The files are listed first, because
+    // each is stored before its manifest.
+    let mut files = repository.list(&Side::Copy.of("part")).await.ok()?;
+    files.extend(repository.list("part").await.ok()?);
+    let range = Inventory::read(repository, 0).await.ok()?.coverage()?;
+    match target {
+        Target::Newest => {}
+        Target::Time(ms) if ms > range.to_ms => {}
+        _ => return None,
+    }
+
+    let name = files.iter().find_map(|file| {
+        let name = file.location.filename()?;
+        let first: u64 = name.split_once('-')?.0.parse().ok()?;
+        (first > range.to_index).then_some(name)
+    })?;
+    Some(format!(
+        "the archive of {} ends at log index {}, but part/{name} has later writes that cannot be \
+         restored, because its manifest is lost or its backup has not finished",
+        repository.service(),
+        range.to_index
+    ))
 }
 
 /// Whether a read failed with `error` because its file was pruned meanwhile, so that the reader can

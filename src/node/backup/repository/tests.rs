@@ -342,3 +342,19 @@ async fn a_store_error_for_one_key_file_prevents_only_a_rotation() {
     let rotated = Repository::rewrap(&url, "one", &master, &new).await;
     assert!(matches!(rotated, Err(Error::Store(_))), "{rotated:?}");
 }
+
+#[tokio::test]
+async fn a_later_file_without_a_manifest_causes_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let repository = Repository::open(&url, &master, "one", true).await.unwrap();
+    let warning = |target| crate::restore::later_data_warning(&repository, target);
+    add_base(&repository).await;
+    assert_eq!(warning(Target::Newest).await, None);
+
+    let name = repository.part_name(8, "log");
+    repository.touch(&name).await.unwrap();
+    assert!(warning(Target::Newest).await.unwrap().contains(&name));
+    assert_eq!(warning(Target::Index(7)).await, None);
+}

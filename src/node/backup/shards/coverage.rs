@@ -145,6 +145,13 @@ fn needed_count(restored: &[RestoredShard], newest: &SlotMap) -> anyhow::Result<
     }
 
     ensure!(
+        count <= available || available > 1,
+        "the service had {count} shards at that time, but only one shard's backup was found; if \
+         the archive has lost the files `shards` and `copy/shards`, back up the service again or \
+         restore the latest state from another shard's archive; otherwise choose a time before \
+         shard 1 was added, or after its first full backup"
+    );
+    ensure!(
         count <= available,
         "the service had {count} shards at that time, but shard {available} has no backup that \
          reaches it; choose a time before that shard was added, or after its first full backup"

@@ -15,6 +15,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
 use pontoon_backup::inventory::Inventory;
+use pontoon_backup::restore::later_data_warning;
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
 use pontoon_backup::shards::{SOURCES_FLAG, Source};
 use pontoon_backup::target::Target;
@@ -232,6 +233,12 @@ async fn selected_sources(
             }
             _ => Target::Newest,
         };
+        if seen == 0
+            && let Some(warning) = later_data_warning(&archive.repository, target).await
+        {
+            eprintln!("warning: {warning}");
+        }
+
         let request = Request {
             target,
             shift_expiry: args.shift_expiry,
