@@ -114,6 +114,20 @@ def test_a_user_has_the_same_permissions_on_every_shard(service, client):
             reader.set(key, 1)
 
 
+def test_a_user_who_has_lost_multi_gets_no_part_of_a_transaction(service, client):
+    client.execute_command("ACL SETUSER", "writer", "on", ">secret", "~*", "+@all")
+    with Resp3(service) as writer:
+        assert writer.call("AUTH", "writer", "secret") == "+OK"
+        assert writer.call("MULTI") == "+OK"
+        assert [writer.call("INCR", KEYS[2]) for _ in range(2)] == ["+QUEUED"] * 2
+
+        # The key's shard sees the MULTI only now, with the EXEC.
+        client.execute_command("ACL SETUSER", "writer", "-multi")
+        reply = writer.call("EXEC")
+        assert client.get(KEYS[2]) == (b"2" if reply == [":1", ":2"] else None)
+        assert writer.call("SET", KEYS[2], "next") == "+OK"
+
+
 def test_notifications_and_invalidations_come_from_all_shards(service):
     writer = service.shards[1].client()
     writer.config_set("notify-keyspace-events", "E$")

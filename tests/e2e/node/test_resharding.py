@@ -13,7 +13,7 @@ import redis
 import datasets
 from clocks import Clocks
 from harness import pontoon, wait_for
-from resp import encode
+from resp import Resp3, encode
 from shards import KEYS, Sharded
 
 MIB = 1 << 20
@@ -126,6 +126,21 @@ def test_a_conversion_reports_and_ends_idle_connections_that_cannot_go_on(launch
         assert "same slot" in str(blocked.exception())
     with pytest.raises(redis.ConnectionError):
         tracker.ping()
+
+
+@pytest.mark.long
+def test_a_blocked_client_waits_for_the_rest_of_its_timeout_after_a_move(launch):
+    service = launch(Sharded, "hobbyist", 2)
+    timeout, waited = 25, 8
+    with Resp3(service) as blocked:
+        started = time.monotonic()
+        blocked.send("BLPOP", KEYS[2], timeout)
+        time.sleep(waited)
+        service.reshard(1)
+        assert time.monotonic() - started < timeout
+
+        assert blocked.reply() is None
+        assert timeout - 1 < time.monotonic() - started < timeout + waited
 
 
 @pytest.mark.long

@@ -69,6 +69,20 @@ def test_a_blocked_read_from_now_misses_no_entry_in_a_switchover(service):
         assert reader.reply() == [FAR, [["2-1", ["n", "meanwhile"]]]]
 
 
+def test_a_blocked_subscriber_is_disconnected_when_its_own_shard_switches_over(service):
+    near, far = service.shards
+    with Resp3(service) as subscriber:
+        subscriber.call("SUBSCRIBE", "news")
+        subscriber.send("BLPOP", FAR, 0)
+        wait_for_blocked_client(far)
+
+        near.switch_over(near.standby())
+        assert subscriber.reply() == CLOSED
+
+    wait_for("no blocked client", lambda: not far.client().info("clients")["blocked_clients"])
+    assert service.client().rpush(FAR, "job") == service.client().llen(FAR) == 1
+
+
 def test_a_flush_that_one_shard_declines_runs_once_on_the_others(service):
     far = service.shards[1]
     client = service.client()
