@@ -158,7 +158,7 @@ impl Inventory {
         let unlisted = problems.len().saturating_sub(PROBLEMS_LISTED_MAX);
         if unlisted > 0 {
             problems.truncate(PROBLEMS_LISTED_MAX);
-            problems.push(format!("{unlisted} more files are damaged"));
+            problems.push(format!("and {unlisted} more"));
         }
         (!problems.is_empty()).then(|| problems.join("; "))
     }
