@@ -281,7 +281,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 }
                 Event::Needs(need) => {
                     self.router = None;
-                    if !self.commit_early_replies().await || !self.reach_primary(need).await {
+                    if !self.commit_early_replies().await {
+                        break;
+                    }
+                    if let Some(shards) = server.live.shards() {
+                        Box::pin(shards.flush_messages(&self.session.client)).await;
+                    }
+                    if !self.reach_primary(need).await {
                         break;
                     }
                 }

@@ -83,6 +83,20 @@ def test_a_blocked_subscriber_is_disconnected_when_its_own_shard_switches_over(s
     assert service.client().rpush(FAR, "job") == service.client().llen(FAR) == 1
 
 
+def test_messages_wait_for_a_shard_that_runs_a_slow_script(service):
+    far = service.shards[1]
+    with Resp3(far) as subscriber, Resp3(service) as publisher:
+        subscriber.call("SUBSCRIBE", "news")
+        with busy(far):
+            publisher.call("PUBLISH", "news", "first")
+            # A script that may publish is routed only after an attempt to deliver that message.
+            assert "BUSY" in publisher.call("EVAL", "return 'PUBLISH'", 1, FAR)
+
+        publisher.call("PUBLISH", "news", "second")
+        assert subscriber.reply() == ["message", "news", "first"]
+        assert subscriber.reply() == ["message", "news", "second"]
+
+
 def test_a_flush_that_one_shard_declines_runs_once_on_the_others(service):
     far = service.shards[1]
     client = service.client()

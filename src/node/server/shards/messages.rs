@@ -22,10 +22,12 @@ use tokio::time::Instant;
 use pontoon_common::memory::{STEP, pressure, share_of_plan};
 use pontoon_engine::command::batch::Event;
 use pontoon_net::shard_requests::{Publication, ShardRequest};
+use pontoon_resp::Value;
 
 use super::Shards;
 use super::link::{Link, PRIMARY_WAIT, RETRY_INTERVAL};
 use super::liveness::Peer;
+use super::requests::NOT_PRIMARY;
 use crate::Server;
 use crate::clients::Client;
 
@@ -137,6 +139,15 @@ impl Outbox {
         messages
     }
 
+    /// Returns the messages of a refused request to the front of the queue.
+    fn put_back(&self, messages: Vec<Message>) {
+        let mut queue = self.queue.lock();
+        for message in messages.into_iter().rev() {
+            queue.bytes += message.bytes();
+            queue.messages.push_front(message);
+        }
+    }
+
     fn drop_overdue(&self) {
         let mut queue = self.queue.lock();
         while queue
@@ -193,19 +204,36 @@ impl Outbox {
             let messages = self.take();
             let request =
                 ShardRequest::Publish(messages.iter().map(Message::publication).collect());
-            let reply = peer.during(link.term, link.require(request)).await;
-            if !matches!(reply, Some(Ok(_))) {
-                // The messages may have arrived, so they are not sent again.
-                self.dropped.fetch_add(messages.len() as u64, Relaxed);
-                self.settle();
-                return None;
+            let reply = peer.during(link.term, link.ask(request)).await;
+            if reply.is_none() {
+                // The shard has a new primary, which has kept nobody waiting yet.
+                self.note_progress();
             }
 
-            self.note_progress();
-            self.settle();
+            match reply {
+                Some(Ok(Value::Error(error))) if is_temporary_refusal(&error) => {
+                    self.put_back(messages);
+                    return None;
+                }
+                None | Some(Err(_) | Ok(Value::Error(_))) => {
+                    // The messages may have arrived, so they are not sent again.
+                    self.dropped.fetch_add(messages.len() as u64, Relaxed);
+                    self.settle();
+                    return None;
+                }
+                Some(Ok(_)) => {
+                    self.note_progress();
+                    self.settle();
+                }
+            }
         }
         Some(())
     }
+}
+
+/// Whether a node has delivered nothing, because it runs a slow script or is not the primary.
+fn is_temporary_refusal(error: &str) -> bool {
+    error.starts_with("BUSY ") || error == NOT_PRIMARY.as_str()
 }
 
 impl Shards {
@@ -270,6 +298,18 @@ impl Shards {
         drop(server);
         let _ = queued.await;
 
+        self.await_outboxes(origin).await;
+    }
+
+    /// Waits for the messages of a `client` whose session is about to move to another primary,
+    /// because its next ones will leave from there.
+    pub(crate) async fn flush_messages(&self, client: &Client) {
+        if client.has_published.swap(false, Relaxed) || client.has_shard_task() {
+            self.await_outboxes(None).await;
+        }
+    }
+
+    async fn await_outboxes(&self, origin: Option<u16>) {
         let mut waits = Vec::new();
         for number in self.others() {
             // The reply cannot reach the client any sooner than a message reaches its shard.

@@ -24,7 +24,8 @@ use crate::Session;
 use crate::commands::{self, config};
 use crate::dispatch::Exec;
 
-const NOT_PRIMARY: CommandError = CommandError::new("TRYAGAIN this node is not the primary");
+pub(super) const NOT_PRIMARY: CommandError =
+    CommandError::new("TRYAGAIN this node is not the primary");
 const NOT_FOR_SHARDS: CommandError =
     CommandError::new("NOPERM a shard session cannot send this request; use an admin certificate");
 /// How long messages are delivered before this thread's clients get a turn.
