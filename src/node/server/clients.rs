@@ -55,6 +55,8 @@ pub struct Client {
     pub(crate) routed_from: OnceLock<u16>,
     /// The client has published a message that other shards may not have yet.
     pub(crate) has_published: AtomicBool,
+    /// The last search for the client's scripts has failed, so a missing one may exist elsewhere.
+    pub(crate) has_unreachable_script: AtomicBool,
     /// The number of running tasks from [`Client::start_shard_task`].
     shard_tasks: AtomicUsize,
     /// This is a shard session, which may send only the requests of shards.
@@ -499,6 +501,7 @@ impl Clients {
             routed_by: AtomicU64::new(0),
             routed_from: OnceLock::new(),
             has_published: AtomicBool::new(false),
+            has_unreachable_script: AtomicBool::new(false),
             shard_tasks: AtomicUsize::new(0),
             is_shard: AtomicBool::new(false),
             becomes_link: AtomicBool::new(false),

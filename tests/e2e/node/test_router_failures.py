@@ -97,6 +97,16 @@ def test_messages_wait_for_a_shard_that_runs_a_slow_script(service):
         assert subscriber.reply() == ["message", "news", "second"]
 
 
+def test_a_transaction_is_refused_whole_while_its_script_is_out_of_reach(service):
+    far = service.shards[1]
+    sha = far.command("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])")
+    requests = [["MULTI"], ["INCR", NEAR], ["EVALSHA", sha, 1, NEAR], ["EXEC"]]
+    with Resp3(service) as client:
+        with busy(far):
+            assert "TRYAGAIN" in [client.call(*request) for request in requests][-1]
+        assert [client.call(*request) for request in requests][-1] == [":1", ":2"]
+
+
 def test_a_flush_that_one_shard_declines_runs_once_on_the_others(service):
     far = service.shards[1]
     client = service.client()

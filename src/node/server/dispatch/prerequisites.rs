@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::EngineStateExt;
 
 use super::{DispatchResult, Request, Stop};
@@ -14,6 +15,10 @@ use crate::shards::{self, Shards, scripts};
 
 /// A waiting request is woken when it can run, so this is only a safeguard.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+const UNREACHABLE_SCRIPT: CommandError = CommandError::new(
+    "TRYAGAIN a shard that may have the transaction's script does not answer; send it with EVAL",
+);
 
 impl Request<'_> {
     /// Takes the `verdict` on a request's slots, and returns it once the request has what it needs.
@@ -38,6 +43,11 @@ impl Request<'_> {
     fn prepare_to_run(&mut self, shards: &Arc<Shards>) -> Result<(), Stop> {
         self.await_task()?;
         if self.session.progress.has_fetched_scripts {
+            // A lone EVALSHA gets NOSCRIPT instead, upon which drivers send the script.
+            let is_unreachable = self.session.client.has_unreachable_script.load(Relaxed);
+            if is_unreachable && self.session.multi.is_some() {
+                return Err(UNREACHABLE_SCRIPT.into());
+            }
             return Ok(());
         }
 
@@ -51,7 +61,11 @@ impl Request<'_> {
 
         let fetch = shards.clone().fetch_scripts(self.core.era(), missing);
         self.session.progress.has_fetched_scripts = true;
-        self.session.client.start_shard_task(fetch);
+        let client = self.session.client.clone();
+        self.session.client.start_shard_task(async move {
+            let is_complete = fetch.await;
+            client.has_unreachable_script.store(!is_complete, Relaxed);
+        });
         self.await_task()
     }
 

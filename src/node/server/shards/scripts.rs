@@ -4,13 +4,14 @@
 //! other shard fetches the script when a request names it. Sending each script to all shards
 //! instead would miss those that are down, and make EVAL wait for them.
 //!
-//! Invariant: a transaction fetches its scripts before any of its commands runs.
+//! Invariant: a transaction fetches its scripts before any of its commands runs. It is refused if a
+//! shard that may have one cannot be asked.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -136,39 +137,50 @@ fn names_publish(source: &[u8]) -> bool {
 }
 
 impl Shards {
-    /// Copies those of the `scripts` that an available shard has.
-    pub(crate) async fn fetch_scripts(self: Arc<Self>, era: u64, scripts: BTreeSet<Sha>) {
+    /// Copies those of the `scripts` that an available shard has. Returns whether the others are
+    /// known not to exist.
+    pub(crate) async fn fetch_scripts(self: Arc<Self>, era: u64, scripts: BTreeSet<Sha>) -> bool {
         let fetch = async {
             let server = self.server()?;
+            let mut is_complete = true;
             for sha in &scripts {
-                if let Some(source) = self.find_script(sha).await {
+                let found = self.find_script(sha).await;
+                is_complete &= found.is_ok();
+                if let Ok(Some(source)) = found {
                     let mut core = maps::lock_primary(&server.engine, era).await?;
                     scripting::compile_and_store(&server, &mut core, &source)
                         .map_err(maps::refusal)?;
                 }
             }
-            anyhow::Ok(())
+            anyhow::Ok(is_complete)
         };
 
         let result = tokio::time::timeout(FETCH_TIMEOUT, fetch).await;
-        if let Err(error) = result.context("a shard does not answer").flatten() {
+        let result = result.context("a shard does not answer").flatten();
+        result.unwrap_or_else(|error| {
             tracing::debug!("cannot fetch a script: {error:#}");
-        }
+            false
+        })
     }
 
-    async fn find_script(&self, sha: &Sha) -> Option<Vec<u8>> {
+    async fn find_script(&self, sha: &Sha) -> anyhow::Result<Option<Vec<u8>>> {
         let mut answers = FuturesUnordered::new();
         for number in self.others() {
             let answer = self.ask_for_script(number, sha);
             answers.push(self.peer(number).unless(Peer::is_unavailable, answer));
         }
 
+        let mut have_all_answered = true;
         while let Some(answer) = answers.next().await {
-            if let Some(Ok(Value::Bulk(source))) = answer {
-                return Some(source);
+            match answer {
+                Some(Ok(Value::Bulk(source))) => return Ok(Some(source)),
+                None | Some(Err(_) | Ok(Value::Error(_))) => have_all_answered = false,
+                Some(Ok(_)) => {}
             }
         }
-        None
+
+        ensure!(have_all_answered, "a shard does not answer");
+        Ok(None)
     }
 
     async fn ask_for_script(&self, number: u16, sha: &Sha) -> anyhow::Result<Value> {
