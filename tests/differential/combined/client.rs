@@ -169,6 +169,11 @@ impl<'a> Client<'a> {
 
     fn check_reply(&self, request: &Request, ours: &Reply, theirs: &Reply) -> anyhow::Result<()> {
         let command = grammar::command(request);
+        if documented::is_rebuilt_set(command, ours, theirs) {
+            self.run.accepted.add(documented::SET_REBUILT, 1);
+            return Ok(());
+        }
+
         ensure!(
             same::same(request, ours, theirs)
                 || is_same_expiry(command, ours, theirs, self.keys_created.elapsed())

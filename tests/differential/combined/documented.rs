@@ -21,6 +21,15 @@ pub(super) const MESSAGE_LOST: &str =
     "a message is lost in a failover, or counted as dropped (shards.md#messages)";
 pub(super) const MESSAGE_OVERTAKEN: &str =
     "messages lose their order at a shard that has stalled (shards.md#messages)";
+pub(super) const SET_REBUILT: &str =
+    "a set of integers is an intset once it has been moved or loaded (compatibility.md)";
+
+/// Whether two replies to `command` differ by [`SET_REBUILT`].
+pub(super) fn is_rebuilt_set(command: &str, ours: &Reply, theirs: &Reply) -> bool {
+    command == "object|encoding"
+        && ours.text == b"intset"
+        && matches!(&theirs.text[..], b"listpack" | b"hashtable")
+}
 
 /// Whether a reply is [`REFUSED`].
 pub(super) fn is_refusal(reply: &Reply) -> bool {
