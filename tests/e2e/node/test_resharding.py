@@ -95,6 +95,22 @@ def test_a_service_grows_and_shrinks_with_all_its_data_and_clients(launch, flags
     assert service.client().dbsize() == len(before) + 3
 
 
+def test_frequent_flushes_do_not_keep_slots_from_moving(launch):
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
+    client = service.client()
+
+    def write_and_flush():
+        client.mset(dict.fromkeys(KEYS, 1))
+        client.flushall()
+        assert client.exists(*KEYS) == 0
+
+    with repeating(write_and_flush):
+        service.manage("reshard", 3, "--observe", 0, timeout=60)
+    service.set_count(3)
+    client.mset(dict.fromkeys(KEYS, 1))
+    assert service.own_keys()[0] < len(KEYS)
+
+
 def test_a_conversion_reports_what_would_fail(launch):
     service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
     client = service.client()

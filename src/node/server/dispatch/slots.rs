@@ -31,6 +31,8 @@ use crate::{Server, Session};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a plain client's flush waits for a move, before it makes that start again.
+const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// The request is left to the router or, in a routed session, to the shard that has sent it.
 const ELSEWHERE: Stop = Stop::Retry(DispatchResult::NeedsPrimary);
@@ -292,6 +294,9 @@ impl Request<'_> {
                 .map_or(Reach::None, Reach::One),
             _ => single(of_keys(spec, args))?.map_or(Reach::None, Reach::One),
         };
+        if is_plain && own.map.moving.is_some() && self.is_flush() {
+            self.let_move_finish()?;
+        }
         if own.is_moving() || shards.moves.slows_writes() {
             self.await_handover(shards, own, reach)?;
         }
@@ -310,6 +315,20 @@ impl Request<'_> {
                 self.check_stream_client(spec.flags)?;
                 Err(ELSEWHERE.into())
             }
+        }
+    }
+
+    fn is_flush(&self) -> bool {
+        matches!(self.spec.full_name, "flushall" | "flushdb")
+    }
+
+    /// Delays a flush, because frequent ones would abort every attempt at a move. A flush leaves
+    /// few keys, so the next attempt needs no longer than this wait.
+    #[cold]
+    fn let_move_finish(&self) -> Result<(), Obstacle> {
+        match self.session.progress.slot_wait {
+            Some(since) if Instant::now().into_std() - since > FLUSH_WAIT_MAX => Ok(()),
+            _ => Err(Obstacle::Wait(MOVING)),
         }
     }
 
@@ -332,7 +351,6 @@ impl Request<'_> {
         let writes = changes_scripts || self.reads_or_writes() && !spec.has(Flags::READONLY);
         // A script can reach keys that it has not declared, and a flush deletes all.
         let is_unbounded = spec.has(Flags::NO_MANDATORY_KEYS) || spec.full_name == "exec";
-        let is_flush = matches!(spec.full_name, "flushall" | "flushdb");
 
         let must_wait = match own.phase {
             Phase::Frozen => {
@@ -343,7 +361,7 @@ impl Request<'_> {
             }
             // A router that still has the old map sends the request to the source.
             Phase::Prepared => {
-                is_flush || is_moving && shards::speaks_cluster(self.server, self.session)
+                self.is_flush() || is_moving && shards::speaks_cluster(self.server, self.session)
             }
             _ => writes && is_moving && shards.moves.slows_writes(),
         };
