@@ -24,6 +24,7 @@ use crate::wire::{Request, line};
 const SEQUENCES_AT_ONCE: usize = 4;
 /// The units of one sequence in a pipeline. After a disconnect, each subset of them is tried.
 const UNITS_IN_FLIGHT_MAX: usize = 4;
+const REPLAY_REQUESTS_MAX: usize = 16;
 
 /// One command, or a transaction from MULTI to EXEC.
 type Unit = Vec<Request>;
@@ -181,7 +182,11 @@ impl Sequence {
                 requests.extend_from_slice(unit);
             }
         }
-        client.replay(&requests).map(drop)
+
+        // Valkey 9.1 can stop answering a pipeline of over 16 kB that has blocking commands.
+        requests
+            .chunks(REPLAY_REQUESTS_MAX)
+            .try_for_each(|part| client.replay(part).map(drop))
     }
 
     fn describe(&self) -> String {
