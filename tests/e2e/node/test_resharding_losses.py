@@ -159,6 +159,20 @@ def test_a_move_does_not_bring_back_deleted_code(launch):
     assert client.fcall("f", 1, "a") == 7
 
 
+def test_a_request_that_waits_for_a_move_is_not_listed_as_blocked(launch):
+    service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
+    client = service.client()
+    client.mset(dict.fromkeys(KEYS, 1))
+    hold_move(service, 1, service.shards[1])
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        flush = pool.submit(client.flushall)
+        counts = set()
+        while concurrent.futures.wait([flush], timeout=0.1).not_done:
+            counts.add(client.info("clients")["blocked_clients"])
+    assert counts == {0} and flush.result() and client.dbsize() == 0
+
+
 def first_reply_to_psync(service):
     about = service.status()
     with contextlib.closing(Connection(about["port"], about["ca"])) as connection:

@@ -387,9 +387,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         drop((turn.credit, turn.tally));
         pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
 
+        // A client that is listed as blocked can rely on `$` in its XREAD having been resolved.
         let is_paused = self.paused_until.is_some()
             && self.session.asleep.is_none()
             && !self.session.progress.awaits_shards
+            && self.session.progress.slot_wait.is_none()
             && !dispatch::tiering::is_waiting(&self.session);
         self.count_blocked(is_paused || self.blocked.is_some());
         self.consume(turn.consumed);
