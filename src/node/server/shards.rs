@@ -327,14 +327,16 @@ impl Shards {
             return Ok(());
         }
 
+        let listed = directory.shards.len().try_into()?;
+        let directory = Arc::new(directory);
+        self.directory.store(directory.clone());
         for (number, entry) in (0..).zip(&old.shards) {
             if directory.number_of(&entry.cluster_id) != Some(number) {
                 self.links.forget(number);
                 self.peer(number).forget();
             }
         }
-        let listed = directory.shards.len().try_into()?;
-        self.directory.store(Arc::new(directory));
+
         self.listed.store(listed, Relaxed);
         self.has_heard_map.fetch_and(listed > 1, Relaxed);
         self.changed.send_replace(());

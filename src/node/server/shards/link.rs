@@ -42,8 +42,10 @@ pub(super) enum Standbys {
 pub(super) struct Link {
     client: AsyncClient<Stream>,
     dialect: Dialect,
-    /// The Raft term of the primary.
+    /// The Raft term of the primary, plus `term_base`.
     pub term: u64,
+    /// `Peer::term_base` from before the shard's addresses were looked up.
+    term_base: u64,
 }
 
 impl Shards {
@@ -71,7 +73,9 @@ impl Shards {
     }
 
     async fn ask_nodes(&self, number: u16, standbys: Standbys) -> anyhow::Result<Link> {
-        let mut attempts = Link::attempts(self.connector.connect(self.entry(number)?), standbys);
+        let term_base = self.peer(number).term_base();
+        let streams = self.connector.connect(self.entry(number)?);
+        let mut attempts = Link::attempts(streams, standbys, term_base);
         let first = async {
             let mut result = Err(anyhow!("the shard has no data node"));
             while result.is_err()
@@ -119,14 +123,16 @@ impl Link {
     fn attempts(
         streams: Connections,
         standbys: Standbys,
+        term_base: u64,
     ) -> BoxStream<'static, anyhow::Result<Link>> {
-        let attempts = streams.map(move |opened| Link::over(opened, standbys));
+        let attempts = streams.map(move |opened| Link::over(opened, standbys, term_base));
         attempts.buffer_unordered(usize::MAX).boxed()
     }
 
     async fn over(
         opened: anyhow::Result<(Stream, Dialect)>,
         standbys: Standbys,
+        term_base: u64,
     ) -> anyhow::Result<Link> {
         let (stream, dialect) = opened?;
         let client = AsyncClient::new(stream, OPERATOR_REPLY_LEN_MAX, None);
@@ -134,6 +140,7 @@ impl Link {
             client,
             dialect,
             term: 0,
+            term_base,
         };
 
         while standbys == Standbys::AwaitPromotion
@@ -148,7 +155,7 @@ impl Link {
     /// Fails unless the node still is the primary.
     pub(super) async fn probe(&mut self) -> anyhow::Result<()> {
         let term = self.require(ShardRequest::Ping).await?.as_int();
-        self.term = term.context("malformed reply")?.try_into()?;
+        self.term = self.term_base + u64::try_from(term.context("malformed reply")?)?;
         Ok(())
     }
 

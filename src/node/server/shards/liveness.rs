@@ -11,7 +11,8 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -38,6 +39,8 @@ const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(500);
 const HUNG_PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 /// The unit in which the wait for an answer is counted.
 const TICK: Duration = Duration::from_millis(100);
+/// More terms than a Raft group ever has.
+const TERMS_PER_GROUP: u64 = 1 << 40;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -49,7 +52,7 @@ pub(super) struct State {
 /// What this node knows about the primary of one shard.
 #[derive(Default)]
 pub(super) struct Peer {
-    /// The latest Raft term in which a primary has answered.
+    /// The latest Raft term in which a primary has answered, plus [`Peer::term_base`].
     term: AtomicU64,
     /// The routed sessions on the primaries of earlier terms are lost.
     established_term: AtomicU64,
@@ -66,6 +69,12 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn term(&self) -> u64 {
         self.term.load(Relaxed)
+    }
+
+    /// What is added to the terms of the shard's current Raft group. A new group starts again at
+    /// term 1, but must outrank any late answer of the group that it has replaced.
+    pub(super) fn term_base(&self) -> u64 {
+        self.term.load(Acquire) / TERMS_PER_GROUP * TERMS_PER_GROUP
     }
 
     /// Whether the shard has had no primary for longer than a failover takes. Its requests then
@@ -109,11 +118,12 @@ impl Peer {
         self.unless(|peer| peer.term() > term, work).await
     }
 
-    /// Forgets a shard that was removed, or replaced by another Raft group.
+    /// Forgets a shard that was removed, or replaced by another Raft group. The directory must
+    /// already show that.
     pub(super) fn forget(&self) {
-        self.term.store(0, Relaxed);
-        self.established_term.store(0, Relaxed);
+        self.term.store(self.term_base() + TERMS_PER_GROUP, Release);
         self.forget_outage();
+        self.changed.notify_waiters();
     }
 
     fn forget_outage(&self) {
@@ -177,7 +187,6 @@ impl Shards {
                 && let Some(shards) = server.live.shards()
             {
                 let peer = shards.peer(number);
-                let term = term.min(peer.term());
                 peer.established_term.fetch_max(term, Relaxed);
                 shards.wake_routers(peer);
             }
@@ -203,7 +212,8 @@ impl Shards {
     pub(super) async fn monitor(self: Arc<Self>, number: u16) {
         let mut link = None;
         while self.is_primary().is_some() {
-            let known = link.filter(|_| self.uses(number));
+            let is_current = |link: &Link| link.term >= self.peer(number).term();
+            let known = link.filter(|link| self.uses(number) && is_current(link));
             link = tokio::select! {
                 biased;
                 link = self.ping(number, known) => link,
@@ -274,5 +284,22 @@ impl Shards {
                 self.wake_routers(peer);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_answer_of_a_removed_group_does_not_outrank_its_successor() {
+        let peer = Peer::default();
+        let removed = peer.term_base() + 7;
+        peer.forget();
+        peer.term.fetch_max(removed, Relaxed);
+
+        let is_current = |term| peer.during(term, async {}).now_or_never() == Some(Some(()));
+        assert!(is_current(peer.term_base() + 1));
+        assert!(!is_current(removed));
     }
 }
