@@ -19,6 +19,9 @@ const SHARD_SHIFT: u32 = 31;
 const VERSION_SHIFT: u32 = SHARD_SHIFT + 4;
 const VERSION_MASK: u64 = (SERVICE_CURSORS.start >> VERSION_SHIFT) - 1;
 
+const FLUSH_OVERTAKEN: &str =
+    "TRYAGAIN slots have moved during the flush, so it has deleted only some keys";
+
 pub(super) type Parts = SmallVec<[Part; 1]>;
 
 /// What one shard runs of a request.
@@ -34,6 +37,8 @@ pub(super) struct Part {
     /// The upstream that owes the reply. Without that and a reply, the part was declined.
     pub upstream: Option<u64>,
     pub reply: Option<BytesMut>,
+    /// The shard is new, and may have copied this change of the code from another.
+    may_be_redundant: bool,
 }
 
 /// What a request has to do with watched keys.
@@ -146,7 +151,15 @@ impl Part {
             keys: Vec::new(),
             upstream: None,
             reply: None,
+            may_be_redundant: false,
         }
+    }
+
+    /// Whether the reply only says that the shard has the change already.
+    fn is_redundant(&self) -> bool {
+        let reply = self.reply.as_deref().unwrap_or_default();
+        self.may_be_redundant
+            && (reply.ends_with(b" already exists\r\n") || reply == b"-ERR Library not found\r\n")
     }
 }
 
@@ -325,7 +338,10 @@ impl Plan {
                 split: Split { merge, .. },
                 ..
             }
-            | Plan::All { merge, .. } => merge.apply(parts, proto),
+            | Plan::All { merge, .. } => {
+                parts.retain(|part| !part.is_redundant());
+                merge.apply(parts, proto)
+            }
             Plan::Scan { .. } => {
                 let shard = parts[0].shard;
                 let reply = parts[0].reply.take().unwrap_or_default();
@@ -337,8 +353,8 @@ impl Plan {
 
 /// Keeps the parts of a change that have run, and adds one for each owner of the other slots.
 ///
-/// A flush aborts the move that its shard takes part in. A shard is therefore flushed again only if
-/// a whole new move has brought it keys from one that was not flushed yet.
+/// A flush aborts the move that its shard takes part in. Only a whole new move can bring flushed
+/// and other slots together. The flush then fails there, because it would delete later writes.
 fn cover_remaining_slots(
     mut parts: Parts,
     effect: Effect,
@@ -356,11 +372,19 @@ fn cover_remaining_slots(
     }
 
     for shard in map.members() {
-        let is_remaining = |slot: u16| map.owner(slot) == shard && !is_covered[usize::from(slot)];
+        let slots = (0..slot::COUNT).filter(|slot| map.owner(*slot) == shard);
+        let mut coverage = slots.map(|slot| is_covered[usize::from(slot)]);
         let has_code = effect == Effect::Code && parts.iter().any(|part| part.shard == shard);
-        if !has_code && (0..slot::COUNT).any(is_remaining) {
-            parts.push(Part::new(shard, Vec::new(), 0));
+        if has_code || coverage.clone().all(|is_covered| is_covered) {
+            continue;
         }
+
+        let is_mixed = coverage.any(|is_covered| is_covered);
+        parts.push(Part {
+            reply: (is_mixed && effect == Effect::Keys).then(|| merge::error(FLUSH_OVERTAKEN)),
+            may_be_redundant: is_mixed,
+            ..Part::new(shard, Vec::new(), 0)
+        });
     }
     parts
 }
@@ -481,7 +505,43 @@ mod tests {
         assert_eq!(repeated(Effect::None, &[0], &two, &three), [0, 1, 2]);
 
         // Shard 0 has received the keys of shard 2, which has declined.
-        assert_eq!(repeated(Effect::Keys, &[0, 1], &three, &two), [0]);
+        assert!(repeated(Effect::Keys, &[0, 1], &three, &two).is_empty());
         assert!(repeated(Effect::Code, &[0, 1], &three, &two).is_empty());
+    }
+
+    #[test]
+    fn a_change_does_not_count_twice_on_a_shard_with_slots_from_both_sides() {
+        let (two, three) = (SlotMap::even(2, 1), SlotMap::even(3, 5));
+        let reply_of = |effect: Effect, of_new_shard: &str| {
+            let plan = Plan::All {
+                request: Vec::new(),
+                merge: Merge::First,
+                is_repeatable: false,
+                effect,
+            };
+            let mut parts = plan.parts(&two);
+            parts[0].reply = Some("+OK\r\n".into());
+
+            let mut parts = plan.parts_again(parts, &two, &three);
+            for part in &mut parts {
+                let reply = if part.shard == 2 {
+                    of_new_shard
+                } else {
+                    "+OK\r\n"
+                };
+                part.reply.get_or_insert_with(|| reply.into());
+            }
+            plan.merge(parts, &three, Proto::Resp2)
+        };
+
+        assert_eq!(
+            reply_of(Effect::Keys, "+OK\r\n"),
+            merge::error(FLUSH_OVERTAKEN)
+        );
+        assert_eq!(
+            reply_of(Effect::Code, "-ERR Library 'a' already exists\r\n"),
+            "+OK\r\n"
+        );
+        assert_eq!(reply_of(Effect::Code, "-OOM\r\n"), "-OOM\r\n");
     }
 }
