@@ -2,7 +2,8 @@
 //! that, so that its reconcilers go on repairing meanwhile.
 //!
 //! Invariants: every step follows from the database and from what the shards report, so a console
-//! that was killed continues. A shard gives up slots only once their new owner's archive has them.
+//! that was killed continues. A shard gives up slots only once their new owner's archive has them,
+//! or after it has waited ten minutes for that.
 
 pub(crate) mod progress;
 

@@ -1,6 +1,7 @@
 # Prometheus alerting rules for the metrics of nodes and of the console.
 # cluster/alerts.yml links to this file, because a chart can read only its own files. The rules for
-# nodes expect the label job="pontoon", and a label `cluster` that the nodes of one service share.
+# nodes expect the label job="pontoon", and a label `cluster` that the nodes of one service share,
+# or those of one shard if it has shards.
 groups:
   - name: pontoon-nodes
     rules:
