@@ -154,7 +154,7 @@ def test_a_backup_passes_over_a_corrupt_standby(new_cluster, backup):
     wait_until_marked(standby)
 
 
-def test_a_corrupt_filter_of_a_tiered_store_fails_the_backup(new_cluster, backup):
+def test_a_corrupt_filter_of_a_tiered_store_fails_the_backup(new_cluster, backup, tmp_path):
     cluster = new_cluster("hobbyist", *TIERED)
     node = cluster.primary()
 
@@ -170,5 +170,13 @@ def test_a_corrupt_filter_of_a_tiered_store_fails_the_backup(new_cluster, backup
     length = next(at for at, byte in enumerate(handle, 1) if byte < 128)
     flip_bit(table, sum((byte & 127) << 7 * at for at, byte in enumerate(handle[:length])))
 
-    assert backup("create", "--dir", cluster.dir, check=False).returncode == 1
-    wait_until_marked(node)
+    failed = backup("create", "--dir", cluster.dir, check=False)
+    assert failed.returncode == 1 and "checksum mismatch" in failed.stderr
+
+    # The only data node keeps running, so that its last writes can still be archived.
+    assert cluster.client().set("last", "write")
+    backup("archive", "--dir", cluster.dir)
+    restored = tmp_path / "restored"
+    backup("restore", "--to", restored, "--port", free_ports_in_a_row(1))
+    assert cluster.primary()["pid"] == node["pid"]
+    assert new_cluster(directory=restored).client().get("last") == b"write"
