@@ -387,7 +387,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         drop((turn.credit, turn.tally));
         pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
 
-        // A client that is listed as blocked can rely on `$` in its XREAD having been resolved.
+        // Internal waits do not count as blocked, or an XREAD would seem to have resolved its `$`.
         let is_paused = self.paused_until.is_some()
             && self.session.asleep.is_none()
             && !self.session.progress.awaits_shards

@@ -31,9 +31,9 @@ use crate::{Server, Session};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a plain client's flush waits for a move, before it makes that start again.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// The request is left to the router or, in a routed session, to the shard that has sent it.
 const ELSEWHERE: Stop = Stop::Retry(DispatchResult::NeedsPrimary);
 
