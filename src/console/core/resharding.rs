@@ -30,6 +30,7 @@ use crate::control_loop::LoopContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
+const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// The running tasks, by service, with what each is doing.
 #[derive(Default)]
@@ -221,7 +222,14 @@ impl Task {
             for shard in empty {
                 backups.retain_removed_shard(&self.id, &shard.id)?;
             }
-            store.remove_shards(&self.id, count, now_ms() + GRACE_MS)?;
+
+            // After a rollback to release 0.4.0, only this expiry protects the archives.
+            let days = services
+                .catalog
+                .plan(&shards[0].plan)
+                .map_or(0, |plan| plan.history_days);
+            let retention_ms = GRACE_MS.max(i64::from(days) * DAY_MS);
+            store.remove_shards(&self.id, count, now_ms() + retention_ms)?;
         }
 
         for id in (count..SHARDS_MAX).map(|number| id_of(&self.id, number)) {
