@@ -2,7 +2,7 @@
 //
 // It reads behavior.json at every request: each user's groups, and the faults to inject. It renders
 // its own pages, because the package's development pages load fonts from another host.
-import { generateKeyPairSync, sign } from "node:crypto";
+import { createPrivateKey, createPublicKey, generateKeyPairSync, sign } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 
@@ -14,7 +14,14 @@ const SIGN_IN_PAGE = `<!doctype html><title>Provider</title><link rel="icon" hre
 <form><label>User <input id="user" name="user"></label><button>Continue</button></form>`;
 
 const behavior = () => JSON.parse(readFileSync("behavior.json"));
-const newKey = () => generateKeyPairSync("rsa", { modulusLength: 2048 });
+
+// The key passes through PEM, because Node 20 can deadlock when it exports a key object that it has
+// just generated.
+const newKey = () => {
+  const privateKeyEncoding = { type: "pkcs8", format: "pem" };
+  const pem = generateKeyPairSync("rsa", { modulusLength: 2048, privateKeyEncoding }).privateKey;
+  return { privateKey: createPrivateKey(pem), publicKey: createPublicKey(pem) };
+};
 const keys = { first: newKey(), second: newKey() };
 const jwk = (kid, half) => ({ ...keys[kid][half].export({ format: "jwk" }), kid, use: "sig" });
 
