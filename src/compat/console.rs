@@ -1,14 +1,14 @@
 //! The released names under `pontoon::console`.
 
-pub use pontoon_console_base::Error;
-pub use pontoon_console_base::catalog::CATALOG;
-pub use pontoon_console_base::provider::{ProviderConfig as Ground, ProviderConfig};
 pub use pontoon_console_compat::console::Console;
+pub use pontoon_console_provisioning::Error;
+pub use pontoon_console_provisioning::catalog::CATALOG;
+pub use pontoon_console_provisioning::provider::{ProviderConfig as Ground, ProviderConfig};
 pub mod acme {
     pub use pontoon_console_compat::console::{
         Challenges, Challenges as Proofs, keep_certificate as keep,
     };
-    pub use pontoon_console_core::acme::Options;
+    pub use pontoon_console_controller::acme::Options;
 }
 pub mod alerts {
     pub use pontoon_console_monitoring::alerts::{
@@ -16,14 +16,14 @@ pub mod alerts {
     };
 }
 pub mod auth {
-    pub use pontoon_console_base::names::{MAIN, hashed};
     pub use pontoon_console_compat::console::{
         begin_session as begin, check_sign_in as check, prepare_accounts as prepare,
     };
-    pub use pontoon_console_core::auth::{
+    pub use pontoon_console_controller::auth::{
         LoginThrottle as Guard, LoginThrottle, OPERATOR, PASSWORD, PASSWORD_MIN, Refused, TOKEN,
         fits, hash, network, new_token_id,
     };
+    pub use pontoon_console_provisioning::names::{MAIN, hashed};
 }
 pub mod backups {
     pub use pontoon_backup::schedule::Base;
@@ -31,17 +31,17 @@ pub mod backups {
     pub use pontoon_console_backups::{
         Archives, FullBackup, GRACE_DAYS, GRACE_MS, MASTER_KEY, Read, RecoveryWindow, Verification,
     };
-    pub use pontoon_console_base::backup::{Backup, Forked};
-    pub use pontoon_console_base::restore_target::{
-        PointInTime as Moment, PointInTime, RestoreTarget as Aim, RestoreTarget,
-    };
     pub use pontoon_console_compat::console::{
         adopt_backups as adopt, keep_backups as keep, schedule_backups as schedule,
     };
     pub use pontoon_console_compat::operations::{ForkRequest, ForkRequest as Wish};
+    pub use pontoon_console_provisioning::backup::{Backup, Forked};
+    pub use pontoon_console_provisioning::restore_target::{
+        PointInTime as Moment, PointInTime, RestoreTarget as Aim, RestoreTarget,
+    };
 }
 pub mod catalog {
-    pub use pontoon_console_base::catalog::{
+    pub use pontoon_console_provisioning::catalog::{
         Catalog, Cloud, OWN, Plan, Region, Release, Runtime, mib_text,
     };
 }
@@ -50,12 +50,12 @@ pub mod db {
     pub use pontoon_console_db::{ARCHIVED, Denied, NewEvent, SIGN_IN};
 }
 pub mod deleted {
-    pub use pontoon_console_core::deleted::DeletedService;
-    pub use pontoon_console_core::forks::Undelete;
+    pub use pontoon_console_controller::deleted::DeletedService;
+    pub use pontoon_console_controller::forks::Undelete;
 }
 pub mod desk {
     pub use pontoon_console_compat::operations::{Operations as Desk, Operations};
-    pub use pontoon_console_core::operations::PlanChange;
+    pub use pontoon_console_controller::operations::PlanChange;
 }
 pub mod diagnosis {
     pub use pontoon_console_monitoring::alerts::{
@@ -64,13 +64,15 @@ pub mod diagnosis {
 }
 pub mod dns {
     pub use pontoon_console_compat::console::{Dns, zone};
-    pub use pontoon_console_core::dns::{GATEWAY, Options, TTL, name_of};
+    pub use pontoon_console_controller::dns::{GATEWAY, Options, TTL, name_of};
 }
 pub mod forks {
     pub use pontoon_console_compat::console::Forks;
 }
 pub mod hooks {
-    pub use pontoon_console_state::webhooks::{Format, Hooks, KINDS, Options, TestResult, Webhook};
+    pub use pontoon_console_service_state::webhooks::{
+        Format, Hooks, KINDS, Options, TestResult, Webhook,
+    };
 }
 pub mod imports {
     pub use pontoon_console_service_admin::imports::{Import, Imports};
@@ -82,7 +84,7 @@ pub mod inside {
     pub use pontoon_console_service_admin::users::{Preset, User};
 }
 pub mod limits {
-    pub use pontoon_console_base::limits::{
+    pub use pontoon_console_provisioning::limits::{
         ARCHIVES_KNOWN_MAX, BASES_TAKEN_MAX, BROWSED_LEN, BROWSED_MAX, CACHE_EVENTS_MAX,
         CACHES_MIRRORED_MAX, CONSOLE_BODY_LEN, CONSOLE_CONNECTIONS_MAX,
         CONSOLE_CONNECTIONS_OF_ONE_MAX, CONSOLE_MEMBERS_MAX, DELETED_LISTED_MAX, EVENT_LEN_MAX,
@@ -109,7 +111,7 @@ pub mod model {
 }
 pub mod operations {
     pub use pontoon_console_compat::operations::Operations;
-    pub use pontoon_console_core::operations::PlanChange;
+    pub use pontoon_console_controller::operations::PlanChange;
 }
 pub mod planner {
     pub use pontoon_control::planner::{
@@ -118,7 +120,7 @@ pub mod planner {
     };
 }
 pub mod provider {
-    pub use pontoon_console_base::provider::{
+    pub use pontoon_console_provisioning::provider::{
         DeployedNode, DeployedNode as Placed, Deployment, Deployment as Place, DiscoveredService,
         DiscoveredService as Found, ForkOptions, Local, NodeTemplate as Birth, NodeTemplate,
         Provider, RestorePoint as Fork, RestorePoint, RestoreRequest, RestoreTo, local,
@@ -138,5 +140,7 @@ pub mod web {
     pub use pontoon_console_web::openapi;
 }
 pub mod webhooks {
-    pub use pontoon_console_state::webhooks::{Format, Hooks, KINDS, Options, TestResult, Webhook};
+    pub use pontoon_console_service_state::webhooks::{
+        Format, Hooks, KINDS, Options, TestResult, Webhook,
+    };
 }

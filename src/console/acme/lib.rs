@@ -27,9 +27,11 @@ use serde::{Deserialize, Serialize};
 use pontoon_common::backoff::doubling;
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
-use pontoon_console_base::{install_crypto_provider, now_ms};
-use pontoon_console_core::acme::{self, ACME_DIR, AcmeIntegration, Challenges, NAME, Options};
-use pontoon_console_state::EventLog;
+use pontoon_console_controller::acme::{
+    self, ACME_DIR, AcmeIntegration, Challenges, NAME, Options,
+};
+use pontoon_console_provisioning::{install_crypto_provider, now_ms};
+use pontoon_console_service_state::EventLog;
 use pontoon_net::http;
 use pontoon_net::tls::ca::Issued;
 use pontoon_net::tls::files;

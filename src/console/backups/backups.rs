@@ -16,13 +16,13 @@ use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::Kind;
 use pontoon_backup::stall::stalled;
 use pontoon_backup::{ManifestCache, Repository, events};
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::provider::{Deployment, DiscoveredService};
-use pontoon_console_base::restore_target::RestoreTarget;
-use pontoon_console_base::{Error, limits};
 use pontoon_console_db::Store;
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::provider::{Deployment, DiscoveredService};
+use pontoon_console_provisioning::restore_target::RestoreTarget;
+use pontoon_console_provisioning::{Error, limits};
 use pontoon_console_service_admin::rules::RulesCopier;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_supervisor::self_exec::watched;
 

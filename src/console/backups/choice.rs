@@ -14,9 +14,9 @@ use pontoon_backup::history::{self, History};
 use pontoon_backup::manifest::{Coverage, coverage_of};
 use pontoon_backup::target::Target;
 use pontoon_common::time::stamp;
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_control::model::Service;
 
 use crate::backups::{Backups, GRACE_MS, end_of};

@@ -11,8 +11,8 @@ use pontoon_backup::chain::{self, Unreachable};
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::target::Target;
 use pontoon_backup::{events, repair};
-use pontoon_console_base::Error;
-use pontoon_console_base::restore_target::{PointInTime, RestoreTarget};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreTarget};
 
 use crate::backups::Backups;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use pontoon_backup as backup;
 use pontoon_backup::{Repository, repair};
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::{Error, now_ms};
 
 use crate::backups::Backups;
 

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use pontoon_console_base::{Error, now_ms};
 use pontoon_console_db::Store;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::{EventLog, Services};
 
 use crate::backups::FINAL_ARCHIVE_TIMEOUT;
 

@@ -9,11 +9,11 @@ use pontoon_backup::job::{Job, Owner, connect_sources};
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::schedule::{Base, ranked_sources};
 use pontoon_backup::{Client, events, writer};
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::provider::Deployment;
-use pontoon_console_base::{Error, now_ms};
 use pontoon_console_db::ARCHIVED;
-use pontoon_console_state::admin_client;
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::provider::Deployment;
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::admin_client;
 use pontoon_control::model::Node;
 
 use crate::backups::{Backups, UNVERIFIED, ensure_on};

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use pontoon_admin_client::topology::SILENCE;
 use pontoon_common::time::stamp;
-use pontoon_console_base::Error;
-use pontoon_console_base::provider::Deployment;
-use pontoon_console_base::task_failures::TaskFailures;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::provider::Deployment;
+use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_control::model::{RecoveryOption, Service};
 use pontoon_control::planner::ServiceStatus;
 

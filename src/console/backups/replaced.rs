@@ -14,10 +14,10 @@ use anyhow::Context;
 
 use pontoon_backup::schedule::verify_retry_delay;
 use pontoon_backup::stall::stalled;
-use pontoon_console_base::Error;
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
-use pontoon_console_base::task_failures::TaskFailures;
 use pontoon_console_db::ARCHIVED;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_supervisor::replaced::{self, ReplacedCluster};
 use pontoon_supervisor::self_exec::watched;

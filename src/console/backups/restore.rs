@@ -7,11 +7,11 @@ use anyhow::Context;
 use pontoon_backup::data_size;
 use pontoon_backup::schedule::Base;
 use pontoon_common::time::stamp;
-use pontoon_console_base::provider::{
+use pontoon_console_provisioning::provider::{
     RestorePoint, RestoreRequest, RestoreTo, sharding_of, sources_flag,
 };
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::users::STALE_PASSWORDS;
 use pontoon_control::model::{RecoveryOption, Service};
 

@@ -11,10 +11,10 @@ use pontoon_backup::inventory::Inventory;
 use pontoon_backup::retention::{self, Period};
 use pontoon_backup::{Repository, events, findings, writer};
 use pontoon_common::time::stamp;
-use pontoon_console_base::catalog::Plan;
-use pontoon_console_base::limits::HISTORY_DAYS_MAX;
-use pontoon_console_base::restore_target::PointInTime;
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::catalog::Plan;
+use pontoon_console_provisioning::limits::HISTORY_DAYS_MAX;
+use pontoon_console_provisioning::restore_target::PointInTime;
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_control::model::Service;
 
 use crate::backups::{Backups, DAY_MS, GRACE_DAYS, GRACE_MS};

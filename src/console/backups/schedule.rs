@@ -14,8 +14,8 @@ use pontoon_backup::events::{self, LastFailure};
 use pontoon_backup::schedule::{
     LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
 };
-use pontoon_console_base::task_failures::TaskFailures;
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::task_failures::TaskFailures;
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::users::Users;
 use pontoon_control::model::{DesiredState, Overview, Service};
 
@@ -399,7 +399,7 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
 mod tests {
     use futures_util::FutureExt;
 
-    use pontoon_console_state::webhooks::KINDS;
+    use pontoon_console_service_state::webhooks::KINDS;
 
     use super::*;
     use crate::testing::backups_with_one;

@@ -12,9 +12,9 @@ use futures_util::future::join_all;
 use pontoon_backup::schedule::Base;
 use pontoon_backup::{Repository, shards};
 use pontoon_common::time::stamp;
-use pontoon_console_base::Error;
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice};
 use pontoon_control::shards::service_of;
 
 use crate::backups::Backups;

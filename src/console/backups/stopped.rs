@@ -11,7 +11,7 @@ use pontoon_admin_client::Topology;
 use pontoon_admin_client::topology::statuses;
 use pontoon_backup::schedule::{Base, has_last_copy};
 use pontoon_backup::stall::stalled;
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_control::model::Service;
 use pontoon_supervisor::self_exec::watched;
 

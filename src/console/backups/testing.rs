@@ -19,7 +19,7 @@ pub fn archives(dir: &Path) -> Archives {
 /// Opens the database, the catalog and the archives in `dir`.
 #[cfg(test)]
 pub(crate) fn backups(dir: &Path) -> std::sync::Arc<crate::Backups> {
-    let (services, events) = pontoon_console_state::testing::open(dir);
+    let (services, events) = pontoon_console_service_state::testing::open(dir);
     let admin = pontoon_console_service_admin::ServiceAdmin::new(&services, &events);
     crate::Backups::new(services, events, admin.rules, archives(dir)).into()
 }
@@ -28,6 +28,6 @@ pub(crate) fn backups(dir: &Path) -> std::sync::Arc<crate::Backups> {
 #[cfg(test)]
 pub(crate) fn backups_with_one(dir: &Path) -> std::sync::Arc<crate::Backups> {
     let backups = backups(dir);
-    pontoon_console_state::testing::add_service(&backups.store);
+    pontoon_console_service_state::testing::add_service(&backups.store);
     backups
 }

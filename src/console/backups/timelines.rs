@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use pontoon_backup::chain;
 use pontoon_backup::history::{History, Timeline};
 use pontoon_backup::target::{Target, out_of_range};
-use pontoon_console_base::Error;
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
 
 use crate::backups::Backups;
 

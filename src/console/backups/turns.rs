@@ -8,7 +8,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
 use pontoon_backup::job::base_permit;
 use pontoon_backup::schedule::Base;
-use pontoon_console_base::limits;
+use pontoon_console_provisioning::limits;
 
 /// Limits concurrent backups: a lock for each service, and permits that all services share.
 pub struct Turns {

@@ -8,9 +8,9 @@ use utoipa::ToSchema;
 
 use pontoon_backup::history::{History, Timeline};
 use pontoon_backup::manifest::{Kind, coverage_of};
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::limits::VERIFICATIONS_MAX;
-use pontoon_console_base::now_ms;
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::limits::VERIFICATIONS_MAX;
+use pontoon_console_provisioning::now_ms;
 use pontoon_control::model::{DesiredState, Overview};
 
 use crate::backups::{Backups, UNVERIFIED, end_of};
@@ -232,7 +232,7 @@ impl Backups {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_console_base::service::unobserved;
+    use pontoon_console_provisioning::service::unobserved;
     use pontoon_control::model::Node;
 
     use super::*;

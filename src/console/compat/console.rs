@@ -8,21 +8,21 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use pontoon_console_backups::{Archives, adopt_archive, schedule};
-use pontoon_console_base::Error;
-use pontoon_console_base::catalog::{CATALOG, Catalog, Plan, Runtime};
-use pontoon_console_base::provider::{self, DiscoveredService, Provider, ProviderConfig};
-use pontoon_console_core::auth::{self, Refused};
-use pontoon_console_core::dns::{self, DnsServer};
-use pontoon_console_core::proxy::ClientAddress;
-use pontoon_console_core::{ConsoleConfig, Integrations, acme};
-use pontoon_console_state::webhooks::Hooks;
+use pontoon_console_controller::auth::{self, Refused};
+use pontoon_console_controller::dns::{self, DnsServer};
+use pontoon_console_controller::proxy::ClientAddress;
+use pontoon_console_controller::{ConsoleConfig, Integrations, acme};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::catalog::{CATALOG, Catalog, Plan, Runtime};
+use pontoon_console_provisioning::provider::{self, DiscoveredService, Provider, ProviderConfig};
+use pontoon_console_service_state::webhooks::Hooks;
 use pontoon_control::model::{Overview, Principal};
 
 use crate::store::Store;
 
 /// A running console, with support for Kubernetes regions.
 pub struct Console {
-    current: Arc<pontoon_console_core::Console>,
+    current: Arc<pontoon_console_controller::Console>,
     /// Shared by [`keep_certificate`] and the DNS server.
     challenges: Arc<acme::Challenges>,
 }
@@ -82,7 +82,7 @@ impl Console {
             ..Integrations::default()
         };
         let console = Arc::new(Console {
-            current: pontoon_console_core::Console::open(config, &integrations)?,
+            current: pontoon_console_controller::Console::open(config, &integrations)?,
             challenges: Arc::default(),
         });
 
@@ -95,7 +95,7 @@ impl Console {
         Ok(console)
     }
 
-    pub(crate) fn current(&self) -> &Arc<pontoon_console_core::Console> {
+    pub(crate) fn current(&self) -> &Arc<pontoon_console_controller::Console> {
         &self.current
     }
 

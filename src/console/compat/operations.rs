@@ -8,19 +8,19 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use pontoon_console_backups::RecoveryWindow;
-use pontoon_console_base::Error;
-use pontoon_console_base::backup::{Backup, Forked};
-use pontoon_console_base::restore_target::{PointInTime, RestoreTarget};
-use pontoon_console_core::deleted::DeletedService;
-use pontoon_console_core::forks::Undelete;
-use pontoon_console_core::operations::{self, FORK_TIMEOUT, PlanChange};
+use pontoon_console_controller::deleted::DeletedService;
+use pontoon_console_controller::forks::Undelete;
+use pontoon_console_controller::operations::{self, FORK_TIMEOUT, PlanChange};
 use pontoon_console_monitoring::metrics_history::{Range, Sample};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::backup::{Backup, Forked};
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreTarget};
 use pontoon_console_service_admin::browser::{Keys, Slow};
 use pontoon_console_service_admin::imports::Import;
 use pontoon_console_service_admin::settings::Set;
 use pontoon_console_service_admin::users::access::Access;
 use pontoon_console_service_admin::users::{Preset, User, UserDurability};
-use pontoon_console_state::webhooks::{TestResult, Webhook};
+use pontoon_console_service_state::webhooks::{TestResult, Webhook};
 use pontoon_control::model::{
     Change, Connection, Create, DesiredState, Event, Member, Organization, Overview, Principal,
     Role, Service, Token, Window,

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use pontoon_console_base::provider::DiscoveredService;
 use pontoon_console_db::{self as db, Denied, NewEvent};
+use pontoon_console_provisioning::provider::DiscoveredService;
 use pontoon_control::model::{
     Create, DesiredState, Event, Member, Organization, Principal, Role, Service, Token, Window,
 };

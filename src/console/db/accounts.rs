@@ -19,7 +19,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::limits;
+use pontoon_console_provisioning::limits;
 use pontoon_control::model::{Member, Organization, Principal, Role};
 
 use crate::store::Store;

@@ -20,8 +20,8 @@ pub(crate) fn prune(db: &Connection, org: &str) -> rusqlite::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_console_base::limits::EVENTS_MAX;
-    use pontoon_console_base::names::MAIN;
+    use pontoon_console_provisioning::limits::EVENTS_MAX;
+    use pontoon_console_provisioning::names::MAIN;
 
     use super::*;
     use crate::store::{Store, automatic};

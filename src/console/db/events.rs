@@ -9,7 +9,7 @@ use rusqlite::{Connection, Row, params};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::limits;
+use pontoon_console_provisioning::limits;
 use pontoon_control::events::Details;
 use pontoon_control::model::Event;
 

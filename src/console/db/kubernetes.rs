@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::ensure;
 use rusqlite::{OptionalExtension, params};
 
-use pontoon_console_base::limits;
+use pontoon_console_provisioning::limits;
 use pontoon_control::model::Service;
 
 use crate::store::Store;

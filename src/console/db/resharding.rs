@@ -7,7 +7,7 @@ use anyhow::Context;
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::DesiredState;
 use pontoon_control::shards;
 
@@ -64,7 +64,7 @@ fn add_shard(db: &Connection, id: &str, number: u16, port: Option<u16>) -> anyho
     );
     db.execute(
         &sql,
-        params![id, shard, port, pontoon_console_base::now_ms()],
+        params![id, shard, port, pontoon_console_provisioning::now_ms()],
     )?;
     if port.is_none() {
         let row = [&format!("{STATE}/{shard}"), PENDING];

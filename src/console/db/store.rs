@@ -10,10 +10,10 @@ use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use pontoon_console_base::names::MAIN;
-use pontoon_console_base::provider::DiscoveredService;
-use pontoon_console_base::service::KUBERNETES_PORT;
-use pontoon_console_base::{Error, limits};
+use pontoon_console_provisioning::names::MAIN;
+use pontoon_console_provisioning::provider::DiscoveredService;
+use pontoon_console_provisioning::service::KUBERNETES_PORT;
+use pontoon_console_provisioning::{Error, limits};
 use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_control::shards;
 

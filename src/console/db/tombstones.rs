@@ -6,8 +6,8 @@
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 
-use pontoon_console_base::now_ms;
-use pontoon_console_base::service::new_service;
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_provisioning::service::new_service;
 use pontoon_control::model::{Create, DesiredState, Service};
 
 use crate::kubernetes;

@@ -17,9 +17,9 @@ use hickory_server::proto::rr::{LowerName, Name};
 use hickory_server::server::Server;
 use tokio::task::JoinSet;
 
-use pontoon_console_core::acme::Challenges;
-use pontoon_console_core::dns::{DnsIntegration, DnsServer, Options, StartingServer};
-use pontoon_console_state::status_cache::StatusCache;
+use pontoon_console_controller::acme::Challenges;
+use pontoon_console_controller::dns::{DnsIntegration, DnsServer, Options, StartingServer};
+use pontoon_console_service_state::status_cache::StatusCache;
 
 use resolver::Resolver;
 

@@ -12,9 +12,9 @@ use hickory_server::proto::rr::{LowerName, Name, RData, Record, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
 
-use pontoon_console_core::acme::Challenges;
-use pontoon_console_core::dns::{GATEWAY, TTL};
-use pontoon_console_state::status_cache::StatusCache;
+use pontoon_console_controller::acme::Challenges;
+use pontoon_console_controller::dns::{GATEWAY, TTL};
+use pontoon_console_service_state::status_cache::StatusCache;
 use pontoon_control::model::Overview;
 
 /// The DNS label, within the zone, of this DNS server. It resolves to the same address as

@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use tokio::io::DuplexStream;
 use tokio::time::timeout;
 
-use pontoon_console_base::catalog::kubernetes::RegionConfig;
-use pontoon_console_base::limits::{POD_LOG_LEN_MAX, POD_LOG_LINES_MAX};
-use pontoon_console_base::{Error, install_crypto_provider};
+use pontoon_console_provisioning::catalog::kubernetes::RegionConfig;
+use pontoon_console_provisioning::limits::{POD_LOG_LEN_MAX, POD_LOG_LINES_MAX};
+use pontoon_console_provisioning::{Error, install_crypto_provider};
 use pontoon_kube::Cache;
 
 use crate::manifest::{LABEL, Resource};

@@ -14,9 +14,9 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use pontoon_common::backoff::doubling;
-use pontoon_console_base::catalog::kubernetes::RegionConfig;
-use pontoon_console_base::limits::{CACHE_EVENTS_MAX, CACHES_MIRRORED_MAX};
-use pontoon_console_state::status_cache::StatusCache;
+use pontoon_console_provisioning::catalog::kubernetes::RegionConfig;
+use pontoon_console_provisioning::limits::{CACHE_EVENTS_MAX, CACHES_MIRRORED_MAX};
+use pontoon_console_service_state::status_cache::StatusCache;
 
 use crate::api::{Api, ApiError, Change, Watched};
 use crate::events::{self, CacheEvent};

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use pontoon_common::time::millis;
-use pontoon_console_base::now_ms;
 use pontoon_console_db::{Store, automatic};
-use pontoon_console_state::EventLog;
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::EventLog;
 use pontoon_control::events::{Cause, Details, OUTAGE, Outage, PROBLEM, RESOLVED, SWITCHOVER};
 use pontoon_kube::names::{ASYNC_LOSS, reason};
 
@@ -158,7 +158,7 @@ fn track_outage(store: &Store, id: &str, event: &CacheEvent) -> anyhow::Result<D
 mod tests {
     use serde_json::json;
 
-    use pontoon_console_state::testing::open_with_one;
+    use pontoon_console_service_state::testing::open_with_one;
 
     use super::*;
 

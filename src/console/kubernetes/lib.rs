@@ -29,8 +29,8 @@ mod restore;
 mod testing;
 mod tunnel;
 
-use pontoon_console_base::service::KUBERNETES_PORT;
-use pontoon_console_core::kubernetes::KubernetesIntegration;
+use pontoon_console_controller::kubernetes::KubernetesIntegration;
+use pontoon_console_provisioning::service::KUBERNETES_PORT;
 use pontoon_kube::launch;
 use pontoon_kube::names::CLIENT_PORT;
 

@@ -13,10 +13,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use pontoon_common::time::millis;
-use pontoon_console_base::catalog::kubernetes::{HOST, RETENTION_DAYS_MAX, RegionConfig};
-use pontoon_console_base::catalog::{self, Catalog};
-use pontoon_console_base::names::checked_name;
-use pontoon_console_base::service::new_service;
+use pontoon_console_provisioning::catalog::kubernetes::{HOST, RETENTION_DAYS_MAX, RegionConfig};
+use pontoon_console_provisioning::catalog::{self, Catalog};
+use pontoon_console_provisioning::names::checked_name;
+use pontoon_console_provisioning::service::new_service;
 use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_control::plan::Plan as Tier;
 use pontoon_kube::quantity::Quantity;

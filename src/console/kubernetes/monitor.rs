@@ -19,20 +19,20 @@ use pontoon_backup::schedule::gist;
 use pontoon_common::backoff::doubling;
 use pontoon_common::time::millis;
 use pontoon_console_backups::GRACE_MS;
-use pontoon_console_base::now_ms;
-use pontoon_console_base::provider::{DeployedNode, Deployment};
-use pontoon_console_base::service::unobserved;
-use pontoon_console_core::control_loop::{self, LoopContext};
-use pontoon_console_core::reconciler::observe::{
+use pontoon_console_controller::control_loop::{self, LoopContext};
+use pontoon_console_controller::reconciler::observe::{
     committed, node_conditions, node_of, observe, role_of,
 };
-use pontoon_console_core::reconciler::status::colocation_warnings;
+use pontoon_console_controller::reconciler::status::colocation_warnings;
 use pontoon_console_db::ARCHIVED;
 use pontoon_console_monitoring::alerts::{self, Kind};
 use pontoon_console_monitoring::availability::{self, Expectation, Scope};
 use pontoon_console_monitoring::metrics_history::{Sampler, clock_status};
-use pontoon_console_state::Report;
-use pontoon_console_state::status_cache::CachedStatus;
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
+use pontoon_console_provisioning::service::unobserved;
+use pontoon_console_service_state::Report;
+use pontoon_console_service_state::status_cache::CachedStatus;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::planner::ServiceStatus;

@@ -15,7 +15,7 @@ use anyhow::Context;
 
 use pontoon_admin_client::{Address, Topology, Watcher};
 use pontoon_common::fs;
-use pontoon_console_base::provider::{DeployedNode, Deployment};
+use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_control::model::Connection;
 use pontoon_kube::names::{Names, PEER_PORT};
 use pontoon_kube::status::NodeReport;

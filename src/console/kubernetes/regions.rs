@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use pontoon_console_base::Error;
-use pontoon_console_base::backup::Forked;
-use pontoon_console_base::catalog::kubernetes::Regions;
-use pontoon_console_base::names::MAIN;
-use pontoon_console_base::restore_target::RestoreChoice;
-use pontoon_console_core::control_loop::LoopContext;
-use pontoon_console_core::kubernetes::Kubernetes;
+use pontoon_console_controller::control_loop::LoopContext;
+use pontoon_console_controller::kubernetes::Kubernetes;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::backup::Forked;
+use pontoon_console_provisioning::catalog::kubernetes::Regions;
+use pontoon_console_provisioning::names::MAIN;
+use pontoon_console_provisioning::restore_target::RestoreChoice;
 use pontoon_control::model::Service;
 
 use crate::api::Watched;
@@ -145,8 +145,8 @@ impl Clusters {
 mod tests {
     use std::time::Duration;
 
-    use pontoon_console_core::operations::Operations;
-    use pontoon_console_core::{Integrations, testing};
+    use pontoon_console_controller::operations::Operations;
+    use pontoon_console_controller::{Integrations, testing};
     use pontoon_control::model::{Create, Health, Principal, Role};
 
     #[tokio::test(flavor = "multi_thread")]

@@ -7,14 +7,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use pontoon_console_base::Error;
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::provider::Deployment;
-use pontoon_console_base::restore_target::PointInTime;
 use pontoon_console_db::Store;
-use pontoon_console_state::Services;
-use pontoon_console_state::remote::{RemoteService, TunnelGuard};
-use pontoon_console_state::status_cache::StatusCache;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::provider::Deployment;
+use pontoon_console_provisioning::restore_target::PointInTime;
+use pontoon_console_service_state::Services;
+use pontoon_console_service_state::remote::{RemoteService, TunnelGuard};
+use pontoon_console_service_state::status_cache::StatusCache;
 use pontoon_control::model::Connection;
 
 use crate::cluster::Cluster;

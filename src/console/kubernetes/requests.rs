@@ -13,10 +13,10 @@ use tokio::time::timeout;
 
 use pontoon_common::time::millis;
 use pontoon_console_backups::Backups;
-use pontoon_console_base::backup::Backup;
-use pontoon_console_base::limits::LOG_SHOWN_LEN;
-use pontoon_console_base::{Error, now_ms};
-use pontoon_console_state::remote::RemoteService;
+use pontoon_console_provisioning::backup::Backup;
+use pontoon_console_provisioning::limits::LOG_SHOWN_LEN;
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::remote::RemoteService;
 use pontoon_control::model::Connection;
 use pontoon_kube::names::{CLIENT_PORT, Names, request};
 use pontoon_kube::status::{BackupFile, RequestReport, condition};

@@ -4,9 +4,9 @@
 
 use serde_json::json;
 
-use pontoon_console_base::now_ms;
-use pontoon_console_core::control_loop::LoopContext;
+use pontoon_console_controller::control_loop::LoopContext;
 use pontoon_console_db::resharding::Resharding;
+use pontoon_console_provisioning::now_ms;
 
 use crate::cluster::Cluster;
 use crate::manifest::Resource;

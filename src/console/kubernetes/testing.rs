@@ -1,7 +1,7 @@
 //! A service for the unit tests of the Kubernetes modules.
 
-use pontoon_console_base::catalog;
-use pontoon_console_base::service::new_service;
+use pontoon_console_provisioning::catalog;
+use pontoon_console_provisioning::service::new_service;
 use pontoon_control::model::{Create, Service};
 
 pub(crate) fn service() -> Service {

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 use pontoon_common::backoff::doubling;
-use pontoon_console_base::limits::TUNNEL_CONNECTIONS_MAX;
+use pontoon_console_provisioning::limits::TUNNEL_CONNECTIONS_MAX;
 
 use crate::cluster::Cluster;
 

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pontoon_backup::schedule::overdue_full_backup;
-use pontoon_console_state::Report;
+use pontoon_console_service_state::Report;
 use pontoon_control::clock::ClockStatus;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::planner::ServiceStatus;

@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use pontoon_admin_client::{Topology, Watcher};
-use pontoon_console_base::now_ms;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::events::{Cause, OUTAGE};
 
 use detector::{Detector, Record};

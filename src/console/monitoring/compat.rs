@@ -1,7 +1,7 @@
 //! Methods that are kept only because an earlier release exported them. The console does not use
 //! them.
 
-use pontoon_console_base::provider::{DeployedNode, Deployment};
+use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 
 use crate::metrics_history::{Sample, Sampler};
 

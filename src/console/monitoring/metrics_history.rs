@@ -16,8 +16,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_console_base::now_ms;
-use pontoon_console_base::provider::{DeployedNode, Deployment};
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_control::clock::ClockStatus;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::tiering::TieringStatus;

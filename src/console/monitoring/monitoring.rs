@@ -10,9 +10,9 @@ use std::time::Instant;
 use anyhow::Context;
 use parking_lot::RwLock;
 
-use pontoon_console_base::provider::Deployment;
-use pontoon_console_base::{limits, now_ms};
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::provider::Deployment;
+use pontoon_console_provisioning::{limits, now_ms};
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::events::PROBLEM;
 use pontoon_control::model::Service;
 use pontoon_control::planner::ServiceStatus;

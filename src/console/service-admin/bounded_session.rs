@@ -13,9 +13,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
-use pontoon_console_state::services::SESSION_TIMEOUT;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
+use pontoon_console_service_state::services::SESSION_TIMEOUT;
 use pontoon_net::tls::peer::ALPN_RELAY;
 use pontoon_resp::Value;
 use pontoon_resp_client::{AsyncClient, Error as ClientError};

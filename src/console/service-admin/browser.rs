@@ -23,8 +23,8 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 
-use pontoon_console_base::{Error, limits};
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::{Error, limits};
+use pontoon_console_service_state::Services;
 use pontoon_resp::Value;
 
 use self::database::position;

@@ -3,7 +3,7 @@
 //! Invariant: an error never quotes the command, which may contain a secret.
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 /// Returns the name and the arguments of one command. The result is never empty.
 pub fn split(line: &str) -> Result<Vec<Vec<u8>>, Error> {

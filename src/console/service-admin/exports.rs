@@ -22,8 +22,8 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use pontoon_common::secret;
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
 use pontoon_control::shards;
 
 use snapshot::Snapshot;

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use crate::bounded_session::{BoundedSession, unavailable};
 use crate::browser::Browser;

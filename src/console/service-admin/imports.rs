@@ -18,10 +18,12 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
-use pontoon_console_base::limits::{IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX};
 use pontoon_console_db::Store;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::limits::{
+    IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX,
+};
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Connection, Service};
 use pontoon_net::outbound;
 use pontoon_psync::{ImportCheckpoint, Uri};

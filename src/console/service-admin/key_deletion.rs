@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use pontoon_common::input;
-use pontoon_console_base::{Error, now_ms};
 use pontoon_console_db::Store;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::Principal;
 
 use crate::browser::sweep::{Scope, Sweep};

@@ -18,7 +18,7 @@ mod workload;
 
 use std::sync::Arc;
 
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_service_state::{EventLog, Services};
 
 use browser::Browser;
 use exports::Exports;

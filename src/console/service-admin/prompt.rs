@@ -15,8 +15,8 @@ mod rules;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
 use pontoon_control::shards::{ids_of, service_of};
 use pontoon_resp::Value;
 use pontoon_resp_client::Error as ClientError;

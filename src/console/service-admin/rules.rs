@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in, may_replace};
-use pontoon_console_base::Error;
-use pontoon_console_base::task_failures::TaskFailures;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::task_failures::TaskFailures;
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_resp::Value;
 
 use crate::settings::definitions::SETTINGS;

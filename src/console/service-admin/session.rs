@@ -3,7 +3,7 @@
 use std::io;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_console_base::{Error, limits};
+use pontoon_console_provisioning::{Error, limits};
 use pontoon_resp::Value;
 
 /// The suffix of the error reply when ACL SETUSER removes a password that the user does not have.

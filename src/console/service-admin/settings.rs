@@ -14,8 +14,8 @@ use utoipa::ToSchema;
 
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::rules::SavedRules;
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
 
 use crate::rules::RulesCopier;
 use crate::session::{CommandError, execute, texts};

@@ -16,10 +16,10 @@ use utoipa::ToSchema;
 
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_common::{input, secret};
-use pontoon_console_base::names::hashed;
-use pontoon_console_base::{Error, limits, now_ms};
 use pontoon_console_db::Store;
-use pontoon_console_state::{EventLog, Services};
+use pontoon_console_provisioning::names::hashed;
+use pontoon_console_provisioning::{Error, limits, now_ms};
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::Service;
 use pontoon_control::shards::service_of;
 

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use pontoon_console_base::Error;
 use pontoon_console_db::Store;
-use pontoon_console_state::Services;
-use pontoon_console_state::status_cache::StatusCache;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
+use pontoon_console_service_state::status_cache::StatusCache;
 use pontoon_control::model::{Health, Overview, Service};
 use pontoon_control::shards::service_of;
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-use pontoon_console_core::sso::refusal::Refusal;
+use pontoon_console_controller::sso::refusal::Refusal;
 
 /// How long a user may take to sign in at the provider.
 const ATTEMPT_LIFETIME_MS: i64 = 10 * 60 * 1000;

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use pontoon_console_core::sso::refusal::Refusal;
+use pontoon_console_controller::sso::refusal::Refusal;
 
 /// The most groups that a refusal names, and the most characters of each.
 const GROUPS_SHOWN_MAX: usize = 20;

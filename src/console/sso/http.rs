@@ -14,7 +14,7 @@ use serde_json::Value;
 use url::{Host, Url};
 
 use pontoon_common::input;
-use pontoon_console_base::install_crypto_provider;
+use pontoon_console_provisioning::install_crypto_provider;
 
 /// How long one request may take, including its response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);

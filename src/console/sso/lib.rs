@@ -13,11 +13,11 @@ mod provider;
 use async_trait::async_trait;
 use url::Url;
 
-use pontoon_console_base::now_ms;
-use pontoon_console_core::sso::config::Config;
-use pontoon_console_core::sso::refusal::Refusal;
-use pontoon_console_core::sso::{Callback, SignInFlow, SsoIntegration, VerifiedUser};
+use pontoon_console_controller::sso::config::Config;
+use pontoon_console_controller::sso::refusal::Refusal;
+use pontoon_console_controller::sso::{Callback, SignInFlow, SsoIntegration, VerifiedUser};
 use pontoon_console_db::accounts::external::ExternalIdentity;
+use pontoon_console_provisioning::now_ms;
 
 use attempts::Attempts;
 use provider::Provider;

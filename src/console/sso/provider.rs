@@ -26,8 +26,8 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use url::Url;
 
-use pontoon_console_core::sso::config::Config;
-use pontoon_console_core::sso::refusal::Refusal;
+use pontoon_console_controller::sso::config::Config;
+use pontoon_console_controller::sso::refusal::Refusal;
 
 use crate::attempts::Attempt;
 use crate::claims::Claims;

@@ -12,7 +12,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 
 use pontoon_common::input;
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::users::access::{Access, UserUpdate};
 use pontoon_console_service_admin::users::check::{CheckedCommand, CommandVerdict};
 use pontoon_console_service_admin::users::permissions::List;

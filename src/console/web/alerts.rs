@@ -15,9 +15,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
-use pontoon_console_state::webhooks::{NewDestination, TestResult, Webhook};
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::webhooks::{NewDestination, TestResult, Webhook};
 
 use super::forms::FormState;
 use super::layout::{

@@ -21,16 +21,16 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
-use pontoon_console_base::backup::{Backup, Forked};
-use pontoon_console_base::catalog::{Catalog, Cloud, Plan, Region, Runtime};
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
-use pontoon_console_core::Console;
-use pontoon_console_core::deleted::DeletedService;
-use pontoon_console_core::forks::Undelete;
-use pontoon_console_core::operations::recovery::{Restorable, RestoreAccepted};
-use pontoon_console_core::operations::{DetailedOverview, PlanChange};
-use pontoon_console_core::operations::{ReshardRequest, ReshardResult};
+use pontoon_console_controller::Console;
+use pontoon_console_controller::deleted::DeletedService;
+use pontoon_console_controller::forks::Undelete;
+use pontoon_console_controller::operations::recovery::{Restorable, RestoreAccepted};
+use pontoon_console_controller::operations::{DetailedOverview, PlanChange};
+use pontoon_console_controller::operations::{ReshardRequest, ReshardResult};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::backup::{Backup, Forked};
+use pontoon_console_provisioning::catalog::{Catalog, Cloud, Plan, Region, Runtime};
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
 use pontoon_control::model::{Change, Overview, Power, Principal, Upgrade, Window};
 use pontoon_control::workload::Workload;
 

@@ -17,12 +17,12 @@ use maud::{Markup, html};
 
 use pontoon_common::input;
 use pontoon_console_backups::{GRACE_DAYS, RecoveryWindow, RestoreOption};
-use pontoon_console_base::Error;
-use pontoon_console_base::catalog::{Plan, mib_text};
-use pontoon_console_base::names::checked_name;
-use pontoon_console_base::restore_target::{PointInTime, RestoreChoice};
-use pontoon_console_core::Console;
-use pontoon_console_core::operations::FORK_TIMEOUT;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::operations::FORK_TIMEOUT;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::catalog::{Plan, mib_text};
+use pontoon_console_provisioning::names::checked_name;
+use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice};
 use pontoon_control::model::{DesiredState, Overview, Role, Service};
 use pontoon_control::shards::service_of;
 

@@ -30,7 +30,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_monitoring::metrics_history::Sample;
 use pontoon_console_service_admin::browser::{Keys, Slow};
 

@@ -12,8 +12,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use pontoon_console_base::limits::{CONSOLE_CONNECTIONS_MAX, CONSOLE_CONNECTIONS_OF_ONE_MAX};
-use pontoon_console_core::auth::network;
+use pontoon_console_controller::auth::network;
+use pontoon_console_provisioning::limits::{
+    CONSOLE_CONNECTIONS_MAX, CONSOLE_CONNECTIONS_OF_ONE_MAX,
+};
 
 /// The number of open connections from each address.
 #[derive(Debug, Default)]

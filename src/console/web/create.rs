@@ -5,10 +5,10 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
-use pontoon_console_base::catalog::Runtime;
-use pontoon_console_base::names::checked_name;
-use pontoon_console_core::operations::CreateOptions;
+use pontoon_console_controller::operations::CreateOptions;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::catalog::Runtime;
+use pontoon_console_provisioning::names::checked_name;
 use pontoon_control::model::{Create, Role, Service};
 use pontoon_control::shards::{SHARDS_MAX, checked_count};
 use pontoon_control::workload::Workload;

@@ -11,11 +11,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_base::names::checked_name;
-use pontoon_console_core::Console;
-use pontoon_console_core::deleted::DeletedService;
-use pontoon_console_core::forks::Undelete;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::deleted::DeletedService;
+use pontoon_console_controller::forks::Undelete;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::names::checked_name;
 use pontoon_control::model::Role;
 
 use super::backups::plan_options;

@@ -9,8 +9,8 @@ use axum::extract::Query;
 use axum::response::IntoResponse;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
 use pontoon_console_db::DetailedEvent;
+use pontoon_console_provisioning::Error;
 use pontoon_control::events::{Details, Severity};
 
 use super::layout::{Fields, PageResult, error_response, field, link, page, time};

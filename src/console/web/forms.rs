@@ -10,7 +10,7 @@ use axum::response::Response;
 use maud::{Markup, Render, html};
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::layout::{Fields, csrf_field, field, log_failure};
 use super::problem::status_and_code;

@@ -12,8 +12,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::imports::Import;
 use pontoon_psync::Uri;
 

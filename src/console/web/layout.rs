@@ -8,7 +8,7 @@ use axum::http::header;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Health, Role};
 
 use super::problem::status_and_code;

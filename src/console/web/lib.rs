@@ -53,9 +53,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use pontoon_console_base::limits;
-use pontoon_console_core::Console;
-use pontoon_console_core::proxy::looks_proxied;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::proxy::looks_proxied;
+use pontoon_console_provisioning::limits;
 use pontoon_net::{http, socket};
 
 use conn_limit::ConnectionLimiter;
@@ -288,7 +288,7 @@ mod tests {
     use tokio_rustls::TlsConnector;
     use tower::ServiceExt;
 
-    use pontoon_console_core::testing::console;
+    use pontoon_console_controller::testing::console;
     use pontoon_net::tls::ca::Authority;
     use pontoon_net::tls::client::Certificate;
     use pontoon_net::tls::files::{Pair, roots};

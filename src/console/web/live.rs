@@ -24,8 +24,8 @@ use futures_util::stream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use pontoon_console_base::{Error, limits, now_ms};
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::{Error, limits, now_ms};
 
 use super::alerts::tab as alerts_tab;
 use super::layout::{Fields, field};

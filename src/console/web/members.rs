@@ -16,7 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_db::accounts::DetailedMember;
 use pontoon_console_db::accounts::external::MemberRestriction;
 use pontoon_console_db::accounts::invitations::Invitation;

@@ -21,9 +21,9 @@ use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::now_ms;
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_monitoring::metrics_history::Sample;
+use pontoon_console_provisioning::now_ms;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::Health;
 

@@ -21,9 +21,9 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_monitoring::metrics_history::{Metric, Metrics, Range};
+use pontoon_console_provisioning::Error;
 
 use super::layout::{self, PageResult};
 use super::problem::{CommonErrors, ErrorBody, Path, Problem, Query};

@@ -9,7 +9,7 @@ use axum::Router;
 use axum::middleware::from_fn;
 use axum::routing::{get, post};
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 
 use super::layout::file;
 use super::{

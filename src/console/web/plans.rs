@@ -6,8 +6,8 @@
 
 use maud::{Markup, html};
 
-use pontoon_console_base::catalog::{Cloud, Plan, Region, Runtime};
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::catalog::{Cloud, Plan, Region, Runtime};
 use pontoon_control::model::{Overview, Service};
 
 use super::forms::FormState;
@@ -234,7 +234,7 @@ fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_console_core::testing::console;
+    use pontoon_console_controller::testing::console;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use utoipa::{IntoResponses, ToSchema};
 
-use pontoon_console_base::{Error, limits};
+use pontoon_console_provisioning::{Error, limits};
 
 /// An error response.
 #[derive(Debug, Serialize, ToSchema)]

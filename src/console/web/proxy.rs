@@ -15,8 +15,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use maud::html;
 
-use pontoon_console_core::Console;
-use pontoon_console_core::proxy::looks_proxied;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::proxy::looks_proxied;
 
 use super::conn_limit::ConnectionPermit;
 use super::layout;

@@ -1,6 +1,6 @@
 //! Describes a service's release and its scheduled upgrade.
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_control::model::Service;
 
 use super::layout::capitalized;

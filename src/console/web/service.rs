@@ -14,7 +14,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::get;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 
 /// Returns the routes for a service's overview and logs, and for the pages that resize, power off
 /// or delete it.

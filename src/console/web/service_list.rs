@@ -4,8 +4,8 @@ use axum::extract::Query;
 use axum::response::IntoResponse;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Overview, Role};
 
 use super::layout::{Fields, PageResult, badge, error_response, field, link, page, table};
@@ -133,7 +133,7 @@ fn row(console: &Console, overview: &Overview) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_console_core::testing::console_with_one;
+    use pontoon_console_controller::testing::console_with_one;
 
     use super::*;
 

@@ -15,9 +15,9 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
-use pontoon_console_core::operations::settings::save::{Edit, Outcome, combined_error};
+use pontoon_console_controller::Console;
+use pontoon_console_controller::operations::settings::save::{Edit, Outcome, combined_error};
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::settings::Set;
 use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{RELEASE, group_and_label};

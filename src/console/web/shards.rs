@@ -4,8 +4,8 @@
 use maud::{Markup, html};
 
 use pontoon_config as config;
-use pontoon_console_core::Console;
-use pontoon_console_core::shards::{ReshardProgress, ShardStatus};
+use pontoon_console_controller::Console;
+use pontoon_console_controller::shards::{ReshardProgress, ShardStatus};
 use pontoon_control::model::{Node, Overview, Service};
 use pontoon_control::tiering::TieringStatus;
 

@@ -9,13 +9,13 @@ use axum_extra::extract::CookieJar;
 use maud::html;
 use serde::Deserialize;
 
-use pontoon_console_base::Error;
-use pontoon_console_base::names::MAIN;
-use pontoon_console_core::Console;
-use pontoon_console_core::auth::{self, Refused};
-use pontoon_console_core::proxy::ClientAddress;
-use pontoon_console_core::sso::SingleSignOn;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::auth::{self, Refused};
+use pontoon_console_controller::proxy::ClientAddress;
+use pontoon_console_controller::sso::SingleSignOn;
 use pontoon_console_db::{NewEvent, SIGN_IN};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::names::MAIN;
 
 use super::deep_link::take_target;
 use super::layout::{Fields, PageResult, error_response, field, page};

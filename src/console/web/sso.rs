@@ -17,9 +17,9 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
-use pontoon_console_core::sso::refusal::Refusal;
-use pontoon_console_core::sso::{Callback, SingleSignOn, SsoProvider};
+use pontoon_console_controller::Console;
+use pontoon_console_controller::sso::refusal::Refusal;
+use pontoon_console_controller::sso::{Callback, SingleSignOn, SsoProvider};
 
 use super::deep_link::take_target;
 use super::layout::{PageResult, capitalized, error_page, log_failure, page};

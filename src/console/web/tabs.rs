@@ -3,8 +3,8 @@
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_core::shards::STALLED;
+use pontoon_console_controller::shards::STALLED;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Health, Overview};
 use pontoon_control::shards::{id_of, service_of, split};
 

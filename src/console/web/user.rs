@@ -10,11 +10,11 @@ use axum::response::{IntoResponse, Response};
 use axum_extra::extract::cookie::{Cookie, SameSite};
 
 use pontoon_common::secret;
-use pontoon_console_base::names::hashed;
-use pontoon_console_base::now_ms;
-use pontoon_console_core::Console;
-use pontoon_console_core::operations::Operations;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::operations::Operations;
 use pontoon_console_db::accounts::tokens::Credential;
+use pontoon_console_provisioning::names::hashed;
+use pontoon_console_provisioning::now_ms;
 use pontoon_control::model::Organization;
 
 use super::conn_limit::ConnectionPermit;

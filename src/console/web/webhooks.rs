@@ -6,8 +6,8 @@ use axum::Json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
-use pontoon_console_state::webhooks::{TestResult, Webhook};
+use pontoon_console_controller::Console;
+use pontoon_console_service_state::webhooks::{TestResult, Webhook};
 
 use super::problem::{CommonErrors, Problem};
 use super::user::TokenUser;

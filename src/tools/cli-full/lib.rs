@@ -8,7 +8,7 @@ mod reference;
 mod tests;
 
 use pontoon_cli::Edition;
-use pontoon_console_core::Integrations;
+use pontoon_console_controller::Integrations;
 use pontoon_term::ExitStatus;
 
 struct Full;

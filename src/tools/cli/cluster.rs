@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use clap::Subcommand;
 use pontoon_common::{input, preflight, telemetry};
-use pontoon_console_core::Integrations;
+use pontoon_console_controller::Integrations;
 use pontoon_supervisor::{
     Cluster, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile, Stopped,
     default_dir, parse_host, parse_setting, shards,

@@ -3,7 +3,7 @@
 //! **Invariant**: the flags, subcommands and JSON output of `pontoon dev` stay backward compatible,
 //! because consoles and supervisors of earlier releases invoke this command.
 
-use pontoon_console_core::Integrations;
+use pontoon_console_controller::Integrations;
 use pontoon_term::ExitStatus;
 
 use super::cluster::{Manage, Start};

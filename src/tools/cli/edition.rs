@@ -7,8 +7,8 @@ use std::ffi::OsString;
 
 use anyhow::anyhow;
 
-use pontoon_console_core::Integrations;
-use pontoon_console_core::integrations::BUILD_FULL_BINARY;
+use pontoon_console_controller::Integrations;
+use pontoon_console_controller::integrations::BUILD_FULL_BINARY;
 use pontoon_term::ExitStatus;
 
 /// The subcommands and the parts of the console that only some binaries have.

@@ -59,31 +59,39 @@ const MOVED: &[(&str, &str)] = &[
 #[rustfmt::skip]
 const MOVED_IN_CONSOLE: &[(&str, &str)] = &[
     ("alerts", "pontoon_console_monitoring::alerts"),
-    ("auth", "pontoon_console_core::auth"),
+    ("auth", "pontoon_console_controller::auth"),
     ("availability", "pontoon_console_monitoring::availability"),
     ("backups", "pontoon_console_backups"),
     ("backups::rules", "pontoon_console_service_admin::rules"),
     ("db", "pontoon_console_db"),
     ("deleted", "pontoon_console_backups::stopped"),
     ("dns", "pontoon_console_dns"),
-    ("events", "pontoon_console_state::events"),
-    ("forks", "pontoon_console_core::forks"),
+    ("events", "pontoon_console_service_state::events"),
+    ("forks", "pontoon_console_controller::forks"),
     ("key_deletion", "pontoon_console_service_admin::key_deletion"),
     ("kubernetes", "pontoon_console_kubernetes"),
     ("metrics_history", "pontoon_console_monitoring::metrics_history"),
-    ("provider", "pontoon_console_base::provider"),
-    ("proxy", "pontoon_console_core::proxy"),
+    ("provider", "pontoon_console_provisioning::provider"),
+    ("proxy", "pontoon_console_controller::proxy"),
     ("quorum_loss", "pontoon_console_backups::quorum_loss"),
-    ("reconciler", "pontoon_console_core::reconciler"),
+    ("reconciler", "pontoon_console_controller::reconciler"),
     ("reconciler::sample", "pontoon_console_monitoring::monitoring"),
-    ("reconciler::status_cache", "pontoon_console_state::status_cache"),
+    ("reconciler::status_cache", "pontoon_console_service_state::status_cache"),
     ("web", "pontoon_console_web"),
-    ("webhooks", "pontoon_console_state::webhooks"),
+    ("webhooks", "pontoon_console_service_state::webhooks"),
+];
+
+/// Like [`MOVED`], for the console's crates that had other names up to release 0.4.0.
+const RENAMED_CONSOLE_CRATES: &[(&str, &str)] = &[
+    ("base", "pontoon_console_provisioning"),
+    ("core", "pontoon_console_controller"),
+    ("state", "pontoon_console_service_state"),
 ];
 
 /// Returns `filter`, preceded by a directive for the current target of each old path in it.
 pub(super) fn translate(filter: &str) -> String {
     let filter = translate_below("pontoon::", MOVED, filter);
+    let filter = translate_below("pontoon_console_", RENAMED_CONSOLE_CRATES, &filter);
     translate_below("pontoon_console::", MOVED_IN_CONSOLE, &filter)
 }
 
@@ -144,13 +152,17 @@ mod tests {
             ),
             (
                 "pontoon::console::hooks=debug",
-                "pontoon_console_state::webhooks=debug,pontoon_console::webhooks=debug,",
+                "pontoon_console_service_state::webhooks=debug,pontoon_console::webhooks=debug,",
             ),
             (
                 "pontoon_console::reconciler=debug",
-                "pontoon_console_core::reconciler=debug,\
+                "pontoon_console_controller::reconciler=debug,\
                  pontoon_console_monitoring::monitoring=debug,\
-                 pontoon_console_state::status_cache=debug,",
+                 pontoon_console_service_state::status_cache=debug,",
+            ),
+            (
+                "pontoon_console_core::auth=debug",
+                "pontoon_console_controller::auth=debug,",
             ),
             ("pontoon_console=debug", ""),
             ("info,pontoon=debug,pontoon_raft=warn", ""),

@@ -8,7 +8,7 @@
 use rusqlite::{OptionalExtension, params};
 
 use pontoon_common::secret;
-use pontoon_console_base::limits;
+use pontoon_console_provisioning::limits;
 use pontoon_control::model::Principal;
 
 use super::{PREFERRED_FIRST, read_principal};

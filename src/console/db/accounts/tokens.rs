@@ -12,7 +12,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use pontoon_common::background;
-use pontoon_console_base::limits;
+use pontoon_console_provisioning::limits;
 use pontoon_control::model::{Principal, Token};
 
 use super::{ChangeResult, denied, has_session, read_principal, role, role_in};

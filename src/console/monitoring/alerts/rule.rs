@@ -9,7 +9,7 @@ use strum::{IntoStaticStr, VariantArray};
 use utoipa::ToSchema;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 /// The duration of a rule that specifies none, in seconds.
 pub const DEFAULT_DURATION_S: u64 = 60;

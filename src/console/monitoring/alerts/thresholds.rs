@@ -16,10 +16,10 @@ use serde_json::json;
 use strum::{IntoStaticStr, VariantArray};
 use utoipa::ToSchema;
 
-use pontoon_console_base::{Error, now_ms};
 use pontoon_console_db::{ALERT, Store, automatic};
-use pontoon_console_state::EventLog;
-use pontoon_console_state::events::Attachments;
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::EventLog;
+use pontoon_console_service_state::events::Attachments;
 use pontoon_control::events::{Details, RESOLVED, Severity};
 use pontoon_control::model::DesiredState;
 

@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use pontoon_common::time::stamp;
-use pontoon_console_state::Report;
+use pontoon_console_service_state::Report;
 use pontoon_control::events::{Cause, Details, OUTAGE, Outage, RESOLVED, Severity};
 
 use super::interruptions::Interruptions;

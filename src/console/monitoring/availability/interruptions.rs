@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::backoff::doubling;
 use pontoon_common::time::stamp;
-use pontoon_console_state::Report;
+use pontoon_console_service_state::Report;
 use pontoon_control::events::{Cause, Details, INTERRUPTION, Outage};
 
 use super::describe;

@@ -8,8 +8,8 @@ use strum::{EnumCount, VariantArray};
 use utoipa::ToSchema;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
 use pontoon_console_db::Marker;
+use pontoon_console_provisioning::Error;
 
 /// A metric of a service's primary.
 // Do not reorder the variants: the history files store the metrics in this order.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-use pontoon_console_base::limits::BROWSED_LEN;
+use pontoon_console_provisioning::limits::BROWSED_LEN;
 
 /// A key, field, member or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

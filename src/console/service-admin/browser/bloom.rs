@@ -3,7 +3,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::blob::Blob;
 use super::database::{Database, count, property};

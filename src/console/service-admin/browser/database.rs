@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
 use pontoon_resp::Value;
 
 use super::blob;

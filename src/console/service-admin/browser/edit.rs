@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_resp::Value;
 use pontoon_resp::number::parse_f64;
 

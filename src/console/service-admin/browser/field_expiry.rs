@@ -2,7 +2,7 @@
 //!
 //! Invariant: hashes can also be read and edited on nodes of a release without field expiry.
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::database::{Command, Database, command, items};
 use crate::session::{CommandError, execute};

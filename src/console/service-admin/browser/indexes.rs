@@ -7,7 +7,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_resp::Value;
 
 use super::blob::{Blob, quoted};

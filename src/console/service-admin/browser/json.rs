@@ -11,8 +11,8 @@ use std::ops::Range;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
-use pontoon_console_base::limits::{BROWSED_LEN, JSON_MEMBERS_LISTED_MAX};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::limits::{BROWSED_LEN, JSON_MEMBERS_LISTED_MAX};
 use pontoon_resp::Value;
 
 use super::blob::{Blob, quoted};

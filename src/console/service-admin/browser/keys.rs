@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_resp::glob;
 
 use super::blob::{Blob, quoted};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::blob::Blob;
 use super::database::{Database, bytes, command, count};

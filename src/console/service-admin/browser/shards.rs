@@ -1,8 +1,8 @@
 //! Finds the shard of a key, and continues a scan from one shard to the next. A service without
 //! shards counts as one shard.
 
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
 use pontoon_control::shards::{id_of, service_of};
 use pontoon_resp::slot;
 

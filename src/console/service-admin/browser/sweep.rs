@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
-use pontoon_console_base::Error;
-use pontoon_console_state::Services;
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::Services;
 use pontoon_control::model::DesiredState;
 
 use super::database::{Command, Database, bytes, checked_glob, command, count};

@@ -8,8 +8,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use xxhash_rust::xxh3::Xxh3;
 
-use pontoon_console_base::Error;
-use pontoon_console_base::limits::{BROWSED_LEN, BROWSED_MAX};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::limits::{BROWSED_LEN, BROWSED_MAX};
 use pontoon_resp::Value;
 use pontoon_resp::number::{format_double, parse_f64};
 

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use pontoon_console_base::provider::{DeployedNode, Deployment};
+use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_net::tls::peer::{ALPN_RELAY, Credentials};
 use pontoon_resp::put_request;
 

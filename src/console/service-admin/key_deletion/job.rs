@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use utoipa::ToSchema;
 
-use pontoon_console_base::{Error, now_ms};
+use pontoon_console_provisioning::{Error, now_ms};
 
 use crate::browser::blob::Blob;
 use crate::browser::sweep::{Batch, Scope, Sweep, SweepError};

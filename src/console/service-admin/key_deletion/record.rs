@@ -7,9 +7,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use pontoon_console_base::now_ms;
 use pontoon_console_db::{NewEvent, Store};
-use pontoon_console_state::EventLog;
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::EventLog;
 use pontoon_control::events::{Details, Severity};
 
 use super::job::{KeyDeletion, Stop};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a refusal names only a command from the table in this file, never the user's input.
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 /// The refused commands, grouped by the reason that users are given.
 const UNSUPPORTED: &[(&str, &[&str])] = &[

@@ -1,7 +1,7 @@
 //! The settings that the console offers, with their descriptions and valid values.
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use crate::settings::values::{self, YES_NO};
 

@@ -5,8 +5,8 @@
 //! - A change keeps the user's passwords, and whether the user is enabled.
 //! - Rules that the console cannot express are replaced only on request.
 
-use pontoon_console_base::Error;
-use pontoon_console_base::names::hashed;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::names::hashed;
 
 use super::permissions::{List, Permissions};
 use super::{Preset, User, UserDurability};

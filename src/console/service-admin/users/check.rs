@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_resp::Value;
 
 use crate::command_line;

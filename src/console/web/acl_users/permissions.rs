@@ -6,7 +6,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::users::access::Access;
 use pontoon_console_service_admin::users::permissions::{List, Permissions};
 use pontoon_console_service_admin::users::{Preset, User, UserDurability};

@@ -10,9 +10,9 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
-use pontoon_console_core::operations::DetailedOverview;
+use pontoon_console_controller::Console;
+use pontoon_console_controller::operations::DetailedOverview;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::users::access::{Access, UserUpdate};
 use pontoon_console_service_admin::users::check::{CheckedCommand, CommandVerdict};
 use pontoon_console_service_admin::users::permissions::Permissions;

@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_db::DeliveryRecord;
 use pontoon_console_monitoring::alerts::thresholds::{AlertChange, ServiceAlerts};
-use pontoon_console_state::webhooks::{CreatedDestination, Destination, NewDestination};
+use pontoon_console_service_state::webhooks::{CreatedDestination, Destination, NewDestination};
 
 use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
 use crate::user::TokenUser;

@@ -6,8 +6,8 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
 use pontoon_console_db::{DeliveryRecord, DeliveryStatus};
+use pontoon_console_provisioning::Error;
 
 use crate::forms::FormState;
 use crate::layout::{

@@ -9,11 +9,11 @@ use maud::{Markup, html};
 use strum::VariantArray;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
 use pontoon_console_monitoring::alerts::rule::{
     AlertMetric, AlertRule, DEFAULT_DURATION_S, format_duration,
 };
 use pontoon_console_monitoring::alerts::thresholds::{AlertChange, AlertState, AlertStatus};
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::Role;
 
 use crate::forms::FormState;

@@ -18,9 +18,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
-use pontoon_console_core::operations::{CreateOptions, RequestKey};
+use pontoon_console_controller::Console;
+use pontoon_console_controller::operations::{CreateOptions, RequestKey};
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_control::model::{Create, Service};
 use pontoon_control::workload::Workload;

@@ -17,9 +17,9 @@ use utoipa_axum::routes;
 
 use pontoon_common::input::{self, Zone};
 use pontoon_common::time::stamp;
-use pontoon_console_base::{Error, now_ms};
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_db::{DetailedEvent, EventFilter};
+use pontoon_console_provisioning::{Error, now_ms};
 
 use crate::problem::{CommonErrors, ErrorBody, Problem, Query};
 use crate::user::TokenUser;

@@ -6,7 +6,7 @@
 use maud::{Markup, html};
 
 use pontoon_console_backups::{FullBackup, RecoveryWindow, Verification};
-use pontoon_console_base::now_ms;
+use pontoon_console_provisioning::now_ms;
 
 use super::point::utc;
 use crate::layout::{self, bytes, plural, time};

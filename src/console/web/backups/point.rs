@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 use pontoon_common::input::{self, Zone};
 use pontoon_console_backups::RestoreOption;
-use pontoon_console_base::restore_target::{
+use pontoon_console_provisioning::restore_target::{
     PointInTime, RestoreChoice, RestoreTarget, point_in_zone,
 };
 

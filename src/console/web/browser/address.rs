@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::blob::Blob;
 use pontoon_console_service_admin::browser::keys::DataType;
 

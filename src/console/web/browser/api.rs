@@ -10,7 +10,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_service_admin::browser::edit::{EditResult, KeyEdit};
 use pontoon_console_service_admin::browser::keys::{DataType, KeyPage};
 use pontoon_console_service_admin::browser::memory::{MemoryReport, SAMPLE_MS, Sampling};

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::key_deletion::job::{DeletionState, KeyDeletion};
 
 use super::address::{Address, number};

@@ -6,7 +6,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::limits::CONSOLE_BODY_LEN;
+use pontoon_console_provisioning::limits::CONSOLE_BODY_LEN;
 use pontoon_console_service_admin::browser::keys::DataType;
 use pontoon_console_service_admin::browser::values::{Element, Excerpt};
 

@@ -15,8 +15,8 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::{Error, now_ms};
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::exports::{Download, ExportStatus};
 
 use super::address::Address;

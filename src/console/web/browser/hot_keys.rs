@@ -13,8 +13,8 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::Error;
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::hot_keys::{HotKeys, SAMPLE_MS};
 
 use super::address::{Address, number};

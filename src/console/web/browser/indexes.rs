@@ -9,7 +9,7 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::blob::Blob;
 use pontoon_console_service_admin::browser::indexes::{IndexMatches, SearchIndex};
 

@@ -3,7 +3,7 @@
 
 use maud::{Markup, html};
 
-use pontoon_console_base::limits::JSON_MEMBERS_LISTED_MAX;
+use pontoon_console_provisioning::limits::JSON_MEMBERS_LISTED_MAX;
 use pontoon_console_service_admin::browser::blob::Blob;
 use pontoon_console_service_admin::browser::edit::REWRITE_LEN_MAX;
 use pontoon_console_service_admin::browser::json::{JsonChild, JsonOutline, path};

@@ -6,7 +6,7 @@
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::edit::REWRITE_LEN_MAX;
 use pontoon_console_service_admin::browser::keys::{DataType, KeySummary};
 use pontoon_console_service_admin::browser::values::{

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::keys::{DataType, KeyPage};
 
 use super::address::Address;

@@ -5,7 +5,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::blob::{escape, unescape};
 use pontoon_console_service_admin::browser::memory::{
     KeyUsage, MemoryReport, SAMPLE_MS, SAMPLE_MS_MAX, Sampling,

@@ -14,8 +14,8 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_base::limits::CONSOLE_BODY_LEN;
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
+use pontoon_console_provisioning::limits::CONSOLE_BODY_LEN;
 use pontoon_console_service_admin::command_line;
 use pontoon_console_service_admin::prompt::CommandInput;
 use pontoon_console_service_admin::prompt::reply::CommandReply;

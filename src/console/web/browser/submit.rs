@@ -12,7 +12,7 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::html;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::blob::Blob;
 use pontoon_console_service_admin::browser::edit::{EditAction, KeyEdit, Refusal};
 use pontoon_console_service_admin::browser::keys::DataType;

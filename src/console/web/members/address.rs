@@ -1,7 +1,7 @@
 //! The path of the Members page, and the fields of its forms and queries.
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::Role;
 
 use crate::layout::{Fields, field};

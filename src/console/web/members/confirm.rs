@@ -6,8 +6,8 @@
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
 use pontoon_console_db::accounts::DetailedMember;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::Role;
 
 use super::address::PATH;

@@ -4,13 +4,13 @@ use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_base::names::MAIN;
-use pontoon_console_core::auth;
+use pontoon_console_controller::auth;
 use pontoon_console_db::accounts::DetailedMember;
 use pontoon_console_db::accounts::external::MemberRestriction;
 use pontoon_console_db::accounts::invitations::Invitation;
 use pontoon_console_db::accounts::tokens::DetailedToken;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::names::MAIN;
 use pontoon_control::model::{Organization, Role};
 
 use super::address::{PATH, role_of};

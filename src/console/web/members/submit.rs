@@ -8,11 +8,11 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
-use pontoon_console_base::names::checked_name;
-use pontoon_console_core::auth;
-use pontoon_console_core::proxy::ClientAddress;
+use pontoon_console_controller::auth;
+use pontoon_console_controller::proxy::ClientAddress;
 use pontoon_console_db::accounts::tokens::TokenPolicy;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::names::checked_name;
 use pontoon_control::model::Role;
 
 use super::address::{PATH, role_of};

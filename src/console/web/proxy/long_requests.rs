@@ -20,7 +20,7 @@ use maud::html;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use pontoon_console_core::proxy::{HEARTBEAT_HEADER, looks_proxied};
+use pontoon_console_controller::proxy::{HEARTBEAT_HEADER, looks_proxied};
 
 use crate::layout;
 use crate::problem::Problem;

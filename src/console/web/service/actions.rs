@@ -8,7 +8,7 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Day, DesiredState, Window};
 
 use super::{confirm, overview, resize};

@@ -5,7 +5,7 @@ use axum::response::Response;
 use maud::html;
 
 use pontoon_console_backups::GRACE_MS;
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Overview, Role};
 
 use crate::forms::{Confirmation, FormState};

@@ -8,7 +8,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Connection, Health, Overview, Role, Service};
 
 use crate::layout::{PageResult, copy_button, error_response};
@@ -195,7 +195,7 @@ pub(super) async fn download_ca(caller: SessionUser, Path(id): Path<String>) -> 
 
 #[cfg(test)]
 mod tests {
-    use pontoon_console_core::testing::console_with_one;
+    use pontoon_console_controller::testing::console_with_one;
 
     use super::*;
 

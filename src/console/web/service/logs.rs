@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::confirm::changeable;
 use crate::layout::{copy_button, count, error_response, table, time};

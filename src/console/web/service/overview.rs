@@ -6,8 +6,8 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_core::shards::ShardStatus;
+use pontoon_console_controller::shards::ShardStatus;
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::{DesiredState, Node, Overview, Role};
 use pontoon_control::shards::service_of;
 use pontoon_control::tiering::TieringStatus;

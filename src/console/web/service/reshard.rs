@@ -5,8 +5,8 @@ use axum::response::Response;
 use maud::html;
 
 use pontoon_common::input;
-use pontoon_console_base::Error;
-use pontoon_console_core::operations::ReshardRequest;
+use pontoon_console_controller::operations::ReshardRequest;
+use pontoon_console_provisioning::Error;
 use pontoon_control::shards::SHARDS_MAX;
 
 use super::confirm::changeable;

@@ -4,7 +4,7 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 use maud::html;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::confirm::changeable;
 use crate::forms::{Confirmation, FieldError, FormState};

@@ -3,7 +3,7 @@
 //! Invariant: controls that are submitted as they were shown yield the same value.
 
 use pontoon_common::input;
-use pontoon_console_core::operations::settings::save::{Reason, Refusal};
+use pontoon_console_controller::operations::settings::save::{Reason, Refusal};
 use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{
     BACKUP_HOUR, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, choice_label,

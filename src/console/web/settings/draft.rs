@@ -6,7 +6,7 @@
 //! Invariant: an edited setting keeps its original value across refusals until the user has been
 //! shown a newer one, so that an unrelated error cannot hide a conflict.
 
-use pontoon_console_core::operations::settings::save::{
+use pontoon_console_controller::operations::settings::save::{
     Edit, Reason, Refusal, SaveRequest, is_same_value,
 };
 use pontoon_console_service_admin::settings::labels::{

@@ -7,10 +7,10 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use pontoon_console_base::Error;
-use pontoon_console_base::catalog::Runtime;
-use pontoon_console_core::Console;
-use pontoon_console_core::operations::settings::save::{Reason, current_value};
+use pontoon_console_controller::Console;
+use pontoon_console_controller::operations::settings::save::{Reason, current_value};
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::catalog::Runtime;
 use pontoon_console_service_admin::settings::Set;
 use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{

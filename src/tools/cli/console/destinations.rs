@@ -6,7 +6,7 @@ use anyhow::Context;
 use url::Url;
 
 use pontoon_common::input;
-use pontoon_console_state::webhooks::Webhooks;
+use pontoon_console_service_state::webhooks::Webhooks;
 use pontoon_net::outbound::AllowedAddress;
 
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -12,7 +12,7 @@ use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use pontoon_console_core::proxy;
+use pontoon_console_controller::proxy;
 use pontoon_net::tls::check;
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::{self, Pair};

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use anyhow::Context;
 use url::Url;
 
-use pontoon_console_core::Integrations;
-use pontoon_console_core::integrations::NotIncluded;
-use pontoon_console_core::sso::SingleSignOn;
+use pontoon_console_controller::Integrations;
+use pontoon_console_controller::integrations::NotIncluded;
+use pontoon_console_controller::sso::SingleSignOn;
 
 // A doc comment here would replace the command's description.
 #[derive(Debug, clap::Args)]

@@ -5,7 +5,7 @@
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
-use pontoon_console_base::catalog::mib_text;
+use pontoon_console_provisioning::catalog::mib_text;
 
 use super::client::{Client, ConsoleArgs, needs_upgrade};
 use super::text::{items, region_in, str_field, titled_table};

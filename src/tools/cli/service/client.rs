@@ -14,7 +14,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
-use pontoon_console_core::proxy::HEARTBEAT_HEADER;
+use pontoon_console_controller::proxy::HEARTBEAT_HEADER;
 use pontoon_net::tls;
 use pontoon_term::Output;
 use pontoon_term::progress::waited;

@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 use pontoon_common::time::stamp;
-use pontoon_console_base::catalog::mib_text;
+use pontoon_console_provisioning::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::tiering::TieringStatus;
 use pontoon_term::table;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pontoon_console_state::testing::open_with_one;
+use pontoon_console_service_state::testing::open_with_one;
 
 use super::*;
 

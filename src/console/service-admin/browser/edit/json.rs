@@ -6,7 +6,7 @@
 
 use serde::de::IgnoredAny;
 
-use pontoon_console_base::Error;
+use pontoon_console_provisioning::Error;
 
 use super::{EditAction, KeyEdit, Refusal, required};
 use crate::browser::blob::quoted;

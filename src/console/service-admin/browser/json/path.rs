@@ -1,7 +1,7 @@
 //! Builds the JSON paths with which the data browser navigates. Only the node evaluates them.
 
-use pontoon_console_base::Error;
-use pontoon_console_base::limits::BROWSED_LEN;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::limits::BROWSED_LEN;
 
 use super::format::printable;
 use crate::browser::blob::{Blob, quoted};

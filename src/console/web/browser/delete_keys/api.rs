@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_service_admin::key_deletion::job::KeyDeletion;
 
 use crate::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem};

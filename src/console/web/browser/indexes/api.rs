@@ -11,7 +11,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_console_core::Console;
+use pontoon_console_controller::Console;
 use pontoon_console_service_admin::browser::indexes::{IndexMatches, SearchIndex};
 
 use super::required_index;

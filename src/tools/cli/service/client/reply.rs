@@ -5,7 +5,7 @@
 use reqwest::{Response, StatusCode};
 use serde_json::Value as Json;
 
-use pontoon_console_core::proxy::HEARTBEAT_HEADER;
+use pontoon_console_controller::proxy::HEARTBEAT_HEADER;
 
 /// A complete response.
 pub(super) struct Reply {

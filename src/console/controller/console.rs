@@ -1,0 +1,379 @@
+//! Opens the console's subsystems, connects them, and resumes their work.
+//!
+//! Invariant: no subsystem refers to [`Console`]. Each holds only the subsystems that it calls, and
+//! those references form no cycle.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::ensure;
+use url::Url;
+
+use pontoon_console_backups::deletion::{self, Deletions};
+use pontoon_console_backups::{Archives, Backups, adopt_archive, schedule};
+use pontoon_console_db::Store;
+use pontoon_console_monitoring::Monitoring;
+use pontoon_console_provisioning::catalog::{self, Catalog};
+use pontoon_console_provisioning::names::MAIN;
+use pontoon_console_provisioning::provider::Provider;
+use pontoon_console_provisioning::service::unobserved;
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_admin::ServiceAdmin;
+use pontoon_console_service_state::status_cache::CachedStatus;
+use pontoon_console_service_state::webhooks::Hooks;
+use pontoon_console_service_state::{EventLog, Services};
+use pontoon_control::model::{DesiredState, Health, Overview, Service};
+use pontoon_control::shards::service_of;
+
+use crate::auth::{self, Authenticator};
+use crate::control_loop::LoopContext;
+use crate::forks::Forks;
+use crate::integrations::Integrations;
+use crate::launcher::Launcher;
+use crate::operations::password_reads::PasswordReads;
+use crate::proxy;
+use crate::sso::SingleSignOn;
+
+/// What a console is opened with.
+pub struct ConsoleConfig<'a> {
+    /// The console's directory.
+    pub dir: &'a Path,
+    /// The file of the catalog. If it does not exist, the built-in catalog is used.
+    pub catalog: &'a Path,
+    /// The file of Docker hosts for regions that have none of their own.
+    pub engines: Option<&'a Path>,
+    pub archives: Archives,
+    pub hooks: Hooks,
+    /// The DNS zone of the services, if the DNS server is enabled.
+    pub zone: Option<String>,
+    /// Runs the services that are not in Kubernetes.
+    pub provider: Arc<dyn Provider>,
+}
+
+/// The subsystems of one console, for the web server and for [`crate::operations`].
+pub struct Console {
+    pub store: Arc<Store>,
+    pub services: Arc<Services>,
+    pub events: Arc<EventLog>,
+    pub admin: Arc<ServiceAdmin>,
+    pub monitoring: Arc<Monitoring>,
+    pub backups: Arc<Backups>,
+    pub deletions: Arc<Deletions>,
+    pub(crate) launcher: Arc<Launcher>,
+    pub(crate) forks: Arc<Forks>,
+    pub auth: Authenticator,
+    /// Single sign-on, if it is enabled.
+    sso: OnceLock<SingleSignOn>,
+    /// The public URL and the trusted proxies.
+    proxy: OnceLock<proxy::Options>,
+    pub(crate) setting_check: OnceLock<SettingCheck>,
+    pub(crate) password_reads: PasswordReads,
+}
+
+/// Checks a setting's name and value as a node would, and returns why it is invalid.
+pub(crate) type SettingCheck = fn(&str, &str) -> Result<(), String>;
+
+impl Console {
+    /// Opens the console and resumes managing its services.
+    ///
+    /// # Errors
+    /// Fails if the database, the catalog or another file in the directory cannot be used, or if a
+    /// region or a service is in Kubernetes and `integrations` lacks that.
+    pub fn open(
+        config: ConsoleConfig<'_>,
+        integrations: &Integrations,
+    ) -> anyhow::Result<Arc<Console>> {
+        let console = Console::connect(config, integrations)?;
+
+        console.events.webhooks.start()?;
+        console.adopt()?;
+        console
+            .monitoring
+            .retain_history(&console.store.services()?);
+        console.start_control_loops()?;
+
+        console.forks.resume()?;
+        console.admin.key_deletions.report_interrupted()?;
+        if let Ok(kubernetes) = console.launcher.kubernetes() {
+            kubernetes.clone().watch();
+        }
+        let users = console.admin.users.clone();
+        tokio::spawn(schedule::schedule(console.backups.clone(), users));
+        Ok(Arc::new(console))
+    }
+
+    /// Opens the database and the catalog, and builds each subsystem from those that it calls.
+    /// Starts no task.
+    fn connect(config: ConsoleConfig<'_>, integrations: &Integrations) -> anyhow::Result<Console> {
+        let dir = config.dir;
+        let store = Arc::new(Store::open(&dir.join("console.db"))?);
+        auth::prepare(&store, dir)?;
+        let (catalog, regions) = catalog::read(config.catalog, config.engines)?;
+        integrations.check_kubernetes(&regions, dir)?;
+
+        let services = Arc::new(Services::new(
+            store.clone(),
+            catalog,
+            &regions,
+            config.provider,
+        ));
+        let events = Arc::new(EventLog::new(&services, config.hooks));
+        let admin = Arc::new(ServiceAdmin::new(&services, &events));
+        let monitoring = Monitoring::new(services.clone(), events.clone(), dir.join("metrics"));
+        let rules = admin.rules.clone();
+        let backups = Backups::new(
+            services.clone(),
+            events.clone(),
+            rules.clone(),
+            config.archives,
+        );
+        let deletions = Deletions::new(services.clone(), events.clone());
+
+        let context = Arc::new(LoopContext {
+            store: store.clone(),
+            services: services.clone(),
+            events: events.clone(),
+            admin: admin.clone(),
+            monitoring: Arc::new(monitoring),
+            backups: Arc::new(backups),
+            deletions: Arc::new(deletions),
+        });
+        let kubernetes = integrations
+            .kubernetes
+            .map(|kubernetes| (kubernetes.open)(context.clone(), regions, dir.join("kubernetes")));
+        let launcher = Arc::new(Launcher::new(context.clone(), kubernetes, config.zone));
+        let backups = context.backups.clone();
+        let forks = Forks::new(
+            services.clone(),
+            events.clone(),
+            rules,
+            backups.clone(),
+            launcher.clone(),
+        );
+
+        Ok(Console {
+            auth: Authenticator::new(store.clone(), events.clone())?,
+            store,
+            services,
+            events,
+            admin,
+            monitoring: context.monitoring.clone(),
+            backups,
+            deletions: context.deletions.clone(),
+            launcher,
+            forks: Arc::new(forks),
+            sso: OnceLock::new(),
+            proxy: OnceLock::new(),
+            setting_check: OnceLock::new(),
+            password_reads: PasswordReads::default(),
+        })
+    }
+
+    fn start_control_loops(&self) -> anyhow::Result<()> {
+        let services = self.store.services()?;
+        for service in services.iter().filter(|s| service_of(&s.id) == s.id) {
+            // The row predates the `memory_mib` column.
+            if service.memory_mib == 0
+                && let Some(plan) = self.catalog().plan(&service.plan)
+            {
+                self.store
+                    .set_plan(&service.id, &service.plan, plan.memory_mib)?;
+            }
+            self.launcher.start(&service.id)?;
+        }
+        Ok(())
+    }
+
+    /// Adopts services that exist on disk but not in the database, because the database was lost or
+    /// they were created outside the console.
+    fn adopt(&self) -> anyhow::Result<()> {
+        for found in self.services.provider.found()? {
+            if self.store.service(&found.id)?.is_some() {
+                continue;
+            }
+
+            let adopted = match self.forks.adopt(&found) {
+                Ok(true) => continue,
+                Ok(false) => self.store.adopt(&found, MAIN, now_ms()),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = adopted {
+                // Adoption can fail, for example if another service has the same port. This must
+                // not prevent the console from starting.
+                tracing::error!(service = found.id, "cannot adopt the service: {error:#}");
+                continue;
+            }
+
+            let releases = self.services.catalog.releases.iter();
+            let release = releases
+                .rev()
+                .find(|r| r.begins(found.containers) == found.program);
+            // If the binary is not in the catalog, the release is left empty and the nodes keep
+            // their binary.
+            let release = release.map_or("", |r| &r.id);
+            self.store.set_release(&found.id, release, true)?;
+
+            let text = format!("adopted the existing service {}", found.id);
+            self.events.note(Some(&found.id), "adopted", &text);
+            tokio::spawn(adopt_archive(self.backups.clone(), found));
+        }
+        Ok(())
+    }
+
+    /// The available plans, regions and releases.
+    pub fn catalog(&self) -> &Catalog {
+        &self.services.catalog
+    }
+
+    /// A service with its last observed status.
+    pub fn overview(&self, id: &str) -> Result<Overview, Error> {
+        Ok(self.overview_of(self.services.service(id)?))
+    }
+
+    /// Combines the desired state of a service or one shard with its cached status.
+    pub(crate) fn shard_overview(&self, service: Service) -> Overview {
+        match self.services.status_cache.status(&service.id) {
+            Some(CachedStatus {
+                overview,
+                is_restoring,
+            }) => {
+                // The reconciler may not have seen the latest change yet.
+                let before = &overview.service;
+                let now = &service;
+                let has_pending_change = before.plan != now.plan
+                    || before.memory_mib != now.memory_mib
+                    || before.restore != now.restore
+                    || before.release != now.release;
+                let is_deleting = service.wanted == DesiredState::Gone;
+                let blocker = is_deleting.then(|| self.deletions.blocker(&service.id));
+                let blocked = blocker
+                    .flatten()
+                    .map(|cause| deletion::blocked_text(&service.id, &cause));
+
+                Overview {
+                    health: match (service.wanted, overview.health) {
+                        (DesiredState::Gone, _) => Health::Deleting,
+                        (_, Health::Running) if has_pending_change => Health::Changing,
+                        (_, health) => health,
+                    },
+                    doing: match (overview.doing.as_str(), self.admin.imports.of(&service.id)) {
+                        _ if blocked.is_some() => blocked.unwrap_or_default(),
+                        ("", Some(i)) => format!("importing from {}: {}", i.source, i.said),
+                        ("", None) => String::new(),
+                        // A killed restore can leave a stale progress file, so read it only during
+                        // a restore.
+                        (doing, _) if is_restoring => {
+                            match self.services.provider.restored_so_far(&service.id) {
+                                Some(progress) => format!("{doing}: {progress}"),
+                                None => doing.to_string(),
+                            }
+                        }
+                        (doing, _) => doing.to_string(),
+                    },
+                    forks: self.forks.pending(&service.id),
+                    service,
+                    ..overview
+                }
+            }
+            None => unobserved(service),
+        }
+    }
+
+    /// Sets the check of a new service's settings, which is part of the server's crate. Only the
+    /// first call has an effect.
+    pub fn set_setting_check(&self, check: SettingCheck) {
+        let _ = self.setting_check.set(check);
+    }
+
+    /// How clients reach this console.
+    pub fn proxy(&self) -> &proxy::Options {
+        self.proxy.get_or_init(proxy::Options::default)
+    }
+
+    /// The URL that users open, if the operator has set one. Its path is `/`.
+    pub fn public_url(&self) -> Option<&Url> {
+        self.proxy.get()?.public_url()
+    }
+
+    /// Sets the public URL and the trusted proxies.
+    ///
+    /// # Errors
+    /// Fails if they have been set or used before.
+    pub fn set_proxy(&self, options: proxy::Options) -> anyhow::Result<()> {
+        let public_url = options.public_url().cloned();
+        let is_first = self.proxy.set(options).is_ok();
+        ensure!(is_first, "the console's proxy options are already set");
+
+        if let Some(url) = public_url {
+            self.events.set_public_url(url);
+        }
+        Ok(())
+    }
+
+    /// Single sign-on, if it is enabled.
+    pub fn sso(&self) -> Option<&SingleSignOn> {
+        self.sso.get()
+    }
+
+    /// Enables single sign-on.
+    ///
+    /// # Errors
+    /// Fails if it is already enabled.
+    pub fn enable_sso(&self, sso: SingleSignOn) -> anyhow::Result<()> {
+        ensure!(
+            self.sso.set(sso).is_ok(),
+            "single sign-on is already enabled"
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_console_provisioning::service::new_service;
+    use pontoon_control::model::Create;
+
+    use super::*;
+    use crate::testing;
+
+    const MISSING: &str = "this build of pontoon does not include Kubernetes support; build the \
+                           full binary with `. cluster/build-env && cargo build`";
+
+    fn error_without_integrations(dir: &Path) -> String {
+        let error = testing::open(dir, &Integrations::default()).err();
+        format!("{:#}", error.expect("the console must not start"))
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_kubernetes_region_needs_the_integration() {
+        let dir = tempfile::tempdir().unwrap();
+        let region = "name = \"EU (Frankfurt)\"";
+        let table = format!("{region}\nkubernetes = {{ namespace = \"a\" }}");
+        let text = include_str!("../catalog.toml").replacen(region, &table, 1);
+        std::fs::write(dir.path().join(catalog::CATALOG), text).unwrap();
+
+        assert_eq!(
+            error_without_integrations(dir.path()),
+            format!("the catalog's region aws/eu-central-1 is in Kubernetes: {MISSING}")
+        );
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_kubernetes_service_needs_the_integration() {
+        let dir = tempfile::tempdir().unwrap();
+        let create = Create {
+            name: "sessions".into(),
+            cloud: "aws".into(),
+            region: "us-east-1".into(),
+            plan: "hobbyist".into(),
+        };
+        let service = new_service("s-1", MAIN, (&create, 256, catalog::OWN));
+        let store = Store::open(&dir.path().join("console.db")).unwrap();
+        store.add_kubernetes(&service, true).unwrap();
+
+        assert_eq!(
+            error_without_integrations(dir.path()),
+            format!("service s-1 is in Kubernetes: {MISSING}")
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! Starts the control loop of a service where that service runs, and assigns ports and DNS names.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use pontoon_console_db::resharding::Resharding;
+use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::provider::sharding_of;
+use pontoon_control::model::Service;
+use pontoon_supervisor::shards::resize;
+
+use crate::control_loop::LoopContext;
+use crate::integrations::NotIncluded;
+use crate::kubernetes::Kubernetes;
+use crate::resharding;
+use crate::{dns, reconciler};
+
+/// Starts services.
+pub(crate) struct Launcher {
+    context: Arc<LoopContext>,
+    /// `None` if this build does not include Kubernetes.
+    kubernetes: Option<Arc<dyn Kubernetes>>,
+    /// The DNS zone of the services, if the DNS server is enabled.
+    zone: Option<String>,
+    /// The ports reserved for forks that are not in the database yet.
+    pub reserved: Mutex<BTreeSet<u16>>,
+    pub resharding: Arc<resharding::Tasks>,
+    pub observers: Arc<resharding::progress::Observers>,
+}
+
+impl Launcher {
+    pub(crate) fn new(
+        context: Arc<LoopContext>,
+        kubernetes: Option<Arc<dyn Kubernetes>>,
+        zone: Option<String>,
+    ) -> Launcher {
+        Launcher {
+            context,
+            kubernetes,
+            zone,
+            reserved: Mutex::default(),
+            resharding: Arc::default(),
+            observers: Arc::default(),
+        }
+    }
+
+    /// Starts the control loops of a service that is in the database, one for each shard.
+    pub(crate) fn start(&self, id: &str) -> anyhow::Result<()> {
+        let store = &self.context.store;
+        for shard in store.shards(id)? {
+            self.start_shard(shard)?;
+        }
+        if store.resharding(id)?.is_some() {
+            self.observers.start(self.context.clone(), id);
+        }
+        if store.is_in_kubernetes(id)? {
+            return Ok(());
+        }
+
+        // A fork of a service whose slots were moving goes on with that.
+        let dir = self.context.backups.cluster_dir(id).ok();
+        let unfinished = dir.and_then(|dir| resize::goal(&dir));
+        match (store.resharding(id)?, unfinished) {
+            (Some(_), _) => self.resharding.start(self.context.clone(), id),
+            (None, Some(goal)) => self.reshard(
+                id,
+                Resharding {
+                    goal,
+                    ..Resharding::default()
+                },
+            )?,
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    fn start_shard(&self, shard: Service) -> anyhow::Result<()> {
+        let LoopContext {
+            store, services, ..
+        } = &*self.context;
+        if store.is_in_kubernetes(&shard.id)? {
+            self.kubernetes()?.start_monitor(shard);
+            return Ok(());
+        }
+
+        // A cluster driver takes the shards' addresses from the nodes, and not from DNS. A
+        // converted service keeps the name in its URI.
+        let deployment = services.provider.place(&shard.id).ok().flatten();
+        let has_name = deployment.is_some_and(|deployment| !deployment.name.is_empty());
+        let needs_name = has_name || store.shards(&shard.id)?.len() == 1;
+        let dns_name = self.dns_name(&shard.id).filter(|_| needs_name);
+        reconciler::start(self.context.clone(), shard, dns_name);
+        Ok(())
+    }
+
+    /// Records a change of the number of shards, and starts the new ones.
+    pub(crate) fn reshard(&self, id: &str, change: Resharding) -> Result<(), Error> {
+        let store = &self.context.store;
+        let is_local = !store.is_in_kubernetes(id)?;
+        let port = |taken: &[u16]| {
+            is_local
+                .then(|| self.free_ports(taken, 1, |_, _| {}))
+                .transpose()
+        };
+
+        for added in store.begin_resharding(id, change, port)? {
+            self.start_shard(store.existing_service(&added)?)?;
+        }
+        self.observers.start(self.context.clone(), id);
+        if is_local {
+            self.resharding.start(self.context.clone(), id);
+        }
+        self.context.services.status_cache.wake(id);
+        Ok(())
+    }
+
+    /// The Kubernetes regions. Fails if this build does not include Kubernetes.
+    pub(crate) fn kubernetes(&self) -> Result<&Arc<dyn Kubernetes>, NotIncluded> {
+        self.kubernetes.as_ref().ok_or(NotIncluded::Kubernetes)
+    }
+
+    /// The name of the service `id` in the console's DNS zone, if there is one.
+    pub(crate) fn dns_name(&self, id: &str) -> Option<String> {
+        self.zone.as_ref().map(|zone| dns::name_of(id, zone))
+    }
+
+    /// Chooses the first of `count` ports in a row that are neither `taken` nor reserved. `reserve`
+    /// runs under the same lock, so it can reserve the ports atomically.
+    pub(crate) fn free_ports(
+        &self,
+        taken: &[u16],
+        count: u16,
+        reserve: impl FnOnce(u16, &mut BTreeSet<u16>),
+    ) -> anyhow::Result<u16> {
+        let mut reserved = self.reserved.lock();
+        let taken: Vec<u16> = taken.iter().chain(reserved.iter()).copied().collect();
+        let provider = &*self.context.services.provider;
+        let port = match count {
+            1 => provider.port(&taken)?,
+            _ => sharding_of(provider)?.ports(&taken, count)?,
+        };
+        reserve(port, &mut reserved);
+        Ok(port)
+    }
+}

@@ -1,0 +1,35 @@
+//! The console's controller: it opens the subsystems, runs one control loop for each service, and
+//! authorizes what callers request.
+//!
+//! - `console` connects the subsystems and resumes their work after a start.
+//! - `launcher` starts a service's control loop, and `reconciler` is the loop of a service outside
+//!   Kubernetes. `control_loop` has what it shares with the loop of a service in Kubernetes.
+//! - `resharding` adds and removes shards.
+//! - `forks` creates services from backups, and `deleted` lists the services that can be undeleted.
+//! - `auth` and `sso` authenticate callers, and `operations` authorizes them.
+//! - `integrations` names the optional parts of the console, which other crates implement.
+//!
+//! The console is not on the path of any client request or any decision of the nodes. Services keep
+//! running and fail over without it.
+
+pub mod acme;
+pub mod auth;
+mod console;
+pub mod control_loop;
+pub mod deleted;
+pub mod dns;
+pub mod forks;
+pub mod integrations;
+pub mod kubernetes;
+mod launcher;
+pub mod operations;
+pub mod proxy;
+pub mod reconciler;
+mod resharding;
+pub mod shards;
+pub mod sso;
+#[doc(hidden)]
+pub mod testing;
+
+pub use console::{Console, ConsoleConfig};
+pub use integrations::Integrations;

@@ -1,0 +1,181 @@
+//! Creates services.
+//!
+//! Invariant: every initial setting is checked before anything is stored, because a service does
+//! not finish starting until all of them are applied.
+
+use pontoon_console_provisioning::catalog::{self, Runtime};
+use pontoon_console_provisioning::names::{checked_name, new_id};
+use pontoon_console_provisioning::service::new_service;
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_admin::settings::Settings;
+use pontoon_control::model::{Create, Role, Service};
+use pontoon_control::shards;
+use pontoon_control::tiering;
+use pontoon_control::workload::Workload;
+
+use super::Operations;
+
+/// What a new service starts with.
+#[derive(Debug, Default)]
+pub struct CreateOptions {
+    pub workload: Workload,
+    pub is_tiered: bool,
+    /// Names and values as users write them. They take precedence over the workload's.
+    pub settings: Vec<(String, String)>,
+    pub is_protected: bool,
+    /// The number of shards. The default is 1.
+    pub shards: Option<u64>,
+}
+
+impl CreateOptions {
+    fn shard_count(&self) -> Result<u16, Error> {
+        shards::checked_count(self.shards.unwrap_or(1)).map_err(Error::Invalid)
+    }
+}
+
+impl Operations {
+    /// Creates a service. Its nodes start in the background.
+    ///
+    /// # Errors
+    /// Fails if the name, plan or region is invalid, or the service limit has been reached.
+    pub fn create(&self, request: &Create) -> Result<Service, Error> {
+        self.create_with(request, &CreateOptions::default())
+    }
+
+    /// Creates a service with initial settings.
+    pub fn create_with(&self, request: &Create, options: &CreateOptions) -> Result<Service, Error> {
+        self.create_as(new_id(), request, options)
+    }
+
+    pub(super) fn create_as(
+        &self,
+        id: String,
+        request: &Create,
+        options: &CreateOptions,
+    ) -> Result<Service, Error> {
+        self.may(Role::Operator)?;
+
+        let console = &self.console;
+        let (request, settings) = self.checked_creation(request, options)?;
+        let plan = console.services.catalog.chosen(&request.plan)?;
+        let runtime = console.services.runtime(&request.cloud, &request.region);
+        let is_tiered = is_tiered(&settings);
+        let count = options.shard_count()?;
+        console.services.check_service_limit(count)?;
+
+        let port = |taken: &[u16]| console.launcher.free_ports(taken, count, |_, _| {});
+        let memory = plan.memory_mib;
+        let store = &console.store;
+        let org = &self.who.org;
+        let in_kubernetes = runtime == Runtime::Kubernetes;
+        let containers = runtime != Runtime::Local;
+        let mut releases = console.services.catalog.releases.iter();
+        let release = releases.find(|r| r.is_for(containers));
+        let release = release.map_or(catalog::OWN, |r| &r.id);
+
+        let service = console.admin.workloads.create_with(&id, settings, || {
+            if is_tiered {
+                for shard in shards::ids_of(&id, count) {
+                    console.services.tierings.mark_disk_applied(&shard)?;
+                }
+            }
+            if options.is_protected {
+                self.store_protection(&id, true)?;
+            }
+            if !in_kubernetes {
+                let details = (&request, memory, release);
+                return store.create_shards(&id, org, details, now_ms(), count, port);
+            }
+            let service = new_service(&id, org, (&request, memory, release));
+            store.add_kubernetes_shards(&service, false, count)?;
+            Ok(service)
+        })?;
+
+        let purpose = match (options.workload, is_tiered) {
+            (Workload::Database, false) => "",
+            (Workload::Database, true) => " as a tiered database",
+            (Workload::Cache, false) => " as a cache",
+            (Workload::Cache, true) => " as a tiered cache",
+        };
+        let cloud = &service.cloud;
+        let region = &service.region;
+        let shards = match count {
+            1 => String::new(),
+            _ => format!("{count} shards of "),
+        };
+        let text = format!(
+            "service {} created{purpose} with {shards}plan {} in {cloud}, {region}",
+            service.name, service.plan
+        );
+        self.note(Some(&service.id), "create", &text);
+        for (name, value) in &options.settings {
+            self.note(Some(&id), "setting", &format!("{name} set to {value:?}"));
+        }
+
+        console.launcher.start(&id)?;
+        Ok(service)
+    }
+
+    /// Checks a request to create a service, apart from the limit on services. Returns it with the
+    /// catalog's IDs, and the service's initial settings.
+    pub fn checked_creation(
+        &self,
+        request: &Create,
+        options: &CreateOptions,
+    ) -> Result<(Create, Vec<(String, String)>), Error> {
+        let services = &self.console.services;
+        let name = checked_name(&request.name)?;
+        let plan = services.catalog.chosen(&request.plan)?;
+        let (cloud, region) =
+            catalog::find_place(&services.catalog, &request.cloud, &request.region)?;
+
+        let runtime = services.runtime(&cloud.id, &region.id);
+        let settings = self.initial_settings(options)?;
+        if is_tiered(&settings) {
+            services.check_tiered_size(plan, runtime)?;
+        } else {
+            services.check_size(plan, runtime)?;
+        }
+
+        let count = options.shard_count()?;
+        services.check_shards_fit(plan, runtime, count)?;
+
+        let request = Create {
+            name,
+            cloud: cloud.id.clone(),
+            region: region.id.clone(),
+            plan: plan.id.clone(),
+        };
+        Ok((request, settings))
+    }
+
+    /// Returns the checked and normalized settings of a new service.
+    fn initial_settings(&self, options: &CreateOptions) -> Result<Vec<(String, String)>, Error> {
+        let mut given = Settings::normalize_settings(&options.settings)?;
+        if options.is_tiered {
+            given.push((tiering::SETTING.into(), "yes".into()));
+        }
+        given.sort();
+        given.dedup();
+
+        if let Some([(name, _), _]) = given.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            return Err(Error::Invalid(format!(
+                "{name}: two different values are given; give only one"
+            )));
+        }
+        if let Some(check) = self.console.setting_check.get() {
+            for (name, value) in &given {
+                check(name, value).map_err(|why| Error::Invalid(format!("{name}: {why}")))?;
+            }
+        }
+
+        let mut settings = options.workload.settings();
+        settings.retain(|(name, _)| given.iter().all(|(other, _)| other != name));
+        settings.extend(given);
+        Ok(settings)
+    }
+}
+
+fn is_tiered(settings: &[(String, String)]) -> bool {
+    settings.contains(&(tiering::SETTING.into(), "yes".into()))
+}

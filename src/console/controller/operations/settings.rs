@@ -1,0 +1,85 @@
+//! Operations on a service's settings.
+
+pub mod save;
+
+use std::net::IpAddr;
+
+use pontoon_console_provisioning::Error;
+use pontoon_console_service_admin::settings::Set;
+use pontoon_console_service_admin::settings::definitions::Setting;
+
+use super::Operations;
+use save::{Edit, Outcome, SaveRequest, combined_error};
+
+impl Operations {
+    /// Reads a service's settings from its primary.
+    ///
+    /// # Errors
+    /// Fails if the service has no primary.
+    pub async fn settings(&self, id: &str) -> Result<Vec<Set>, Error> {
+        self.service(id)?;
+        self.console.admin.settings.list(id).await
+    }
+
+    /// Applies settings atomically. An allow-list that excludes `caller_ip` must be `confirmed`.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid, or would lock the caller out without confirmation.
+    pub async fn set(
+        &self,
+        id: &str,
+        settings: &[(String, String)],
+        caller_ip: IpAddr,
+        confirmed: bool,
+    ) -> Result<(), Error> {
+        let keep_allowed = (!confirmed).then_some(caller_ip);
+        self.set_if_unchanged(id, settings, &[], keep_allowed).await
+    }
+
+    /// Like [`Operations::set`], but fails with a conflict if a setting in `expected` has neither
+    /// its expected nor its new value. A new allow-list must include `keep_allowed`.
+    pub async fn set_if_unchanged(
+        &self,
+        id: &str,
+        settings: &[(String, String)],
+        expected: &[(String, String)],
+        keep_allowed: Option<IpAddr>,
+    ) -> Result<(), Error> {
+        self.authorize_change(id)?;
+
+        let mut edits: Vec<Edit> = Vec::new();
+        for (name, value) in settings {
+            let name = Setting::parse(name)?.name;
+            if edits.iter().any(|edit| edit.name == name) {
+                return Err(Error::Invalid(format!(
+                    "{name}: duplicate parameter; give it only once"
+                )));
+            }
+            edits.push(Edit {
+                name,
+                value: value.clone(),
+                expected: None,
+            });
+        }
+
+        for (name, value) in expected {
+            let name = Setting::parse(name)?.name;
+            let Some(edit) = edits.iter_mut().find(|edit| edit.name == name) else {
+                return Err(Error::Invalid(format!(
+                    "{name} has an expected value but no new one; set it too, or leave it out"
+                )));
+            };
+            edit.expected = Some(value.clone());
+        }
+
+        let request = SaveRequest {
+            edits,
+            keep_allowed,
+            ..SaveRequest::default()
+        };
+        match self.save_settings(id, request).await? {
+            Outcome::Saved(_) => Ok(()),
+            Outcome::Refused(refusals) => Err(combined_error(&refusals)),
+        }
+    }
+}
