@@ -12,5 +12,7 @@ pub mod model;
 pub mod plan;
 pub mod planner;
 pub mod shards;
+#[cfg(test)]
+mod testing;
 pub mod tiering;
 pub mod workload;
