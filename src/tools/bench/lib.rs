@@ -23,6 +23,7 @@
 //! - `tiering` compares a tiered service with `kvrocks`, each under a `memory_limit`.
 //! - `recovery` compares backups, restores and snapshots with a plain copy.
 //! - `against` compares two Pontoon builds.
+//! - `chart` draws the reports of `compare`.
 
 /// Prints a progress message to standard error.
 macro_rules! progress {
@@ -32,6 +33,7 @@ macro_rules! progress {
 mod against;
 mod backup;
 mod catch_up;
+mod chart;
 mod client;
 mod cloud;
 mod cluster;
@@ -115,7 +117,8 @@ Examples:
   pontoon bench documents             measure JSON commands and search indexes
   pontoon bench tiering               compare a tiered service with Kvrocks
   pontoon bench recovery              time backups, restores and snapshots
-  pontoon bench commands              compare every command on a large value"
+  pontoon bench commands              compare every command on a large value
+  pontoon bench chart report.json     draw a saved comparison as SVG"
 )]
 pub struct Args {
     #[command(flatten)]
@@ -147,6 +150,7 @@ enum Benchmark {
     Documents(documents::Args),
     Tiering(tiering::Args),
     Recovery(recovery::Args),
+    Chart(chart::Args),
 }
 
 /// Runs the benchmark that `args` selects.
@@ -175,6 +179,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(Benchmark::Documents(args)) => documents::run(args).await,
                 Some(Benchmark::Tiering(args)) => tiering::run(args).await,
                 Some(Benchmark::Recovery(args)) => recovery::run(args).await,
+                Some(Benchmark::Chart(args)) => chart::run(args),
             }
         };
 

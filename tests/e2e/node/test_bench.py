@@ -26,7 +26,7 @@ def bench(tmp_path):
     return run
 
 
-def test_throughput_is_compared_with_the_better_peer(bench):
+def test_throughput_is_compared_with_the_better_peer(bench, tmp_path):
     peers = [
         "--redis-server",
         peer_binary("redis-8.8"),
@@ -39,6 +39,11 @@ def test_throughput_is_compared_with_the_better_peer(bench):
     redis, ours, valkey = report["rows"][0]["sides"]
     expected = ours["rate"] / max(redis["rate"], valkey["rate"])
     assert ours["to_better_peer"]["rate"]["median"] == pytest.approx(expected, abs=0.001)
+
+    # So short a run can be invalid, and only the format matters here.
+    report["rows"][0]["wrong"] = []
+    (tmp_path / "report").write_text(json.dumps(report))
+    assert "SET, 50 clients, gateway" in pontoon("bench", "chart", tmp_path / "report").stdout
 
 
 def test_scripts_return_the_same_results_as_in_redis(bench):
