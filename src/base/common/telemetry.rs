@@ -33,12 +33,17 @@ const LEVELS: &[(&str, &str)] = &[
 ];
 
 /// Filter directives that silence the warnings that libraries repeat for every failed attempt to
-/// reach a peer. `pontoon_raft` instead logs once when a peer's reachability changes. Errors are
-/// still logged. The directives are not added to a filter that names openraft, or whose default
-/// level is neither `info` nor `warn`.
-const QUIET: &str = "openraft=warn,openraft::replication=error,openraft::engine=error,\
-    openraft::core::heartbeat=error,openraft::core::raft_core=error,\
-    openraft::raft::responder=error,h2::proto::streams::recv=error";
+/// reach a peer. `pontoon_raft` instead logs once when a peer's reachability changes.
+///
+/// The targets that are off log an error for each operation that a clean stop or a change of leader
+/// interrupts. They also pass it on, to the caller or to Raft's core, which logs a real failure.
+///
+/// The directives are not added to a filter that names openraft, or whose default level is neither
+/// `info` nor `warn`.
+const QUIET: &str = "openraft=warn,openraft::engine=error,openraft::core::raft_core=error,\
+    h2::proto::streams::recv=error,openraft::core::heartbeat=off,openraft::core::sm=off,\
+    openraft::replication=off,openraft::storage::callback=off,openraft::raft=off,\
+    openraft::raft::api::protocol=warn,openraft::raft_state=warn";
 
 fn build_filter(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
     let text = old_targets::translate(text);
@@ -258,9 +263,11 @@ mod tests {
             tracing::subscriber::with_default(subscriber.finish(), || {
                 let enabled = (
                     tracing::enabled!(target: "openraft::replication", tracing::Level::WARN),
-                    tracing::enabled!(target: "openraft::raft", tracing::Level::WARN),
+                    tracing::enabled!(target: "openraft::raft", tracing::Level::ERROR),
+                    tracing::enabled!(target: "openraft::raft_state", tracing::Level::WARN),
+                    tracing::enabled!(target: "openraft::core::raft_core", tracing::Level::ERROR),
                 );
-                assert_eq!(enabled, (repeats, warns), "{text}");
+                assert_eq!(enabled, (repeats, repeats, warns, warns), "{text}");
             });
         }
     }
