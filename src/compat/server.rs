@@ -46,7 +46,8 @@ pub mod commands {
         pub use pontoon_server::commands::client::{COMMANDS, check_name, line};
     }
     pub mod cluster {
-        pub use pontoon_server::commands::cluster::{COMMANDS, reads_only, split};
+        pub use pontoon_server::commands::cluster::{COMMANDS, split};
+        pub use pontoon_server::compat::commands::reads_only;
     }
     pub mod commandinfo {
         pub use pontoon_server::commands::commandinfo::COMMANDS;

@@ -6,11 +6,13 @@
 //! [`command!`]: crate::command
 
 mod flags;
+pub mod handling;
 pub mod keys;
 
 pub use flags::{Categories, Flags, Group, Properties, category};
 
 use crate::Handler;
+use handling::{Control, NeedsValues, Routing};
 use keys::{FindKeys, KeySpec};
 
 /// A command's declaration and function. `H` is the type of the function.
@@ -51,6 +53,9 @@ pub struct Declaration {
     /// The ACL categories, besides those that follow from the flags or the module.
     pub categories: Categories,
     pub properties: Properties,
+    pub control: Control,
+    pub routing: Routing,
+    pub needs_values: NeedsValues,
     /// Hints for cluster proxies and clients; see [`tip`].
     pub tips: &'static [&'static str],
     /// The positions of the keys, and how the command accesses them.
@@ -72,6 +77,9 @@ impl Declaration {
         flags: Flags(0),
         categories: Categories(0),
         properties: Properties(0),
+        control: Control::None,
+        routing: Routing::Slot,
+        needs_values: NeedsValues::ByKeyFlags,
         tips: &[],
         keys: &[],
         find_keys: None,
@@ -126,6 +134,9 @@ macro_rules! command {
         $(flags: $($flag:ident)|+,)?
         $(categories: $($category:ident)|+,)?
         $(properties: $($property:ident)|+,)?
+        $(control: $control:ident,)?
+        $(routing: $routing:expr,)?
+        $(needs_values: $needs_values:expr,)?
         $(tips: [$($tip:ident),+ $(,)?],)?
         $(keys: [$($key:expr),+ $(,)?],)?
         $(find_keys: $find_keys:expr,)?
@@ -143,6 +154,15 @@ macro_rules! command {
                 $(flags: $crate::command!(@union Flags $($flag)+),)?
                 $(categories: $crate::command!(@union Categories $($category)+),)?
                 $(properties: $crate::command!(@union Properties $($property)+),)?
+                $(control: $crate::declaration::handling::Control::$control,)?
+                $(routing: {
+                    use $crate::declaration::handling::notation::*;
+                    $routing
+                },)?
+                $(needs_values: {
+                    use $crate::declaration::handling::NeedsValues::*;
+                    $needs_values
+                },)?
                 $(tips: &[$($crate::declaration::tip::$tip),+],)?
                 $(keys: {
                     use $crate::declaration::keys::notation::*;

@@ -30,6 +30,7 @@ pub(crate) const FT_AGGREGATE: Command = command! {
     arity: -3,
     since: "8.0.0",
     flags: READONLY,
+    properties: QUERY,
     run: aggregate,
 };
 

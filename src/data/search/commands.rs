@@ -43,15 +43,6 @@ pub const COMMANDS: &[Command] = &[
     info::FT_TAGVALS,
 ];
 
-/// Whether a command only reads the index that its first argument names, and can take long. Such a
-/// command can run on a catalog from [`Catalog::share`].
-pub fn is_query(name: &str) -> bool {
-    matches!(
-        name,
-        "ft.aggregate" | "ft.explain" | "ft.explaincli" | "ft.hybrid" | "ft.search" | "ft.tagvals"
-    )
-}
-
 /// Splits a command into its required arguments and its options.
 pub(crate) fn split<'a, const N: usize>(
     command: &str,

@@ -34,7 +34,7 @@ mod tests;
 mod value;
 
 pub use catalog::{Catalog, Loan, State, Stats, UNKNOWN_INDEX};
-pub use commands::{COMMANDS, Handler, is_query};
+pub use commands::{COMMANDS, Handler};
 pub use cursors::Cursors;
 pub use definition::creation_commands;
 pub use host::{

@@ -33,7 +33,7 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::table::{self, CommandId, Flags, Properties, Spec, Unknown};
+use pontoon_engine::command::table::{self, CommandId, Control, Flags, Properties, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
@@ -318,7 +318,7 @@ pub fn refuse(
     }
 
     // Redis answers a rejected EXEC with EXECABORT, even outside MULTI.
-    if spec.is_some_and(|spec| spec.full_name == "exec") {
+    if spec.is_some_and(|spec| spec.control == Control::Exec) {
         session.multi = None;
         session.unwatch();
         let reason = error.as_str();
@@ -330,7 +330,7 @@ pub fn refuse(
     }
 
     // A router sends a whole transaction at once, whose commands must not run one by one.
-    if spec.is_some_and(|spec| spec.full_name == "multi") && session.client.is_routed() {
+    if spec.is_some_and(|spec| spec.control == Control::Multi) && session.client.is_routed() {
         begin_transaction(session);
     }
 
@@ -352,7 +352,7 @@ fn effective_flags(
     args: Args<'_>,
 ) -> Flags {
     match &session.multi {
-        Some(multi) if spec.full_name == "exec" => spec.flags.union(multi.flags),
+        Some(multi) if spec.control == Control::Exec => spec.flags.union(multi.flags),
         _ if spec.has(Flags::NO_MANDATORY_KEYS) => scripts::flags_of(server, core, spec, args),
         _ => spec.flags,
     }
@@ -564,7 +564,7 @@ impl Request<'_> {
         refuse_with(check_min_replicas(self.server, self.core, flags))?;
 
         let missing_flags = match &self.session.multi {
-            Some(multi) if self.spec.full_name == "exec" => multi.lacks,
+            Some(multi) if self.spec.control == Control::Exec => multi.lacks,
             _ => flags.missing(),
         };
         let error = replicaof::refusal(self.server, self.core, self.spec, flags, missing_flags);
@@ -576,7 +576,8 @@ impl Request<'_> {
     fn check_subscriber(&self) -> Result<(), Stop> {
         if self.session.subscriptions() > 0
             && self.proto == Proto::Resp2
-            && !is_allowed_while_subscribed(self.spec.full_name)
+            && !self.spec.changes_subscriptions()
+            && !self.spec.has_property(Properties::WHILE_SUBSCRIBED)
         {
             let text = format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
@@ -732,23 +733,7 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     if top.full_name == "cluster" && !server.live.redirects() {
         return false;
     }
-    let reads = top.full_name == "command" || commands::cluster::reads_only(spec.full_name);
-    !(server.live.redirects() && reads)
-}
-
-fn is_allowed_while_subscribed(name: &str) -> bool {
-    matches!(
-        name,
-        "subscribe"
-            | "unsubscribe"
-            | "psubscribe"
-            | "punsubscribe"
-            | "ssubscribe"
-            | "sunsubscribe"
-            | "ping"
-            | "quit"
-            | "reset"
-    )
+    !(server.live.redirects() && spec.has_property(Properties::DISCOVERY))
 }
 
 fn refuse_unknown(

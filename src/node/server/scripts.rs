@@ -20,7 +20,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use pontoon_engine::EngineState;
-use pontoon_engine::command::table::{Flags, Spec};
+use pontoon_engine::command::table::{Control, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
@@ -66,15 +66,15 @@ fn declared_flags(
     args: Args<'_>,
 ) -> Option<ScriptFlags> {
     let system = &core.ks.system;
-    match spec.full_name {
-        "eval" | "eval_ro" => shebang(args[1]).ok()?.0,
-        "evalsha" | "evalsha_ro" => {
+    match spec.control {
+        Control::Eval => shebang(args[1]).ok()?.0,
+        Control::EvalSha => {
             let body = system
                 .table(Table::Scripts)
                 .get(&args[1].to_ascii_lowercase())?;
             shebang(body).ok()?.0
         }
-        "fcall" | "fcall_ro" => {
+        Control::Fcall => {
             let find = |vm: &mut CachedVm| vm.function(args[1]).map(|f| f.marks);
             let found = server.scripts.with_vm(&server.engine.kill, system, find);
             found.ok().flatten()

@@ -18,6 +18,7 @@ mod spec;
 
 use std::sync::LazyLock;
 
+pub use pontoon_module::declaration::handling::{Control, Merge, NeedsValues, Routing};
 pub use pontoon_module::declaration::keys::{Begin, Find, Key, KeySpec, Keys, key};
 pub use pontoon_module::declaration::{Categories, Flags, Group, Properties};
 
@@ -142,6 +143,19 @@ mod tests {
 
             let syntax = spec.declaration.arguments;
             assert!(arguments::parse(syntax).is_some(), "{name}: {syntax}");
+        }
+    }
+
+    #[test]
+    fn the_routing_of_every_command_fits_its_keys() {
+        for spec in all() {
+            let name = spec.full_name;
+            let keys = spec.key_range();
+            if matches!(spec.routing, Routing::Split(_)) {
+                let is_one_range = spec.key_specs.len() == 1 && spec.find_keys.is_none();
+                assert!(is_one_range && keys.first == 1 && keys.last < 0, "{name}");
+            }
+            assert!(!(spec.spans_all_shards() && spec.has_keys()), "{name}");
         }
     }
 

@@ -17,7 +17,7 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_module::Error;
 use pontoon_resp::ReplyBuffer;
-use pontoon_search::{Catalog, Handler, Host, NOT_READY, UNFINISHED, UNKNOWN_INDEX, is_query};
+use pontoon_search::{Catalog, Handler, Host, NOT_READY, UNFINISHED, UNKNOWN_INDEX};
 
 use super::HOLD_MAX;
 use super::database::Database;
@@ -26,7 +26,7 @@ use super::queue::Need;
 use super::request::Request;
 use super::timer::TimeLimits;
 use crate::command::modules::{to_command_error, to_module_error};
-use crate::command::table::{Flags, Runner, Spec};
+use crate::command::table::{Flags, Properties, Runner, Spec};
 use crate::command::{Args, CommandError, Ctx, blocking};
 use crate::{EngineState, tiering};
 
@@ -108,7 +108,7 @@ pub fn execute(
     let started = Instant::now();
     let step = if caller.is_atomic {
         call.run_atomically(state, out)
-    } else if is_query(spec.full_name) {
+    } else if spec.has_property(Properties::QUERY) {
         call.run_query(state, out)
     } else {
         call.run_in_slices(state, out)
@@ -263,7 +263,7 @@ impl Call<'_> {
             is_built: false,
             is_exclusive: self.caller.is_atomic || self.spec.has(Flags::WRITE),
         };
-        need.is_built = is_query(self.spec.full_name)
+        need.is_built = self.spec.has_property(Properties::QUERY)
             && state
                 .indexes
                 .state_of(&need)

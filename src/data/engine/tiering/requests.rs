@@ -18,9 +18,8 @@ use super::fetch::{Collected, Owner};
 use super::loading::UNCHECKED_BYTES;
 use super::{Forced, may_have_cold_keys};
 use crate::EngineState;
-use crate::command::args::is;
-use crate::command::table::{self, Flags, Spec, key};
-use crate::command::{Args, CommandError};
+use crate::command::CommandError;
+use crate::command::table::{self, Flags, NeedsValues, Spec, key};
 
 /// After this many fetches, a request runs even if a value is cold again.
 const ATTEMPTS_MAX: u32 = 3;
@@ -47,49 +46,19 @@ pub fn named_keys<'a>(
     spec: &Spec,
     args: &[&'a [u8]],
 ) -> impl Iterator<Item = NamedKey<'a>> {
-    let ignores_values = ignores_values(spec);
+    let needs_values = spec.needs_values;
     table::keys(spec, args).into_iter().map(move |found| {
         let is_replaced = found.flags & (key::OW | key::RM) != 0 && found.flags & key::ACCESS == 0;
         NamedKey {
             db,
             name: args[found.at],
-            needs_value: !ignores_values && (!is_replaced || compares_value(spec, args)),
+            needs_value: match needs_values {
+                NeedsValues::ByKeyFlags => !is_replaced,
+                NeedsValues::AlsoIf(reads_value) => !is_replaced || reads_value(args),
+                NeedsValues::Never => false,
+            },
         }
     })
-}
-
-/// Whether a command needs only what a cold key keeps in memory.
-#[inline]
-fn ignores_values(spec: &Spec) -> bool {
-    matches!(
-        spec.full_name,
-        "exists"
-            | "type"
-            | "touch"
-            | "ttl"
-            | "pttl"
-            | "expiretime"
-            | "pexpiretime"
-            | "strlen"
-            | "hlen"
-            | "llen"
-            | "scard"
-            | "zcard"
-            | "watch"
-            | "memory|usage"
-            | "object|freq"
-            | "object|idletime"
-    )
-}
-
-/// Whether a request is a SET with a condition on the old value.
-fn compares_value(spec: &Spec, args: Args<'_>) -> bool {
-    let is_condition = |arg: &&[u8]| {
-        ["ifeq", "ifne", "ifdeq", "ifdne"]
-            .iter()
-            .any(|c| is(arg, c))
-    };
-    spec.full_name == "set" && args[3..].iter().any(is_condition)
 }
 
 /// Returns the keys whose values the encoded `mutations` need.

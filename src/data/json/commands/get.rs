@@ -99,6 +99,7 @@ pub(super) const JSON_MGET: Command = command! {
     arity: -3,
     since: "8.0.0",
     flags: READONLY,
+    routing: Split(ByKey),
     keys: [range(1, -2, 1, RO | ACCESS)],
     run: get_many,
 };

@@ -185,7 +185,7 @@ pub mod category {
 
 bits! {
     /// How Pontoon treats a command, where Redis has no flag for it. Clients do not see these.
-    Properties(u16) {
+    Properties(u32) {
         /// Concerns the connection or the node rather than the data, so a standby can run it
         /// without the primary.
         LOCAL "",
@@ -210,5 +210,34 @@ bits! {
         UNSUBSCRIBES "",
         /// Its channels are patterns.
         PATTERNS "",
+        /// Allowed while a RESP2 client has subscriptions, as are the commands that change those.
+        WHILE_SUBSCRIBED "",
+        /// Changes the connection's state. With shards it is refused in a transaction, which
+        /// another shard may run in a session of its own.
+        CHANGES_SESSION "",
+        /// Lacks READONLY, but changes at most the session state from which the next primary
+        /// starts. A standby may therefore send it again after a failover.
+        REPEATABLE "",
+        /// Deletes all keys of a database.
+        FLUSHES "",
+        /// Changes the script cache, although it is not a write.
+        CHANGES_SCRIPTS "",
+        /// Its arguments after the subcommand are the SHA-1 digests of scripts.
+        NAMES_SCRIPTS "",
+        /// Changes users or settings, which all shards share.
+        CHANGES_RULES "",
+        /// Lacks BLOCKING, as in Redis, but waits for standbys.
+        AWAITS_STANDBYS "",
+        /// Cluster clients need it, so the configuration cannot restrict it in redirect mode.
+        DISCOVERY "",
+        /// Waits for the shard's slot map to be confirmed, although it touches no data.
+        NEEDS_SLOT_MAP "",
+        /// Any shard can answer it for a cluster client that has meant to reach shard 0.
+        ANY_SHARD "",
+        /// Copies or controls the shard at which it runs, so no other can stand in for shard 0.
+        ONE_SHARD "",
+        /// Only reads the search index in its first argument, and can take long. It can run on a
+        /// shared catalog, without the engine's lock.
+        QUERY "",
     }
 }

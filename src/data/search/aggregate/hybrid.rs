@@ -30,6 +30,7 @@ pub(crate) const FT_HYBRID: Command = command! {
     since: "8.4.0",
     cluster_version: CLUSTER_VERSION_OF_ADDITIONS,
     flags: READONLY,
+    properties: QUERY,
     run: hybrid,
 };
 

@@ -88,6 +88,7 @@ pub(super) const FT_TAGVALS: Command = command! {
     arity: 3,
     since: "8.0.0",
     flags: READONLY,
+    properties: QUERY,
     run: tag_values,
 };
 

@@ -105,6 +105,7 @@ pub(super) const FT_SEARCH: Command = command! {
     arity: -3,
     since: "8.0.0",
     flags: READONLY,
+    properties: QUERY,
     run: search,
 };
 
@@ -153,6 +154,7 @@ pub(super) const FT_EXPLAIN: Command = command! {
     since: "8.0.0",
     cluster_version: CLUSTER_VERSION_OF_ADDITIONS,
     flags: READONLY,
+    properties: QUERY,
     run: explain,
 };
 
@@ -175,6 +177,7 @@ pub(super) const FT_EXPLAINCLI: Command = command! {
     since: "8.0.0",
     cluster_version: CLUSTER_VERSION_OF_ADDITIONS,
     flags: READONLY,
+    properties: QUERY,
     run: explain_in_lines,
 };
 

@@ -89,27 +89,6 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("cluster|setslot", refuse),
 ];
 
-/// Whether `name` is one of the read-only CLUSTER subcommands, which cluster clients need.
-pub fn reads_only(name: &str) -> bool {
-    matches!(
-        name,
-        "cluster|slots"
-            | "cluster|shards"
-            | "cluster|nodes"
-            | "cluster|info"
-            | "cluster|keyslot"
-            | "cluster|myid"
-            | "cluster|countkeysinslot"
-            | "cluster|getkeysinslot"
-            | "cluster|links"
-            | "cluster|replicas"
-            | "cluster|slaves"
-            | "cluster|count-failure-reports"
-            | "cluster|myshardid"
-            | "cluster|help"
-    )
-}
-
 fn if_enabled(
     exec: &mut Exec<'_>,
     args: Args<'_>,

@@ -178,8 +178,13 @@ pub fn is_local(name: &str) -> bool {
     name != "config|set" && has_property(parent, Properties::LOCAL)
 }
 
+/// Whether `name` is one of the read-only CLUSTER subcommands, which cluster clients need.
+pub fn reads_only(name: &str) -> bool {
+    name.starts_with("cluster|") && has_property(name, Properties::DISCOVERY)
+}
+
 fn has_property(name: &str, property: Properties) -> bool {
-    let spec = table::by_name(name.as_bytes());
+    let spec = table::by_full_name(name.as_bytes());
     spec.is_some_and(|spec| spec.full_name == name && spec.has_property(property))
 }
 

@@ -431,5 +431,5 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
 /// Whether a request is one of the SUBSCRIBE and UNSUBSCRIBE commands.
 fn is_subscription_command(args: Args<'_>) -> bool {
-    table::resolve(args).is_ok_and(|spec| spec.full_name.ends_with("subscribe"))
+    table::resolve(args).is_ok_and(table::Spec::changes_subscriptions)
 }

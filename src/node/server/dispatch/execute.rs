@@ -16,7 +16,7 @@ use pontoon_engine::budget::transactions::{self, Meter};
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
 use pontoon_engine::command::ctx::Stats;
-use pontoon_engine::command::table::{CommandId, Flags, Spec};
+use pontoon_engine::command::table::{CommandId, Control, Flags, Spec};
 use pontoon_engine::command::{self, Args, CommandError, Ctx, tracking};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::propagate::record_command;
@@ -310,7 +310,7 @@ impl<'a> Call<'a> {
         // A blocked command is counted when it gets its reply.
         if session.should_count() && !is_blocked {
             let elapsed = ended.saturating_duration_since(self.started);
-            let own_errors = spec.full_name != "exec" && out.error_count() != self.errors;
+            let own_errors = spec.control != Control::Exec && out.error_count() != self.errors;
             tally::count(server, spec, elapsed, failed || own_errors);
             log_if_slow(server, core, session, spec, args, elapsed);
             let reply_len = out.len().saturating_sub(self.reply_at);

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use pontoon_common::fault_injection;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table::{self, Flags, Properties, Spec};
+use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::shard::MOVING;
@@ -26,7 +26,7 @@ use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
 use super::{DispatchResult, Request, Stop};
-use crate::shards::{self, Shards, diversion, router, survey};
+use crate::shards::{self, Shards, diversion, survey};
 use crate::{Server, Session};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
@@ -42,13 +42,6 @@ pub const CROSS_SLOT: CommandError =
 const NO_SEARCH: CommandError = CommandError::new(
     "ERR search is not supported on a service with shards; use a service without shards",
 );
-const SORT_BY: CommandError = CommandError::new(
-    "ERR BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.",
-);
-const SORT_GET: CommandError = CommandError::new(
-    "ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.",
-);
-
 const NO_MAP: CommandError =
     CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");
 pub(crate) const OTHER_DATABASE: CommandError =
@@ -109,49 +102,37 @@ pub(crate) fn reach_of_plain(
     // A transaction has the slot of the keys that it watches.
     let watched = || session.watch.keys.first().map(|(_, key)| slot::of(key));
     let is_in_multi = session.multi.is_some();
-    let slot = match (spec.full_name, &session.multi) {
-        ("exec", Some(multi)) if multi.aborted || session.watch.dirty() => None,
-        ("exec", Some(multi)) => single(of_queue(&multi.queue)?.into_iter().chain(watched()))?,
-        ("watch", None) => single(of_keys(spec, args).chain(watched()))?,
-        ("watch", Some(_)) => None,
-        ("client|tracking", _)
-            if args
-                .iter()
-                .any(|arg| is(arg, "bcast") || is(arg, "redirect")) =>
-        {
-            return Err(NO_TRACKING);
+    let slot = match (spec.control, &session.multi) {
+        (Control::Exec, Some(multi)) if multi.aborted || session.watch.dirty() => None,
+        (Control::Exec, Some(multi)) => {
+            single(of_queue(&multi.queue)?.into_iter().chain(watched()))?
         }
+        (Control::Watch, None) => single(of_keys(spec, args).chain(watched()))?,
+        (Control::Watch, Some(_)) => None,
+        _ if tracks_beyond_session(spec, args) => return Err(NO_TRACKING),
         // Another shard may run the transaction, in a session of its own.
         _ if is_in_multi && changes_session(spec) => return Err(CHANGES_SESSION),
         // Every shard gets every message.
         _ if spec.has(Flags::PUBSUB) => None,
         _ => match single(of_keys(spec, args)) {
-            Err(_) if router::can_split(spec) && !is_in_multi => return Ok(Reach::Several),
-            Ok(None) if router::spans_all(spec) && is_in_multi => return Err(ALL_SHARDS),
-            Ok(None) if router::spans_all(spec) => return Ok(Reach::All),
+            Err(_) if matches!(spec.routing, Routing::Split(_)) && !is_in_multi => {
+                return Ok(Reach::Several);
+            }
+            Ok(None) if spec.spans_all_shards() && is_in_multi => return Err(ALL_SHARDS),
+            Ok(None) if spec.spans_all_shards() => return Ok(Reach::All),
             slot => slot?,
         },
     };
     Ok(slot.map_or(Reach::None, Reach::One))
 }
 
+fn tracks_beyond_session(spec: &Spec, args: Args<'_>) -> bool {
+    let is_option = |arg: &&[u8]| is(arg, "bcast") || is(arg, "redirect");
+    spec.full_name == "client|tracking" && args.iter().any(is_option)
+}
+
 fn changes_session(spec: &Spec) -> bool {
-    const NAMES: [&str; 13] = [
-        "auth",
-        "hello",
-        "monitor",
-        "readonly",
-        "readwrite",
-        "client|caching",
-        "client|capa",
-        "client|no-evict",
-        "client|no-touch",
-        "client|reply",
-        "client|setinfo",
-        "client|setname",
-        "client|tracking",
-    ];
-    NAMES.contains(&spec.full_name) || spec.full_name.ends_with("subscribe")
+    spec.has_property(Properties::CHANGES_SESSION) || spec.changes_subscriptions()
 }
 
 impl Request<'_> {
@@ -194,7 +175,7 @@ impl Request<'_> {
         }
 
         let Request { spec, args, .. } = *self;
-        let leaves_database = spec.full_name == "select" && args[1] != b"0"
+        let leaves_database = spec.control == Control::Select && args[1] != b"0"
             || self.session.db != 0 && self.reads_or_writes();
         let error = reach_of_plain(self.session, spec, args).err();
         let error = error.or_else(|| refusal(spec, args, true));
@@ -210,7 +191,8 @@ impl Request<'_> {
         let flags = Flags::READONLY
             .union(Flags::WRITE)
             .union(Flags::NO_MANDATORY_KEYS);
-        self.spec.flags.intersects(flags) || matches!(self.spec.full_name, "exec" | "watch")
+        self.spec.flags.intersects(flags)
+            || matches!(self.spec.control, Control::Exec | Control::Watch)
     }
 
     /// Turns a wait that has lasted too long into its error.
@@ -235,7 +217,8 @@ impl Request<'_> {
     /// Handles a request at a node that has no confirmed map.
     #[cold]
     fn await_map(&self) -> Result<(), Obstacle> {
-        if self.spec.has_property(Properties::LOCAL) && self.spec.full_name != "cluster|slots" {
+        let reports_map = self.spec.has_property(Properties::NEEDS_SLOT_MAP);
+        if self.spec.has_property(Properties::LOCAL) && !reports_map {
             return Ok(());
         }
 
@@ -244,8 +227,7 @@ impl Request<'_> {
         shards
             .ok_or_else(|| shards::wrong_shard(stored, 0, 1))?
             .check_placement(self.core)?;
-        let needs_map = self.reads_or_writes() || self.spec.full_name == "cluster|slots";
-        if needs_map {
+        if reports_map || self.reads_or_writes() {
             Err(Obstacle::Wait(NO_MAP))
         } else {
             Ok(())
@@ -288,7 +270,7 @@ impl Request<'_> {
         let reach = match &session.multi {
             _ if is_plain || routed_by != 0 => reach_of_plain(session, spec, args)?,
             // EXEC reports the error of a queue with several slots itself.
-            Some(multi) if spec.full_name == "exec" => of_queue(&multi.queue)
+            Some(multi) if spec.control == Control::Exec => of_queue(&multi.queue)
                 .ok()
                 .flatten()
                 .map_or(Reach::None, Reach::One),
@@ -301,7 +283,7 @@ impl Request<'_> {
             self.await_handover(shards, own, reach)?;
         }
 
-        let is_queued = session.multi.is_some() && spec.full_name != "exec";
+        let is_queued = session.multi.is_some() && spec.control != Control::Exec;
         match reach {
             Reach::None => Ok(()),
             Reach::One(slot) if own.owns(slot) || is_plain && is_queued => Ok(()),
@@ -319,7 +301,7 @@ impl Request<'_> {
     }
 
     fn is_flush(&self) -> bool {
-        matches!(self.spec.full_name, "flushall" | "flushdb")
+        self.spec.has_property(Properties::FLUSHES)
     }
 
     /// Delays a flush, because frequent ones would abort every attempt at a move. A flush leaves
@@ -347,10 +329,10 @@ impl Request<'_> {
             Reach::Several => of_keys(spec, args).any(|slot| own.map.is_moving(slot)),
             Reach::None | Reach::All => false,
         };
-        let changes_scripts = matches!(spec.full_name, "script|load" | "script|flush");
+        let changes_scripts = spec.has_property(Properties::CHANGES_SCRIPTS);
         let writes = changes_scripts || self.reads_or_writes() && !spec.has(Flags::READONLY);
         // A script can reach keys that it has not declared, and a flush deletes all.
-        let is_unbounded = spec.has(Flags::NO_MANDATORY_KEYS) || spec.full_name == "exec";
+        let is_unbounded = spec.has(Flags::NO_MANDATORY_KEYS) || spec.control == Control::Exec;
 
         let must_wait = match own.phase {
             Phase::Frozen => {
@@ -404,43 +386,8 @@ pub(super) fn check_reach(
 }
 
 fn refusal(spec: &Spec, args: Args<'_>, has_shards: bool) -> Option<CommandError> {
-    let to_other = || {
-        let mut pairs = args[3..].windows(2);
-        pairs.any(|pair| is(pair[0], "db") && pair[1] != b"0")
-    };
-    let text = match spec.full_name {
-        "move" => "ERR MOVE is not allowed in cluster mode",
-        "swapdb" => "ERR SWAPDB is not allowed in cluster mode",
-        "copy" if to_other() => "ERR Copying to another database is not allowed in cluster mode",
-        "sort" | "sort_ro" if has_shards => return check_sort_patterns(args),
-        _ => return (has_shards && indexes::handles(spec)).then_some(NO_SEARCH),
-    };
-    Some(CommandError::new(text))
-}
-
-/// Returns an error if a pattern of SORT can name a key outside the slot of the sorted key.
-fn check_sort_patterns(args: Args<'_>) -> Option<CommandError> {
-    let own_slot = slot::of(args[1]);
-    let leaves_slot = |pattern: &[u8]| {
-        // An element replaces the first `*`, so a complete hash tag must precede that.
-        let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
-            return false;
-        };
-        let fixed = &pattern[..star];
-        slot::hash_tag(fixed).len() == fixed.len() || slot::of(fixed) != own_slot
-    };
-
-    let mut options = args[2..].iter();
-    while let Some(option) = options.next() {
-        if is(option, "by") && leaves_slot(options.next()?) {
-            return Some(SORT_BY);
-        }
-        if is(option, "get") && leaves_slot(options.next()?) {
-            return Some(SORT_GET);
-        }
-        if is(option, "store") {
-            options.next();
-        }
+    match spec.routing {
+        Routing::SlotUnless(error_of) => error_of(args, has_shards).map(CommandError::new),
+        _ => (has_shards && indexes::handles(spec)).then_some(NO_SEARCH),
     }
-    None
 }

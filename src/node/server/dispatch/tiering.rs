@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
-use pontoon_engine::command::table::{self, Flags};
+use pontoon_engine::command::table::{self, Control, Flags};
 use pontoon_engine::tiering::{self, NamedKey, Readiness, named_keys};
 use pontoon_resp::number::parse_u64;
 
@@ -52,7 +52,7 @@ impl Request<'_> {
 
         let session = &*self.session;
         let keys = match &session.multi {
-            Some(multi) if self.spec.full_name == "exec" => queued_keys(multi, session.db),
+            Some(multi) if self.spec.control == Control::Exec => queued_keys(multi, session.db),
             _ if shards::is_request(session, self.args) => {
                 tiering::mutated_keys(shards::imported_mutations(session, self.args)).collect()
             }
@@ -85,7 +85,7 @@ fn queued_keys(multi: &Multi, mut db: u32) -> NamedKeys<'_> {
     for command in &multi.queue {
         let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
         match table::resolve(&args) {
-            Ok(spec) if spec.full_name == "select" => {
+            Ok(spec) if spec.control == Control::Select => {
                 let selected = parse_u64(args[1]).and_then(|number| number.try_into().ok());
                 db = selected.unwrap_or(db);
             }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::command::table::{self, Control, Flags, Properties};
 use pontoon_engine::command::{Args, blocking};
 use pontoon_resp::{Parser, put_request};
 
@@ -48,10 +48,10 @@ pub(crate) fn starts_with_blocking(input: &[u8]) -> bool {
 /// `input`, so an EXEC could run queued writes.
 pub(super) fn is_repeatable(input: &[u8], in_multi: bool) -> bool {
     all_requests(input, |args| {
-        table::resolve(args).is_ok_and(|spec| match spec.full_name {
-            "exec" => !in_multi,
-            "xread" => !reads_from_now(args),
-            _ => spec.has(Flags::READONLY) || changes_only_the_session(spec),
+        table::resolve(args).is_ok_and(|spec| match spec.control {
+            Control::Exec => !in_multi,
+            _ if spec.full_name == "xread" => !reads_from_now(args),
+            _ => spec.has(Flags::READONLY) || spec.has_property(Properties::REPEATABLE),
         })
     })
 }
@@ -59,57 +59,6 @@ pub(super) fn is_repeatable(input: &[u8], in_multi: bool) -> bool {
 /// Whether an XREAD has the id `$`. Repeating it would skip the entries added in between.
 fn reads_from_now(args: Args<'_>) -> bool {
     args.iter().any(|arg| *arg == b"$")
-}
-
-/// Whether a command without the READONLY flag changes nothing except, at most, the session's
-/// state. Such a command is safe to repeat, because the next primary starts from the session state
-/// that was reported before the command ran.
-fn changes_only_the_session(spec: &Spec) -> bool {
-    let container = spec.container.map_or(spec, |id| id.spec());
-    matches!(container.full_name, "command" | "pubsub")
-        || matches!(
-            spec.full_name,
-            "acl|cat"
-                | "acl|dryrun"
-                | "acl|getuser"
-                | "acl|list"
-                | "acl|users"
-                | "acl|whoami"
-                | "auth"
-                | "client|capa"
-                | "client|getname"
-                | "client|getredir"
-                | "client|id"
-                | "client|info"
-                | "client|list"
-                | "client|setinfo"
-                | "client|setname"
-                | "client|trackinginfo"
-                | "commandlog|get"
-                | "commandlog|len"
-                | "config|get"
-                | "discard"
-                | "echo"
-                | "function|dump"
-                | "function|list"
-                | "hello"
-                | "info"
-                | "lastsave"
-                | "memory|stats"
-                | "multi"
-                | "ping"
-                | "readonly"
-                | "readwrite"
-                | "role"
-                | "script|exists"
-                | "script|show"
-                | "select"
-                | "slowlog|get"
-                | "slowlog|len"
-                | "time"
-                | "unwatch"
-                | "watch"
-        )
 }
 
 /// An XREAD BLOCK that is waiting at the primary. Unlike a blocking pop, it removes no data, so it

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
-use pontoon_engine::command::table::{self, Flags};
+use pontoon_engine::command::table::{self, Control, Flags};
 use pontoon_resp::ReplyBuffer;
 
 use crate::commands::functions;
@@ -71,11 +71,11 @@ pub fn answer(
         return true;
     }
 
-    if spec.full_name == "reset" && session.tracking.on {
+    if spec.control == Control::Reset && session.tracking.on {
         // RESET must wait: it turns tracking off, which needs the real engine and not the stand-in.
         return false;
     }
-    if matches!(spec.full_name, "reset" | "quit") && session.subscriptions() > 0 {
+    if matches!(spec.control, Control::Reset | Control::Quit) && session.subscriptions() > 0 {
         // The reply must follow the messages that the script has published so far.
         return false;
     }
@@ -83,7 +83,7 @@ pub fn answer(
     if session.multi.is_none() {
         let result = match spec.full_name {
             // WATCH needs the keyspace.
-            "watch" => return false,
+            _ if spec.control == Control::Watch => return false,
             "script|kill" => Some(server.scripts.kill(false, &server.engine.kill)),
             "function|kill" => Some(server.scripts.kill(true, &server.engine.kill)),
             "function|stats" if !running.function => Some(Err(running.busy())),

@@ -402,7 +402,7 @@ impl<'a, 'b> Caller<'a, 'b> {
         let Some(first) = slots.next() else {
             // A plain client would take one shard's result for that of the service.
             let is_plain = !shards::speaks_cluster(self.exec.server, self.exec.session);
-            if is_plain && shards::router::spans_all(spec) {
+            if is_plain && spec.spans_all_shards() {
                 return Err(dispatch::slots::ALL_SHARDS);
             }
             return Ok(());

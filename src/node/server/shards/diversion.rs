@@ -10,7 +10,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 
-use pontoon_engine::command::table::Spec;
+use pontoon_engine::command::table::{Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_net::tls::proxy::DIVERTED_PORT;
@@ -22,40 +22,6 @@ use crate::{Server, Session};
 const NOT_SHARD_0: CommandError = CommandError::new(
     "CLUSTERDOWN shard 0 had no primary when this connection was opened; connect again",
 );
-
-/// The commands of a plain client that copy or control the shard at which they run.
-const FOR_ONE_SHARD: [&str; 4] = ["psync", "sync", "failover", "shutdown"];
-
-/// The commands of a cluster client that every shard can answer for shard 0.
-const FOR_ANY_SHARD: [&str; 27] = [
-    "auth",
-    "client|capa",
-    "client|durability",
-    "client|getname",
-    "client|id",
-    "client|no-evict",
-    "client|no-touch",
-    "client|setinfo",
-    "client|setname",
-    "cluster|info",
-    "cluster|keyslot",
-    "cluster|nodes",
-    "cluster|shards",
-    "cluster|slots",
-    "echo",
-    "hello",
-    "info",
-    "ping",
-    "psubscribe",
-    "publish",
-    "punsubscribe",
-    "quit",
-    "readonly",
-    "readwrite",
-    "select",
-    "subscribe",
-    "unsubscribe",
-];
 
 /// The sections of INFO that cluster drivers need. The others describe this shard's data and load.
 const INFO_SECTIONS: [&str; 4] = ["server", "persistence", "replication", "cluster"];
@@ -102,12 +68,11 @@ pub(crate) fn check(
         return Ok(());
     };
 
-    let name = spec.full_name;
     let is_harmless = if super::speaks_cluster(server, session) {
         shards.diversion.has_cluster_clients.store(true, Relaxed);
-        FOR_ANY_SHARD.contains(&name) || name == "command" || name.starts_with("command|")
+        spec.has_property(Properties::ANY_SHARD)
     } else {
-        !FOR_ONE_SHARD.contains(&name)
+        !spec.has_property(Properties::ONE_SHARD)
     };
     if is_harmless {
         return Ok(());

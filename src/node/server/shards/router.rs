@@ -33,14 +33,13 @@ use tokio::time::{Instant, Sleep};
 use pontoon_common::fault_injection;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
-use pontoon_engine::command::table::{self, Flags};
+use pontoon_engine::command::table::{self, Flags, Properties};
 use pontoon_engine::shard::MOVING;
 use pontoon_keyspace::shard::{Ownership, SlotMap};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 pub(super) use self::links::Links;
 use self::plan::{Part, Parts, Plan, Watch};
-pub(crate) use self::plan::{can_split, spans_all};
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::Shards;
@@ -206,7 +205,8 @@ impl Router {
             parts: plan.parts(&self.map),
             plan,
             is_silent: matches!(session.reply, ReplyMode::Off | ReplyMode::Skip),
-            is_blocking: spec.has(Flags::BLOCKING) || spec.full_name.starts_with("wait"),
+            is_blocking: spec.has(Flags::BLOCKING)
+                || spec.has_property(Properties::AWAITS_STANDBYS),
             len: 0,
         };
         request.len = request

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::table::Spec;
+use pontoon_engine::command::table::{Properties, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, durability, tiering};
@@ -69,7 +69,7 @@ pub(super) fn are_too_large(core: &EngineState) -> bool {
 /// Whether a command changes the rules.
 #[inline]
 pub(super) fn is_change(spec: &Spec) -> bool {
-    matches!(spec.full_name, "acl|setuser" | "acl|deluser" | "config|set")
+    spec.has_property(Properties::CHANGES_RULES)
 }
 
 /// Handles a client's command that changes the rules. It has passed this shard's ACL checks.

@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
 use pontoon_net::shard_directory::SHARDS_MAX;
@@ -66,7 +66,7 @@ fn each_command(
 ) {
     let queue = match &session.multi {
         None if spec.accepts(args.len()) => return visit(spec, args),
-        Some(multi) if spec.full_name == "exec" => &multi.queue,
+        Some(multi) if spec.control == Control::Exec => &multi.queue,
         _ => return,
     };
 
@@ -93,7 +93,7 @@ pub(crate) fn store_routed(
     args: Args<'_>,
 ) {
     each_command(session, spec, args, |spec, args| {
-        if matches!(spec.full_name, "eval" | "eval_ro") {
+        if spec.control == Control::Eval {
             // The shard that runs the script reports what is wrong with it.
             let _ = scripting::compile_and_store(server, core, args[1]);
         }
@@ -110,9 +110,9 @@ pub(crate) fn missing(
     let stored = core.ks.system.table(Table::Scripts);
     let mut missing = BTreeSet::new();
     each_command(session, spec, args, |spec, args| {
-        let named = match spec.full_name {
-            "evalsha" | "evalsha_ro" => &args[1..2],
-            "script|exists" | "script|show" => &args[2..],
+        let named = match spec.control {
+            Control::EvalSha => &args[1..2],
+            _ if spec.has_property(Properties::NAMES_SCRIPTS) => &args[2..],
             _ => return,
         };
 
@@ -218,11 +218,11 @@ impl Shards {
 
 impl State {
     fn may_publish(&self, core: &EngineState, spec: &Spec, args: Args<'_>) -> bool {
-        let is_in_code = match spec.full_name {
-            "eval" | "eval_ro" => names_publish(args[1]),
-            "evalsha" | "evalsha_ro" => self.script_publishes(core, args[1]).unwrap_or(true),
-            "fcall" | "fcall_ro" => self.library_publishes(core),
-            name => return matches!(name, "publish" | "spublish"),
+        let is_in_code = match spec.control {
+            Control::Eval => names_publish(args[1]),
+            Control::EvalSha => self.script_publishes(core, args[1]).unwrap_or(true),
+            Control::Fcall => self.library_publishes(core),
+            _ => return spec.has_property(Properties::PUBLISHES),
         };
         is_in_code
             || args

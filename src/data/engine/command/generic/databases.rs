@@ -18,6 +18,7 @@ pub(super) const DBSIZE: Command = command! {
     since: "1.0.0",
     flags: READONLY | FAST,
     categories: KEYSPACE,
+    routing: AllShards(Sum),
     tips: [ALL_SHARDS, AGG_SUM],
     run: dbsize,
 };
@@ -59,6 +60,8 @@ pub(super) const FLUSHDB: Command = command! {
     since: "1.0.0",
     flags: WRITE,
     categories: DANGEROUS | KEYSPACE,
+    properties: FLUSHES,
+    routing: AllShards(First),
     tips: [ALL_SHARDS, ALL_SUCCEEDED],
     run: flushdb,
 };
@@ -88,6 +91,8 @@ pub(super) const FLUSHALL: Command = command! {
     since: "1.0.0",
     flags: WRITE,
     categories: DANGEROUS | KEYSPACE,
+    properties: FLUSHES,
+    routing: AllShards(First),
     tips: [ALL_SHARDS, ALL_SUCCEEDED],
     run: flushall,
 };
@@ -118,6 +123,7 @@ pub(super) const SWAPDB: Command = command! {
     flags: WRITE | FAST,
     categories: DANGEROUS | KEYSPACE,
     properties: KEEPS_MEMORY,
+    routing: SlotUnless(|_, _| Some("ERR SWAPDB is not allowed in cluster mode")),
     run: swapdb,
 };
 

@@ -226,6 +226,7 @@ pub(super) const TTL: Command = command! {
     since: "1.0.0",
     flags: READONLY | FAST,
     categories: KEYSPACE,
+    needs_values: Never,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [one(1, RO | ACCESS)],
     run: ttl,
@@ -250,6 +251,7 @@ pub(super) const PTTL: Command = command! {
     since: "2.6.0",
     flags: READONLY | FAST,
     categories: KEYSPACE,
+    needs_values: Never,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [one(1, RO | ACCESS)],
     run: pttl,
@@ -272,6 +274,7 @@ pub(super) const EXPIRETIME: Command = command! {
     since: "7.0.0",
     flags: READONLY | FAST,
     categories: KEYSPACE,
+    needs_values: Never,
     keys: [one(1, RO | ACCESS)],
     run: expiretime,
 };
@@ -293,6 +296,7 @@ pub(super) const PEXPIRETIME: Command = command! {
     since: "7.0.0",
     flags: READONLY | FAST,
     categories: KEYSPACE,
+    needs_values: Never,
     keys: [one(1, RO | ACCESS)],
     run: pexpiretime,
 };

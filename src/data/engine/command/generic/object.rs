@@ -69,6 +69,7 @@ pub(super) const OBJECT_FREQ: Command = command! {
     since: "4.0.0",
     flags: READONLY,
     categories: KEYSPACE,
+    needs_values: Never,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [one(2, RO)],
     run: freq,
@@ -98,6 +99,7 @@ pub(super) const OBJECT_IDLETIME: Command = command! {
     since: "2.2.3",
     flags: READONLY,
     categories: KEYSPACE,
+    needs_values: Never,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [one(2, RO)],
     run: idletime,
@@ -164,6 +166,7 @@ pub(super) const MEMORY_USAGE: Command = command! {
     group: Server,
     since: "4.0.0",
     flags: READONLY,
+    needs_values: Never,
     keys: [one(2, RO)],
     run: memory_usage,
 };

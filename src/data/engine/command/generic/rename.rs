@@ -93,6 +93,7 @@ pub(super) const COPY: Command = command! {
     since: "6.2.0",
     flags: WRITE | DENYOOM,
     categories: KEYSPACE,
+    routing: SlotUnless(copies_to_other_database),
     keys: [one(1, RO | ACCESS), one(2, OW | UPDATE)],
     run: copy,
 };
@@ -147,6 +148,7 @@ pub(super) const MOVE: Command = command! {
     flags: WRITE | FAST,
     categories: KEYSPACE,
     properties: KEEPS_MEMORY,
+    routing: SlotUnless(|_, _| Some("ERR MOVE is not allowed in cluster mode")),
     keys: [one(1, RW | ACCESS | UPDATE)],
     run: move_key,
 };
@@ -179,4 +181,10 @@ pub(super) fn move_key(
     ctx.notify_in(notify::GENERIC, "move_to", to_db, key);
     out.int(1);
     Ok(())
+}
+
+fn copies_to_other_database(args: Args<'_>, _has_shards: bool) -> Option<&'static str> {
+    let mut pairs = args[3..].windows(2);
+    let names_other = pairs.any(|pair| arg::is(pair[0], "db") && pair[1] != b"0");
+    names_other.then_some("ERR Copying to another database is not allowed in cluster mode")
 }

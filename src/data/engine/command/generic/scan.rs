@@ -21,6 +21,7 @@ pub(super) const KEYS: Command = command! {
     since: "1.0.0",
     flags: READONLY,
     categories: DANGEROUS | KEYSPACE,
+    routing: AllShards(Join),
     tips: [ALL_SHARDS, NONDETERMINISTIC_OUTPUT_ORDER],
     run: keys,
 };
@@ -69,6 +70,7 @@ pub(super) const SCAN: Command = command! {
     since: "2.8.0",
     flags: READONLY | TOUCHES_ARBITRARY_KEYS,
     categories: KEYSPACE,
+    routing: Scan,
     tips: [NONDETERMINISTIC_OUTPUT, REQUEST_SPECIAL, RESPONSE_SPECIAL],
     run: scan,
 };
@@ -138,6 +140,7 @@ pub(super) const RANDOMKEY: Command = command! {
     since: "1.0.0",
     flags: READONLY | TOUCHES_ARBITRARY_KEYS,
     categories: KEYSPACE,
+    routing: AllShards(Random),
     tips: [ALL_SHARDS, RESPONSE_SPECIAL, NONDETERMINISTIC_OUTPUT],
     run: randomkey,
 };

@@ -13,7 +13,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::View;
 use pontoon_keyspace::{KeyRef, ValueRef};
 use pontoon_resp::ReplyBuffer;
-use pontoon_resp::number;
+use pontoon_resp::{number, slot};
 
 use crate::command::args::{self as arg, is};
 use crate::command::hash::LiveHash;
@@ -115,6 +115,7 @@ pub(super) const SORT: Command = command! {
     since: "1.0.0",
     flags: WRITE | DENYOOM,
     categories: DANGEROUS | LIST | SET | SORTED_SET,
+    routing: SlotUnless(pattern_leaves_slot),
     keys: [
         one(1, RO | ACCESS),
         with_notes(
@@ -168,6 +169,7 @@ pub(super) const SORT_RO: Command = command! {
     since: "7.0.0",
     flags: READONLY,
     categories: DANGEROUS | LIST | SET | SORTED_SET,
+    routing: SlotUnless(pattern_leaves_slot),
     keys: [
         one(1, RO | ACCESS),
         with_notes(
@@ -487,4 +489,40 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<
         ctx.notify(notify::GENERIC, "del", key);
     }
     Ok(())
+}
+
+const BY_LEAVES_SLOT: &str = "ERR BY option of SORT denied in Cluster mode when keys formed \
+    by the pattern may be in different slots.";
+const GET_LEAVES_SLOT: &str = "ERR GET option of SORT denied in Cluster mode when keys formed \
+    by the pattern may be in different slots.";
+
+/// Returns an error if a pattern of SORT can name a key outside the slot of the sorted key.
+fn pattern_leaves_slot(args: Args<'_>, has_shards: bool) -> Option<&'static str> {
+    if !has_shards {
+        return None;
+    }
+
+    let own_slot = slot::of(args[1]);
+    let leaves_slot = |pattern: &[u8]| {
+        // An element replaces the first `*`, so a complete hash tag must precede that.
+        let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
+            return false;
+        };
+        let fixed = &pattern[..star];
+        slot::hash_tag(fixed).len() == fixed.len() || slot::of(fixed) != own_slot
+    };
+
+    let mut options = args[2..].iter();
+    while let Some(option) = options.next() {
+        if is(option, "by") && leaves_slot(options.next()?) {
+            return Some(BY_LEAVES_SLOT);
+        }
+        if is(option, "get") && leaves_slot(options.next()?) {
+            return Some(GET_LEAVES_SLOT);
+        }
+        if is(option, "store") {
+            options.next();
+        }
+    }
+    None
 }

@@ -93,6 +93,7 @@ pub(super) const HLEN: Command = command! {
     since: "2.0.0",
     flags: READONLY | FAST,
     categories: HASH,
+    needs_values: Never,
     keys: [one(1, RO)],
     run: hlen,
 };

@@ -42,6 +42,7 @@ pub(super) const LLEN: Command = command! {
     since: "1.0.0",
     flags: READONLY | FAST,
     categories: LIST,
+    needs_values: Never,
     keys: [one(1, RO)],
     run: llen,
 };

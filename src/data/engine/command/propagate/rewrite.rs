@@ -8,7 +8,7 @@ use pontoon_resp::{Value, parse_value};
 
 use super::{Commands, Done, command, delete_command, id_text, number};
 use crate::command::args::is;
-use crate::command::table::Flags;
+use crate::command::table::{Control, Flags, Properties};
 
 /// The maximum number of members in one SREM, as in Redis.
 const SREM_MEMBERS: usize = 1024;
@@ -36,14 +36,14 @@ impl Done<'_> {
 
     /// Returns the commands that reproduce this command's effect on a Redis replica.
     pub(super) fn to_commands(&self, changes: &[Mutation<'_>], touched: bool) -> Commands {
-        let name = self.spec.full_name;
-        match name {
-            // The commands inside a transaction or script are recorded individually.
-            "exec" | "eval" | "evalsha" | "fcall" | "eval_ro" | "evalsha_ro" | "fcall_ro" => {
-                return Vec::new();
-            }
-            "publish" | "spublish" | "flushall" | "flushdb" => return self.verbatim(),
-            _ => {}
+        // The commands inside a transaction or script are recorded individually.
+        if let Control::Exec | Control::Eval | Control::EvalSha | Control::Fcall = self.spec.control
+        {
+            return Vec::new();
+        }
+        let always_sent = Properties::PUBLISHES.union(Properties::FLUSHES);
+        if self.spec.has_property(always_sent) {
+            return self.verbatim();
         }
 
         if changes.is_empty() && !touched {
@@ -52,7 +52,7 @@ impl Done<'_> {
         if !self.spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
             return self.commands_for(changes);
         }
-        self.rewrite(name, changes)
+        self.rewrite(self.spec.full_name, changes)
             .unwrap_or_else(|| self.verbatim())
     }
 

@@ -18,6 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: NOSCRIPT | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "acl|deluser",
@@ -27,6 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: CHANGES_RULES,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
@@ -37,6 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "7.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "acl|genpass",
@@ -55,6 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "acl|help",
@@ -71,6 +75,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "acl|load",
@@ -106,6 +111,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: CHANGES_RULES,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
@@ -115,6 +121,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "acl|whoami",
@@ -123,5 +130,6 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: NOSCRIPT | LOADING | STALE,
+        properties: REPEATABLE,
     },
 ];

@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
         cluster_version: 2,
         flags: NOSCRIPT | LOADING | STALE | ALLOW_BUSY,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "client|durability",
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
         cluster_version: version::ASYNC_WRITES,
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | ANY_SHARD,
     },
     command! {
         name: "client|getname",
@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.6.9",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "client|help",
@@ -64,7 +64,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "client|info",
@@ -74,7 +74,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -111,7 +111,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.4.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -123,7 +123,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION | ANY_SHARD,
     },
     command! {
         name: "client|no-touch",
@@ -134,7 +134,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.2.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION | ANY_SHARD,
     },
     command! {
         name: "client|pause",
@@ -156,7 +156,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "3.2.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION,
     },
     command! {
         name: "client|setinfo",
@@ -167,7 +167,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.2.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
@@ -179,7 +179,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.6.9",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {

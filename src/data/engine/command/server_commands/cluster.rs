@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: ADMIN | STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -60,7 +60,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
     },
     command! {
         name: "cluster|delslots",
@@ -119,7 +119,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -129,7 +129,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "5.0.0",
         flags: LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
     },
     command! {
         name: "cluster|info",
@@ -138,7 +138,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -149,7 +149,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | ANY_SHARD,
     },
     command! {
         name: "cluster|links",
@@ -158,7 +158,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "7.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -178,7 +178,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
     },
     command! {
         name: "cluster|myshardid",
@@ -187,7 +187,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "7.2.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -197,7 +197,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -208,7 +208,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "5.0.0",
         flags: ADMIN | STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -267,7 +267,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "7.0.0",
         flags: LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -278,7 +278,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: ADMIN | STALE | DEPRECATED,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -288,7 +288,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Cluster,
         since: "3.0.0",
         flags: LOADING | STALE | DEPRECATED,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | NEEDS_SLOT_MAP | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
 ];

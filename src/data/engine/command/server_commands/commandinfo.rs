@@ -11,7 +11,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.8.13",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     },
     command! {
@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.8.13",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "command|docs",
@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     },
     command! {
@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.8.13",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "command|getkeysandflags",
@@ -56,7 +56,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "command|help",
@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "command|info",
@@ -77,7 +77,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.8.13",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     },
     command! {
@@ -89,7 +89,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | DISCOVERY | REPEATABLE | ANY_SHARD,
         tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     },
 ];

@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "8.1.0",
         cluster_version: 2,
         flags: ADMIN | LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [ALL_NODES, NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -43,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "8.1.0",
         cluster_version: 2,
         flags: ADMIN | LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [ALL_NODES, AGG_SUM, NONDETERMINISTIC_OUTPUT],
     },
     command! {

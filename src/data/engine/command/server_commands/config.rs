@@ -19,7 +19,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
     },
     command! {
         name: "config|help",
@@ -58,6 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: CHANGES_RULES,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
 ];

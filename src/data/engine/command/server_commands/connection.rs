@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY,
         categories: CONNECTION,
-        properties: LOCAL | HANDSHAKE,
+        properties: LOCAL | HANDSHAKE | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "echo",
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: LOADING | STALE | FAST,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "hello",
@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.0.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY,
         categories: CONNECTION,
-        properties: LOCAL | HANDSHAKE,
+        properties: LOCAL | HANDSHAKE | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "ping",
@@ -56,7 +56,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: FAST,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | WHILE_SUBSCRIBED | REPEATABLE | ANY_SHARD,
         tips: [ALL_SHARDS, ALL_SUCCEEDED],
     },
     command! {
@@ -67,7 +67,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY | DEPRECATED,
         categories: CONNECTION,
-        properties: LOCAL | HANDSHAKE | NEVER_QUEUED,
+        properties: LOCAL | HANDSHAKE | NEVER_QUEUED | WHILE_SUBSCRIBED | ANY_SHARD,
+        control: Quit,
     },
     command! {
         name: "readonly",
@@ -77,7 +78,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: LOADING | STALE | FAST,
         categories: CONNECTION,
-        properties: LOCAL | HANDSHAKE,
+        properties: LOCAL | HANDSHAKE | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "readwrite",
@@ -87,7 +88,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: LOADING | STALE | FAST,
         categories: CONNECTION,
-        properties: LOCAL | HANDSHAKE,
+        properties: LOCAL | HANDSHAKE | CHANGES_SESSION | REPEATABLE | ANY_SHARD,
     },
     command! {
         name: "reset",
@@ -97,7 +98,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY,
         categories: CONNECTION,
-        properties: LOCAL | HANDSHAKE | NEVER_QUEUED,
+        properties: LOCAL | HANDSHAKE | NEVER_QUEUED | WHILE_SUBSCRIBED,
+        control: Reset,
     },
     command! {
         name: "select",
@@ -108,6 +110,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: LOADING | STALE | FAST,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE | ANY_SHARD,
+        control: Select,
     },
 ];

@@ -13,6 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS | MAY_REPLICATE,
         categories: SCRIPTING,
         properties: NEEDS_FUNCTIONS,
+        control: Fcall,
         keys: [
             with_notes(
                 counted(2, RW | ACCESS | UPDATE),
@@ -30,6 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: READONLY | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS,
         categories: SCRIPTING,
         properties: NEEDS_FUNCTIONS,
+        control: Fcall,
         keys: [
             with_notes(
                 counted(2, RO | ACCESS),
@@ -55,6 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE | NOSCRIPT,
         categories: SCRIPTING,
         properties: NEEDS_FUNCTIONS,
+        routing: AllShards(First),
         tips: [ALL_SHARDS, ALL_SUCCEEDED],
     },
     command! {
@@ -65,7 +68,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: NOSCRIPT,
         categories: SCRIPTING,
-        properties: NEEDS_FUNCTIONS,
+        properties: NEEDS_FUNCTIONS | REPEATABLE,
     },
     command! {
         name: "function|flush",
@@ -77,6 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE | NOSCRIPT,
         categories: SCRIPTING,
         properties: NEEDS_FUNCTIONS,
+        routing: AllShards(First),
         tips: [ALL_SHARDS, ALL_SUCCEEDED],
     },
     command! {
@@ -109,7 +113,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: NOSCRIPT,
         categories: SCRIPTING,
-        properties: NEEDS_FUNCTIONS,
+        properties: NEEDS_FUNCTIONS | REPEATABLE,
         tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     },
     command! {
@@ -122,6 +126,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE | DENYOOM | NOSCRIPT,
         categories: SCRIPTING,
         properties: NEEDS_FUNCTIONS,
+        routing: AllShards(First),
         tips: [ALL_SHARDS, ALL_SUCCEEDED],
     },
     command! {
@@ -134,6 +139,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE | DENYOOM | NOSCRIPT,
         categories: SCRIPTING,
         properties: NEEDS_FUNCTIONS,
+        routing: AllShards(First),
         tips: [ALL_SHARDS, ALL_SUCCEEDED],
     },
     command! {

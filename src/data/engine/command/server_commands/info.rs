@@ -11,6 +11,6 @@ pub(super) const COMMANDS: &[Command] = &[command! {
     since: "1.0.0",
     flags: LOADING | STALE,
     categories: DANGEROUS,
-    properties: LOCAL,
+    properties: LOCAL | REPEATABLE | ANY_SHARD,
     tips: [NONDETERMINISTIC_OUTPUT, ALL_SHARDS, RESPONSE_SPECIAL],
 }];

@@ -48,6 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: 2,
         group: Server,
         since: "4.0.0",
+        properties: REPEATABLE,
         tips: [NONDETERMINISTIC_OUTPUT, ALL_SHARDS, RESPONSE_SPECIAL],
     },
 ];

@@ -12,7 +12,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.0.0",
         flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        properties: SUBSCRIBES | PATTERNS,
+        properties: SUBSCRIBES | PATTERNS | ANY_SHARD,
     },
     command! {
         name: "publish",
@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.0.0",
         flags: PUBSUB | LOADING | STALE | FAST | MAY_REPLICATE,
-        properties: PUBLISHES,
+        properties: PUBLISHES | ANY_SHARD,
     },
     command! {
         name: "pubsub",
@@ -30,6 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -2,
         group: Pubsub,
         since: "2.8.0",
+        properties: REPEATABLE,
     },
     command! {
         name: "pubsub|channels",
@@ -39,6 +40,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.8.0",
         flags: PUBSUB | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "pubsub|help",
@@ -47,6 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "6.2.0",
         flags: LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "pubsub|numpat",
@@ -55,6 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.8.0",
         flags: PUBSUB | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "pubsub|numsub",
@@ -64,6 +68,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.8.0",
         flags: PUBSUB | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "pubsub|shardchannels",
@@ -73,6 +78,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "7.0.0",
         flags: PUBSUB | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "pubsub|shardnumsub",
@@ -82,6 +88,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "7.0.0",
         flags: PUBSUB | LOADING | STALE,
+        properties: REPEATABLE,
     },
     command! {
         name: "punsubscribe",
@@ -91,7 +98,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.0.0",
         flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        properties: UNSUBSCRIBES | PATTERNS,
+        properties: UNSUBSCRIBES | PATTERNS | ANY_SHARD,
     },
     command! {
         name: "spublish",
@@ -123,7 +130,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.0.0",
         flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        properties: SUBSCRIBES,
+        properties: SUBSCRIBES | ANY_SHARD,
     },
     command! {
         name: "sunsubscribe",
@@ -144,6 +151,6 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Pubsub,
         since: "2.0.0",
         flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        properties: UNSUBSCRIBES,
+        properties: UNSUBSCRIBES | ANY_SHARD,
     },
 ];

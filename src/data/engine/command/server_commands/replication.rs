@@ -12,6 +12,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.8.0",
         flags: ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI,
+        properties: ONE_SHARD,
     },
     command! {
         name: "replconf",
@@ -46,5 +47,6 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "1.0.0",
         flags: ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI,
+        properties: ONE_SHARD,
     },
 ];

@@ -13,6 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS | MAY_REPLICATE,
         categories: SCRIPTING,
         properties: NEEDS_SCRIPTING,
+        control: Eval,
         keys: [
             with_notes(
                 counted(2, RW | ACCESS | UPDATE),
@@ -30,6 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: READONLY | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS,
         categories: SCRIPTING,
         properties: NEEDS_SCRIPTING,
+        control: Eval,
         keys: [
             with_notes(
                 counted(2, RO | ACCESS),
@@ -47,6 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS | MAY_REPLICATE,
         categories: SCRIPTING,
         properties: NEEDS_SCRIPTING,
+        control: EvalSha,
         keys: [counted(2, RW | ACCESS | UPDATE)],
     },
     command! {
@@ -59,6 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: READONLY | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS,
         categories: SCRIPTING,
         properties: NEEDS_SCRIPTING,
+        control: EvalSha,
         keys: [counted(2, RO | ACCESS)],
     },
     command! {
@@ -89,7 +93,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         flags: NOSCRIPT,
         categories: SCRIPTING,
-        properties: NEEDS_SCRIPTING,
+        properties: NEEDS_SCRIPTING | REPEATABLE | NAMES_SCRIPTS,
+        routing: AllShards(Minimum),
         tips: [ALL_SHARDS, AGG_LOGICAL_AND],
     },
     command! {
@@ -101,7 +106,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         flags: NOSCRIPT,
         categories: SCRIPTING,
-        properties: NEEDS_SCRIPTING | FREES_MEMORY,
+        properties: NEEDS_SCRIPTING | FREES_MEMORY | CHANGES_SCRIPTS,
+        routing: AllShards(First),
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
@@ -134,7 +140,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         flags: NOSCRIPT | STALE,
         categories: SCRIPTING,
-        properties: NEEDS_SCRIPTING,
+        properties: NEEDS_SCRIPTING | CHANGES_SCRIPTS,
+        routing: AllShards(First),
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
@@ -147,6 +154,6 @@ pub(super) const COMMANDS: &[Command] = &[
         cluster_version: 2,
         flags: NOSCRIPT | STALE,
         categories: SCRIPTING,
-        properties: NEEDS_SCRIPTING,
+        properties: NEEDS_SCRIPTING | REPEATABLE | NAMES_SCRIPTS,
     },
 ];

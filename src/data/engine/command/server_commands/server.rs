@@ -29,6 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.2.0",
         flags: ADMIN | NOSCRIPT | STALE,
+        properties: ONE_SHARD,
     },
     command! {
         name: "lastsave",
@@ -38,6 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: LOADING | STALE | FAST,
         categories: ADMIN | DANGEROUS,
+        properties: REPEATABLE,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -108,6 +110,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "1.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
+        properties: CHANGES_SESSION,
     },
     command! {
         name: "role",
@@ -117,7 +120,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.8.12",
         flags: NOSCRIPT | LOADING | STALE | FAST,
         categories: ADMIN | DANGEROUS,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
     },
     command! {
         name: "save",
@@ -135,6 +138,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "1.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY,
+        properties: ONE_SHARD,
     },
     command! {
         name: "time",
@@ -143,7 +147,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.6.0",
         flags: LOADING | STALE | FAST,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -154,6 +158,8 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Generic,
         since: "3.0.0",
         categories: CONNECTION,
+        properties: AWAITS_STANDBYS,
+        routing: AllShards(Minimum),
         tips: [ALL_SHARDS, AGG_MIN],
     },
     command! {
@@ -165,6 +171,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "7.2.0",
         flags: NOSCRIPT,
         categories: CONNECTION,
+        properties: AWAITS_STANDBYS,
+        routing: AllShards(Minimum),
         tips: [ALL_SHARDS, AGG_MIN],
     },
 ];

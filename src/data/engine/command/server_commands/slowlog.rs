@@ -19,7 +19,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.2.12",
         flags: ADMIN | LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [ALL_NODES, NONDETERMINISTIC_OUTPUT],
     },
     command! {
@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.2.12",
         flags: ADMIN | LOADING | STALE,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
         tips: [ALL_NODES, AGG_SUM, NONDETERMINISTIC_OUTPUT],
     },
     command! {

@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.0.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION,
     },
     command! {
         name: "client|getredir",
@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.0.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
     },
     command! {
         name: "client|tracking",
@@ -35,7 +35,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.0.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | CHANGES_SESSION,
     },
     command! {
         name: "client|trackinginfo",
@@ -45,6 +45,6 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "6.2.0",
         flags: NOSCRIPT | LOADING | STALE,
         categories: CONNECTION,
-        properties: LOCAL,
+        properties: LOCAL | REPEATABLE,
     },
 ];

@@ -12,7 +12,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY,
         categories: TRANSACTION,
-        properties: NEVER_QUEUED,
+        properties: NEVER_QUEUED | REPEATABLE,
     },
     command! {
         name: "exec",
@@ -23,6 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG,
         categories: TRANSACTION,
         properties: NEVER_QUEUED,
+        control: Exec,
     },
     command! {
         name: "multi",
@@ -32,7 +33,8 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.2.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY,
         categories: TRANSACTION,
-        properties: NEVER_QUEUED,
+        properties: NEVER_QUEUED | REPEATABLE,
+        control: Multi,
     },
     command! {
         name: "unwatch",
@@ -42,6 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY,
         categories: TRANSACTION,
+        properties: REPEATABLE,
     },
     command! {
         name: "watch",
@@ -52,7 +55,9 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         flags: NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY,
         categories: TRANSACTION,
-        properties: NEVER_QUEUED,
+        properties: NEVER_QUEUED | REPEATABLE,
+        control: Watch,
+        needs_values: Never,
         keys: [range(1, -1, 1, RO)],
     },
 ];

@@ -160,6 +160,7 @@ pub(super) const SCARD: Command = command! {
     since: "1.0.0",
     flags: READONLY | FAST,
     categories: SET,
+    needs_values: Never,
     keys: [one(1, RO)],
     run: scard,
 };

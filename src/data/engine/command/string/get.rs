@@ -53,6 +53,7 @@ pub(super) const MGET: Command = command! {
     since: "1.0.0",
     flags: READONLY | FAST,
     categories: STRING,
+    routing: Split(ByKey),
     tips: [MULTI_SHARD],
     keys: [range(1, -1, 1, RO | ACCESS)],
     run: mget,

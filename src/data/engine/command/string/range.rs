@@ -159,6 +159,7 @@ pub(super) const STRLEN: Command = command! {
     since: "2.2.0",
     flags: READONLY | FAST,
     categories: STRING,
+    needs_values: Never,
     keys: [one(1, RO)],
     run: strlen,
 };

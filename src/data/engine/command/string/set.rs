@@ -138,6 +138,7 @@ pub(super) const SET: Command = command! {
     since: "1.0.0",
     flags: WRITE | DENYOOM,
     categories: STRING,
+    needs_values: AlsoIf(compares_value),
     keys: [
         with_notes(
             one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS),
@@ -288,6 +289,7 @@ pub(super) const MSET: Command = command! {
     since: "1.0.1",
     flags: WRITE | DENYOOM,
     categories: STRING,
+    routing: Split(First),
     tips: [MULTI_SHARD, ALL_SUCCEEDED],
     keys: [range(1, -1, 2, OW | UPDATE)],
     run: mset,
@@ -407,4 +409,11 @@ fn set_all(ctx: &mut Ctx<'_>, pairs: Args<'_>) -> Result<(), CommandError> {
         ctx.notify(notify::STRING, "set", pair[0]);
     }
     Ok(())
+}
+
+/// Whether a SET has a condition on the old value.
+fn compares_value(args: Args<'_>) -> bool {
+    const CONDITIONS: [&str; 4] = ["ifeq", "ifne", "ifdeq", "ifdne"];
+    let is_condition = |arg: &&[u8]| CONDITIONS.iter().any(|condition| is(arg, condition));
+    args[3..].iter().any(is_condition)
 }

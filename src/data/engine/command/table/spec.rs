@@ -4,8 +4,8 @@ use pontoon_module::declaration::Declaration;
 use pontoon_module::declaration::keys::FindKeys;
 
 use super::{
-    Argument, Categories, CommandId, Flags, Group, KeyRange, KeySpec, Properties, TABLE, arguments,
-    derived, key, module_of,
+    Argument, Categories, CommandId, Control, Flags, Group, KeyRange, KeySpec, NeedsValues,
+    Properties, Routing, TABLE, arguments, derived, key, module_of,
 };
 use crate::command::Handler;
 
@@ -31,6 +31,9 @@ pub struct Spec {
     pub key_specs: &'static [KeySpec],
     pub(super) find_keys: Option<FindKeys>,
     properties: Properties,
+    pub control: Control,
+    pub routing: Routing,
+    pub(crate) needs_values: NeedsValues,
     pub(super) subcommand_count: u16,
     /// `None` if the server runs the command, or if it only groups subcommands.
     pub(crate) runner: Option<Runner>,
@@ -71,6 +74,9 @@ impl Spec {
             key_specs: declaration.keys,
             find_keys: declaration.find_keys,
             properties: declaration.properties,
+            control: declaration.control,
+            routing: declaration.routing,
+            needs_values: declaration.needs_values,
             subcommand_count: 0,
             runner,
             declaration,
@@ -103,6 +109,14 @@ impl Spec {
     #[inline]
     pub fn has_property(&self, properties: Properties) -> bool {
         self.properties.intersects(properties)
+    }
+
+    pub fn changes_subscriptions(&self) -> bool {
+        self.has_property(Properties::SUBSCRIBES.union(Properties::UNSUBSCRIBES))
+    }
+
+    pub fn spans_all_shards(&self) -> bool {
+        matches!(self.routing, Routing::AllShards(_) | Routing::Scan)
     }
 
     /// Returns the command's subcommands, if it has any.

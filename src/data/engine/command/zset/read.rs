@@ -18,6 +18,7 @@ pub(super) const ZCARD: Command = command! {
     since: "1.2.0",
     flags: READONLY | FAST,
     categories: SORTED_SET,
+    needs_values: Never,
     keys: [one(1, RO)],
     run: zcard,
 };

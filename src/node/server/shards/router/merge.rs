@@ -3,26 +3,12 @@
 use bytes::{Buf, BytesMut};
 use rand::seq::IteratorRandom;
 
+use pontoon_engine::command::table::Merge;
 use pontoon_resp::number::{parse_i64, parse_u64};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::plan::Parts;
 use super::replies::elements;
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Merge {
-    /// The shards give equal replies.
-    First,
-    Sum,
-    /// The lowest number, or the lowest at each position of an array.
-    Minimum,
-    /// The elements of all arrays.
-    Join,
-    /// One element for each key, in the order of the request.
-    ByKey,
-    /// Any reply that is not null.
-    Random,
-}
 
 pub(super) fn error(text: &str) -> BytesMut {
     let mut reply = ReplyBuffer::new(Proto::Resp2);
@@ -34,56 +20,54 @@ fn integer(reply: &[u8]) -> i64 {
     parse_i64(reply.get(1..).unwrap_or_default().trim_ascii_end()).unwrap_or(0)
 }
 
-impl Merge {
-    pub(super) fn apply(self, parts: Parts, proto: Proto) -> BytesMut {
-        let replies: Vec<&[u8]> = parts
-            .iter()
-            .filter_map(|part| part.reply.as_deref())
-            .collect();
-        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
-            return BytesMut::from(*error);
-        }
-
-        let mut out = ReplyBuffer::new(proto);
-        let numbers = replies.iter().map(|reply| integer(reply));
-        match self {
-            Merge::First => out.raw(replies[0]),
-            Merge::Sum => out.int(numbers.sum()),
-            Merge::Minimum if replies[0].starts_with(b":") => out.int(numbers.min().unwrap_or(0)),
-            Merge::Minimum => {
-                let mut lowest: Vec<i64> = elements(replies[0]).map(integer).collect();
-                for reply in &replies {
-                    let pairs = lowest.iter_mut().zip(elements(reply));
-                    pairs.for_each(|(lowest, element)| *lowest = integer(element).min(*lowest));
-                }
-                out.array(lowest.len());
-                lowest.into_iter().for_each(|number| out.int(number));
-            }
-            Merge::Join => {
-                let all = || replies.iter().flat_map(|reply| elements(reply));
-                out.array(all().count());
-                all().for_each(|element| out.raw(element));
-            }
-            Merge::ByKey => {
-                let mut ordered = vec![&[][..]; parts.iter().map(|part| part.keys.len()).sum()];
-                for (part, reply) in parts.iter().zip(&replies) {
-                    part.keys
-                        .iter()
-                        .zip(elements(reply))
-                        .for_each(|(key, element)| ordered[*key] = element);
-                }
-                out.array(ordered.len());
-                ordered.into_iter().for_each(|element| out.raw(element));
-            }
-            Merge::Random => {
-                let keys = replies
-                    .iter()
-                    .filter(|reply| !matches!(reply, [b'_', ..] | [b'$', b'-', ..]));
-                out.raw(keys.choose(&mut rand::rng()).unwrap_or(&replies[0]));
-            }
-        }
-        out.take()
+pub(super) fn apply(merge: Merge, parts: Parts, proto: Proto) -> BytesMut {
+    let replies: Vec<&[u8]> = parts
+        .iter()
+        .filter_map(|part| part.reply.as_deref())
+        .collect();
+    if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
+        return BytesMut::from(*error);
     }
+
+    let mut out = ReplyBuffer::new(proto);
+    let numbers = replies.iter().map(|reply| integer(reply));
+    match merge {
+        Merge::First => out.raw(replies[0]),
+        Merge::Sum => out.int(numbers.sum()),
+        Merge::Minimum if replies[0].starts_with(b":") => out.int(numbers.min().unwrap_or(0)),
+        Merge::Minimum => {
+            let mut lowest: Vec<i64> = elements(replies[0]).map(integer).collect();
+            for reply in &replies {
+                let pairs = lowest.iter_mut().zip(elements(reply));
+                pairs.for_each(|(lowest, element)| *lowest = integer(element).min(*lowest));
+            }
+            out.array(lowest.len());
+            lowest.into_iter().for_each(|number| out.int(number));
+        }
+        Merge::Join => {
+            let all = || replies.iter().flat_map(|reply| elements(reply));
+            out.array(all().count());
+            all().for_each(|element| out.raw(element));
+        }
+        Merge::ByKey => {
+            let mut ordered = vec![&[][..]; parts.iter().map(|part| part.keys.len()).sum()];
+            for (part, reply) in parts.iter().zip(&replies) {
+                part.keys
+                    .iter()
+                    .zip(elements(reply))
+                    .for_each(|(key, element)| ordered[*key] = element);
+            }
+            out.array(ordered.len());
+            ordered.into_iter().for_each(|element| out.raw(element));
+        }
+        Merge::Random => {
+            let keys = replies
+                .iter()
+                .filter(|reply| !matches!(reply, [b'_', ..] | [b'$', b'-', ..]));
+            out.raw(keys.choose(&mut rand::rng()).unwrap_or(&replies[0]));
+        }
+    }
+    out.take()
 }
 
 /// Replaces the cursor in a reply to SCAN.

@@ -3,13 +3,13 @@
 use bytes::{Bytes, BytesMut};
 use smallvec::{SmallVec, smallvec};
 
-use pontoon_engine::command::table::{Flags, Spec};
+use pontoon_engine::command::table::{Control, Flags, Merge, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, blocking, scan};
 use pontoon_engine::shard::SERVICE_CURSORS;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::{Proto, put_request, slot};
 
-use super::merge::{self, Merge};
+use super::merge;
 use crate::Session;
 use crate::dispatch::slots::{self, Reach};
 
@@ -73,7 +73,7 @@ pub(super) enum Plan {
     Split {
         args: Vec<Bytes>,
         split: Split,
-        /// CLIENT CACHING, or nothing.
+        /// The encoded CLIENT CACHING that precedes each part, if the client has sent one.
         prefix: Vec<u8>,
         is_repeatable: bool,
     },
@@ -96,50 +96,23 @@ pub(super) struct Split {
     merge: Merge,
 }
 
-fn split_of(spec: &Spec) -> Option<Split> {
-    let (step, trailing, merge) = match spec.full_name {
-        "mget" => (1, 0, Merge::ByKey),
-        "json.mget" => (1, 1, Merge::ByKey),
-        "mset" => (2, 0, Merge::First),
-        "del" | "unlink" | "exists" | "touch" => (1, 0, Merge::Sum),
-        _ => return None,
-    };
-    Some(Split {
-        step,
-        trailing,
+fn split_of(spec: &Spec, merge: Merge) -> Split {
+    let keys = spec.key_range();
+    Split {
+        step: keys.step.unsigned_abs().into(),
+        trailing: usize::from(keys.last.unsigned_abs()) - 1,
         merge,
-    })
-}
-
-fn merge_of_all(spec: &Spec) -> Option<Merge> {
-    Some(match spec.full_name {
-        "dbsize" => Merge::Sum,
-        "keys" => Merge::Join,
-        "randomkey" => Merge::Random,
-        "wait" | "waitaof" | "script|exists" => Merge::Minimum,
-        "scan" | "flushall" | "flushdb" | "script|load" | "script|flush" | "function|load"
-        | "function|delete" | "function|flush" | "function|restore" => Merge::First,
-        _ => return None,
-    })
-}
-
-fn effect_of_all(spec: &Spec) -> Effect {
-    match spec.full_name {
-        "flushall" | "flushdb" => Effect::Keys,
-        "script|load" | "script|flush" => Effect::Code,
-        _ if spec.has(Flags::WRITE) => Effect::Code,
-        _ => Effect::None,
     }
 }
 
-/// Whether the router can divide the keys of a command among shards.
-pub(crate) fn can_split(spec: &Spec) -> bool {
-    split_of(spec).is_some()
-}
-
-/// Whether a command concerns all shards.
-pub(crate) fn spans_all(spec: &Spec) -> bool {
-    merge_of_all(spec).is_some()
+fn effect_of_all(spec: &Spec) -> Effect {
+    if spec.has_property(Properties::FLUSHES) {
+        Effect::Keys
+    } else if spec.has(Flags::WRITE) || spec.has_property(Properties::CHANGES_SCRIPTS) {
+        Effect::Code
+    } else {
+        Effect::None
+    }
 }
 
 impl Part {
@@ -181,7 +154,7 @@ impl Plan {
             );
         }
 
-        match (slots::reach_of_plain(session, spec, args), split_of(spec)) {
+        match (slots::reach_of_plain(session, spec, args), spec.routing) {
             (Ok(Reach::One(slot)), _) => {
                 let prefix_len = request.len();
                 let (watch, skips) = put_commands(session, spec, args, &mut request);
@@ -191,21 +164,24 @@ impl Plan {
                     prefix_len,
                     skips: usize::from(prefix_len > 0) + skips,
                     watch,
-                    is_repeatable: is_repeatable || spec.full_name == "watch",
+                    is_repeatable: is_repeatable || spec.control == Control::Watch,
                 }
             }
-            (_, Some(split)) => Plan::Split {
+            (_, Routing::Split(merge)) => Plan::Split {
                 args: blocking::own(args),
-                split,
+                split: split_of(spec, merge),
                 prefix: request,
                 is_repeatable,
             },
-            _ if spec.full_name == "scan" => Plan::Scan {
+            (_, Routing::Scan) => Plan::Scan {
                 args: blocking::own(args),
             },
             _ => Plan::All {
                 request: encode(args),
-                merge: merge_of_all(spec).unwrap_or(Merge::First),
+                merge: match spec.routing {
+                    Routing::AllShards(merge) => merge,
+                    _ => Merge::First,
+                },
                 is_repeatable: !spec.has(Flags::WRITE),
                 effect: effect_of_all(spec),
             },
@@ -340,7 +316,7 @@ impl Plan {
             }
             | Plan::All { merge, .. } => {
                 parts.retain(|part| !part.is_redundant());
-                merge.apply(parts, proto)
+                merge::apply(*merge, parts, proto)
             }
             Plan::Scan { .. } => {
                 let shard = parts[0].shard;
@@ -403,11 +379,11 @@ fn put_commands(
     request: &mut Vec<u8>,
 ) -> (Watch, usize) {
     let is_watching = !session.watch.keys.is_empty();
-    let (watch, queue) = match (spec.full_name, is_watching) {
-        ("exec", true) => (Watch::Decides, session.multi.take()),
-        ("exec", false) => (Watch::None, session.multi.take()),
-        ("watch", true) => (Watch::Continues, None),
-        ("watch", false) => (Watch::Starts, None),
+    let (watch, queue) = match (spec.control, is_watching) {
+        (Control::Exec, true) => (Watch::Decides, session.multi.take()),
+        (Control::Exec, false) => (Watch::None, session.multi.take()),
+        (Control::Watch, true) => (Watch::Continues, None),
+        (Control::Watch, false) => (Watch::Starts, None),
         _ => {
             put_request(request, args);
             return (Watch::None, 0);
