@@ -1,5 +1,5 @@
 //! Request sequences that are written out instead of generated at random. They cover behavior at
-//! `maxmemory`, WAIT, and errors that quote an argument.
+//! `maxmemory`, WAIT, SORT of an empty string, and errors that quote an argument.
 //!
 //! Invariant: each sequence restores the settings that it changes. If a sequence stops early
 //! because the replies differ, the settings are reset before the next sequence.
@@ -66,14 +66,21 @@ PFDEBUG a\0b h
 XPENDING a\0b c\0d
 OBJECT a\0b
 a\0b c\0d";
+/// LIMIT hides an empty string, which later servers refuse to sort. The two spaces enclose it.
+const HIDDEN_EMPTY_STRING: &str = "RPUSH l 1  2
+SORT_RO l LIMIT 1 1
+MULTI
+SORT l LIMIT 1 1
+DEL l
+EXEC";
 
 fn lines(text: &str) -> impl Iterator<Item = Request> {
     text.lines()
         .map(|line| -> Request { line.split(' ').map(Into::into).collect() })
 }
 
-/// Returns the three non-random request sequences: for `maxmemory`, WAIT and quoted arguments.
-pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
+/// Returns the request sequences that are not random.
+pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 4] {
     // At `maxmemory`, a command that may allocate is refused before its arguments are parsed, so
     // placeholder arguments suffice.
     let allocating = table::all().filter(|spec| spec.has(Flags::DENYOOM));
@@ -92,5 +99,6 @@ pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
         full.collect(),
         lines(WAITS).collect(),
         lines(QUOTED_ARGUMENTS).collect(),
+        lines(HIDDEN_EMPTY_STRING).collect(),
     ]
 }

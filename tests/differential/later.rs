@@ -7,7 +7,7 @@
 use pontoon_engine::command::table::{self, Origin};
 
 use crate::peer::Peer;
-use crate::wire::Reply;
+use crate::wire::{Reply, Request};
 use crate::{grammar, same};
 
 const REDIS: &[Peer] = &[Peer::Redis88];
@@ -35,6 +35,8 @@ struct Exchange<'a> {
     request: &'a [Vec<u8>],
     ours: &'a Reply,
     theirs: &'a Reply,
+    /// Whether [`sorts_empty_string`] held for the previous command.
+    follows_empty_string: bool,
 }
 
 impl Exchange<'_> {
@@ -140,6 +142,24 @@ fn aborts_only_theirs(ours: &Reply, theirs: &Reply) -> bool {
         || is_error(ours, "inside MULTI is not allowed")
         || is_error(ours, "MULTI calls can not be nested");
     goes_on && is_error(theirs, "not allowed inside a transaction")
+}
+
+const NOT_A_SCORE: &str = "can't be converted into double";
+
+/// Whether Pontoon has returned an empty string among elements that the other server cannot sort.
+pub(crate) fn sorts_empty_string(ours: &Reply, theirs: &Reply) -> bool {
+    let is_empty_string = |item: &Reply| item.kind == b'$' && item.text.is_empty();
+    is_error(theirs, NOT_A_SCORE) && ours.items.iter().any(is_empty_string)
+}
+
+/// Returns a read that must run directly before `request`, so that a rule can judge its replies.
+/// For a SORT, that shows the elements which LIMIT hides.
+pub(crate) fn probe(peer: Peer, request: &[Vec<u8>]) -> Option<Request> {
+    let has_limit = request.iter().any(|w| w.eq_ignore_ascii_case(b"limit"));
+    let is_sort = ["sort", "sort_ro"]
+        .iter()
+        .any(|name| request[0].eq_ignore_ascii_case(name.as_bytes()));
+    (peer.is_later() && is_sort && has_limit).then(|| vec![b"SORT_RO".to_vec(), request[1].clone()])
 }
 
 const GEO: &[&str] = &[
@@ -295,8 +315,8 @@ const RULES: &[Rule] = &[
         peers: BOTH,
         commands: &["sort", "sort_ro"],
         applies: |e| {
-            e.ours.items.iter().any(|item| item.text.is_empty())
-                && e.they_refuse("can't be converted into double")
+            let is_hidden = e.has_word("limit") && e.follows_empty_string && e.ours.kind == b'*';
+            sorts_empty_string(e.ours, e.theirs) || is_hidden && e.they_refuse(NOT_A_SCORE)
         },
     },
     Rule {
@@ -390,12 +410,14 @@ pub(crate) fn rule(
     request: &[Vec<u8>],
     ours: &Reply,
     theirs: &Reply,
+    follows_empty_string: bool,
 ) -> Option<&'static Rule> {
     let command = grammar::command(request);
     let exchange = Exchange {
         request,
         ours,
         theirs,
+        follows_empty_string,
     };
     RULES.iter().find(|rule| {
         rule.peers.contains(&peer)

@@ -25,6 +25,8 @@ pub(crate) struct Pair<'a> {
     /// Set once a known, tolerated difference (see `later.rs`) may have left the servers with
     /// different data. The rest of the sequence is then skipped.
     pub diverged: Cell<bool>,
+    /// Whether [`later::sorts_empty_string`] held for the last replies that were compared.
+    pub sorted_empty_string: Cell<bool>,
     pub readers: known::Readers,
 }
 
@@ -105,10 +107,16 @@ impl Pair<'_> {
             self.call_both(&words.split(' ').collect::<Vec<_>>())?;
         }
 
+        let mut requests = Vec::new();
+        for (at, request) in sequence.iter().enumerate() {
+            requests.extend(later::probe(self.peer, request).map(|probe| (at, probe)));
+            requests.push((at, request.clone()));
+        }
+
         let mut queued: Vec<Request> = Vec::new();
         self.readers = known::Readers::default();
         self.diverged.set(false);
-        for (at, request) in sequence.iter().enumerate() {
+        for &(at, ref request) in &requests {
             if self.diverged.get() {
                 return Ok(None);
             }
@@ -317,6 +325,9 @@ impl Pair<'_> {
                     .all(|(q, (a, b))| self.agree(q, &[], a, b));
         }
 
+        let sorts_empty_string = later::sorts_empty_string(pontoon, redis);
+        let follows_empty_string = self.sorted_empty_string.replace(sorts_empty_string);
+
         let is_7_0 = self.peer == Peer::Redis70;
         if same::same(request, pontoon, redis)
             || (is_7_0 && known::changed_since_7_0(request, pontoon, redis, &self.readers))
@@ -324,7 +335,8 @@ impl Pair<'_> {
             return true;
         }
 
-        let Some(rule) = later::rule(self.peer, request, pontoon, redis) else {
+        let Some(rule) = later::rule(self.peer, request, pontoon, redis, follows_empty_string)
+        else {
             return false;
         };
         let mut accepted = self.servers.accepted.borrow_mut();

@@ -265,6 +265,7 @@ impl Servers {
             redis,
             peer,
             diverged: Cell::new(false),
+            sorted_empty_string: Cell::new(false),
             readers: known::Readers::default(),
             resp,
         })

@@ -154,20 +154,28 @@ impl<'a> Client<'a> {
         for (at, (ours, theirs)) in replies.iter().zip(&expected).enumerate() {
             let count = theirs.items.len();
             if requests[at][0] != b"EXEC" || count == 0 || ours.items.len() != count {
-                self.check_reply(&requests[at], ours, theirs)?;
+                self.check_reply(&requests[at], ours, theirs, false)?;
                 continue;
             }
 
+            let mut follows_empty_string = false;
             let results = ours.items.iter().zip(&theirs.items);
             for (queued, (ours, theirs)) in requests[at - count..at].iter().zip(results) {
-                self.check_reply(queued, ours, theirs)
+                self.check_reply(queued, ours, theirs, follows_empty_string)
                     .context("in a transaction")?;
+                follows_empty_string = later::sorts_empty_string(ours, theirs);
             }
         }
         Ok(())
     }
 
-    fn check_reply(&self, request: &Request, ours: &Reply, theirs: &Reply) -> anyhow::Result<()> {
+    fn check_reply(
+        &self,
+        request: &Request,
+        ours: &Reply,
+        theirs: &Reply,
+        follows_empty_string: bool,
+    ) -> anyhow::Result<()> {
         let command = grammar::command(request);
         if documented::is_rebuilt_set(command, ours, theirs) {
             self.run.accepted.add(documented::SET_REBUILT, 1);
@@ -177,7 +185,7 @@ impl<'a> Client<'a> {
         ensure!(
             same::same(request, ours, theirs)
                 || is_same_expiry(command, ours, theirs, self.keys_created.elapsed())
-                || later::rule(PEER, request, ours, theirs).is_some(),
+                || later::rule(PEER, request, ours, theirs, follows_empty_string).is_some(),
             "{:.300}\n  pontoon: {:.1500}\n  valkey:  {:.1500}",
             line(request),
             format!("{ours:?}"),

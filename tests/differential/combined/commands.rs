@@ -18,6 +18,7 @@ use super::client::{Client, request, request_with, transaction};
 use super::worker::{STEP_INTERVAL, Worker};
 use super::{PEER, documented};
 use crate::grammar::Grammar;
+use crate::later;
 use crate::pair::reads_of_key;
 use crate::wire::{Request, line};
 
@@ -117,6 +118,10 @@ fn run_pipeline(
     Ok(())
 }
 
+fn with_probe(request: Request) -> impl Iterator<Item = Request> {
+    later::probe(PEER, &request).into_iter().chain([request])
+}
+
 impl Sequence {
     fn new(grammar: &Grammar, worker: &mut Worker<'_>) -> Sequence {
         let prefix = worker.new_key();
@@ -126,9 +131,11 @@ impl Sequence {
 
         let mut unsent = VecDeque::new();
         while let Some(first) = requests.next() {
-            let mut unit = vec![first];
-            if worker.rng.random_ratio(1, 6) {
-                unit.extend(requests.by_ref().take(worker.rng.random_range(0..4)));
+            // A transaction keeps a request together with its probe.
+            let mut unit: Unit = with_probe(first).collect();
+            if unit.len() > 1 || worker.rng.random_ratio(1, 6) {
+                let others = requests.by_ref().take(worker.rng.random_range(0..4));
+                unit.extend(others.flat_map(with_probe));
                 unit = transaction(unit);
             }
             unsent.push_back(unit);
