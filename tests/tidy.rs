@@ -1,4 +1,5 @@
-//! The style rules that every file follows, and the dependencies that crates must not have.
+//! The style rules that every file follows, the patterns that may only become rarer, and the
+//! dependencies that crates must not have.
 //!
 //! A self-test checks that each style rule rejects an example that breaks it.
 
@@ -141,6 +142,112 @@ fn each_kind_of_violation_is_found() {
 
     let clean = "//! Methods of a list.\nfn todo_list() {}\nmod tests {\n#[test]\n";
     assert!(violations("src/a.rs", clean).is_empty());
+}
+
+/// A pattern that product code has on at most `lines_max` lines. Lower that when you remove some.
+struct Ratchet {
+    advice: &'static str,
+    lines_max: usize,
+    matches: fn(&str) -> bool,
+    bad_example: &'static str,
+    good_example: &'static str,
+}
+
+const RATCHETS: [Ratchet; 4] = [
+    Ratchet {
+        advice: "add to the command's declaration instead of testing its name",
+        lines_max: 28,
+        matches: tests_command_name,
+        bad_example: r#"if spec.full_name == "exec" {"#,
+        good_example: r#"format!("cmdstat_{}", spec.full_name)"#,
+    },
+    Ratchet {
+        advice: "return a typed error instead of a `String`",
+        lines_max: 122,
+        matches: has_string_error,
+        bad_example: "fn parse() -> Result<Vec<u8>, String> {",
+        good_example: "fn parse() -> Result<BTreeMap<u8, String>> {",
+    },
+    Ratchet {
+        advice: "give the core a type of its own instead of an `ext` trait",
+        lines_max: 82,
+        matches: |line| line.contains("::ext::"),
+        bad_example: "use pontoon_engine::ext::EngineExt;",
+        good_example: "use crate::text::Reader;",
+    },
+    Ratchet {
+        advice: "only `compat` may use a released item",
+        lines_max: 4,
+        matches: |line| line.contains("compat::") || line.contains("::compat;"),
+        bad_example: "use crate::compat::value::Entry;",
+        good_example: "pub mod compat;",
+    },
+];
+
+fn tests_command_name(line: &str) -> bool {
+    const TESTS: [&str; 6] = [
+        "== \"",
+        "!= \"",
+        "_with(\"",
+        "match ",
+        "matches!(",
+        ".contains(&",
+    ];
+    let has_name = line.contains(".full_name") || line.contains(".last_command");
+    has_name && TESTS.iter().any(|test| line.contains(test))
+}
+
+fn has_string_error(line: &str) -> bool {
+    line.match_indices("Result<").any(|(start, _)| {
+        let rest = &line[start..];
+        let is_complete = |text: &&str| text.matches('<').count() == text.matches('>').count();
+        let mut prefixes = rest.match_indices('>').map(|(end, _)| &rest[..=end]);
+        let result_type = prefixes.find(is_complete);
+        result_type.is_some_and(|text| text.ends_with(", String>"))
+    })
+}
+
+/// Whether a file is Rust code of a plane, and neither tests nor keeps a released API.
+fn is_product_code(path: &str) -> bool {
+    let is_in_plane = PLANES
+        .iter()
+        .any(|plane| path.starts_with(&format!("src/{plane}/")));
+    let mut names = path.split(['/', '.']);
+    let is_exempt = names.any(|name| matches!(name, "compat" | "tests" | "testing"));
+    is_in_plane && path.ends_with(".rs") && !is_exempt
+}
+
+#[test]
+fn discouraged_patterns_do_not_spread() {
+    let mut files = Vec::new();
+    collect_files(&repository().join("src"), &mut files);
+    files.retain(|(path, _)| is_product_code(path));
+    assert!(files.len() > 500, "only {} files were checked", files.len());
+
+    for ratchet in RATCHETS {
+        let Ratchet {
+            advice,
+            lines_max,
+            matches,
+            ..
+        } = ratchet;
+        assert!(matches(ratchet.bad_example), "{advice}");
+        assert!(!matches(ratchet.good_example), "{advice}");
+
+        let mut found = Vec::new();
+        for (path, text) in &files {
+            let lines = text.lines().map(str::trim);
+            let code = lines.take_while(|line| *line != "mod tests {");
+            let matching = code.filter(|line| !line.starts_with("//") && matches(line));
+            found.extend(matching.map(|line| format!("{path}: {line}")));
+        }
+        assert!(
+            found.len() <= lines_max,
+            "{}\n{} lines, but at most {lines_max} are allowed: {advice}",
+            found.join("\n"),
+            found.len()
+        );
+    }
 }
 
 fn read_toml(path: &str) -> toml::Table {
