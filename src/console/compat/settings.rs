@@ -1,8 +1,6 @@
 //! The released form of the settings that the console offers.
 
-use pontoon_console_service_admin::settings::definitions;
-
-const COUNT: usize = definitions::SETTINGS.len();
+const COUNT: usize = pontoon_settings::SETTINGS.len();
 
 /// A setting that the console offers.
 pub struct Setting {
@@ -26,11 +24,11 @@ pub const SETTINGS: &[Setting] = &{
 };
 
 const fn released(index: usize) -> Setting {
-    let current = &definitions::SETTINGS[index];
+    let current = &pontoon_settings::SETTINGS[index];
     Setting {
         name: current.name,
         about: current.about,
-        choices: current.choices,
+        choices: current.kind.choices(),
     }
 }
 
@@ -41,7 +39,7 @@ mod tests {
     #[test]
     fn the_released_settings_are_the_current_ones() {
         let released = SETTINGS.iter().map(|s| (s.name, s.about, s.choices));
-        let current = definitions::SETTINGS.iter();
-        assert!(released.eq(current.map(|s| (s.name, s.about, s.choices))));
+        let current = pontoon_settings::SETTINGS.iter();
+        assert!(released.eq(current.map(|s| (s.name, s.about, s.kind.choices()))));
     }
 }

@@ -18,8 +18,7 @@ use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_resp::Value;
-
-use crate::settings::definitions::SETTINGS;
+use pontoon_settings::SETTINGS;
 
 /// How often the primary is polled for its users and settings.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

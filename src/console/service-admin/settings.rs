@@ -2,7 +2,6 @@
 //!
 //! Invariant: a change is replicated through the Raft log, so it applies to every node.
 
-pub mod definitions;
 pub mod labels;
 mod locks;
 pub mod values;
@@ -16,10 +15,10 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::rules::SavedRules;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::Services;
+use pontoon_settings::SETTINGS;
 
 use crate::rules::RulesCopier;
 use crate::session::{CommandError, execute, texts};
-use definitions::{SETTINGS, Setting};
 use locks::SettingsLocks;
 
 /// A service setting and its current value.
@@ -63,7 +62,7 @@ impl Settings {
             Some(Set {
                 name: s.name.into(),
                 value: pairs.get(2 * at + 1)?.clone(),
-                about: s.about.into(),
+                about: labels::description(s),
             })
         });
         let mut settings: Vec<Set> = settings.collect();
@@ -96,7 +95,7 @@ impl Settings {
         for (name, value) in changes {
             // CONFIG SET has no dry run, but it is atomic and reports its first invalid value. With
             // an invalid value appended, it only validates.
-            let name = Setting::parse(name)?.name;
+            let name = values::parse_name(name)?.name;
             let words = [
                 "CONFIG",
                 "SET",
@@ -125,10 +124,11 @@ impl Settings {
         changes: &[(String, String)],
     ) -> Result<Vec<(String, String)>, Error> {
         let normalized = changes.iter().map(|(name, value)| {
-            let setting = Setting::parse(name)?;
+            let setting = values::parse_name(name)?;
             let name = setting.name;
             let invalid = |why: Error| Error::Invalid(format!("{name}: {why}"));
-            Ok((name.to_string(), setting.normalize(value).map_err(invalid)?))
+            let value = values::normalize(setting, value).map_err(invalid)?;
+            Ok((name.to_string(), value))
         });
         normalized.collect()
     }
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn every_setting_is_in_one_group() {
         for setting in SETTINGS {
-            let all = labels::GROUPS.iter().flat_map(|group| group.settings);
+            let all = labels::GROUPS.iter().flat_map(|group| &group.settings);
             let count = all.filter(|(name, _)| *name == setting.name).count();
             assert_eq!(count, 1, "{}", setting.name);
         }

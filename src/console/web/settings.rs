@@ -19,8 +19,8 @@ use pontoon_console_controller::Console;
 use pontoon_console_controller::operations::settings::save::{Edit, Outcome, combined_error};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::settings::Set;
-use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{RELEASE, group_and_label};
+use pontoon_console_service_admin::settings::values;
 use pontoon_control::model::Role;
 
 use super::forms::{FieldError, FormState};
@@ -141,7 +141,7 @@ pub(crate) async fn submit(
     let (mut draft, mut request) = if field(&fields, "action") == "save" {
         Draft::read(&fields)
     } else {
-        let setting = Setting::parse(field(&fields, "name")).map_err(fail)?;
+        let setting = values::parse_name(field(&fields, "name")).map_err(fail)?;
         Draft::single(setting.name, field(&fields, "value"))
     };
     request.keep_allowed = (!controls::is_checked(&fields, CONFIRM)).then_some(from);

@@ -4,10 +4,11 @@
 //! Invariants: the API server reports a rejected value under the path of its field, and each
 //! message says which values are accepted. No webhook is involved.
 
+mod settings;
+
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-use pontoon_common::limits::DATABASES_MAX;
 use pontoon_control::plan::Plan;
 use pontoon_control::shards::SHARDS_MAX;
 
@@ -16,19 +17,6 @@ use crate::{Cache, shards};
 
 /// Maximum number of entries in a list of strings in the spec, such as `allowList`.
 const LIST_LEN_MAX: usize = 256;
-
-const POLICIES: [&str; 10] = [
-    "noeviction",
-    "allkeys-lru",
-    "allkeys-lfu",
-    "allkeys-s3fifo",
-    "allkeys-random",
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-s3fifo",
-    "volatile-random",
-    "volatile-ttl",
-];
 
 /// Returns the CustomResourceDefinition of `Cache` as YAML.
 pub fn yaml() -> String {
@@ -47,7 +35,7 @@ fn definition() -> Value {
     restrict_name(&mut schema);
     restrict_nodes(&mut schema);
     restrict_pods(&mut schema);
-    restrict_settings(&mut schema);
+    settings::define(&mut schema);
     restrict_backups(&mut schema);
     restrict_shards(&mut schema);
 
@@ -280,58 +268,6 @@ fn restrict_pods(schema: &mut Schema) {
         "!has(self.loadBalancerSourceRanges) || \
          (has(self.type) && self.type.lowerAscii() == 'loadbalancer')",
         "loadBalancerSourceRanges needs type LoadBalancer; otherwise use spec.allowList",
-    );
-}
-
-fn restrict_settings(schema: &mut Schema) {
-    schema.at("spec.allowList")["maxItems"] = json!(LIST_LEN_MAX);
-    schema.text(
-        "spec.allowList.[]",
-        64,
-        "isIP(self) || isCIDR(self)",
-        "must be an IP address or a CIDR block, such as 10.0.0.0/8",
-    );
-
-    schema.choice("spec.settings.durability", &["sync", "async"]);
-    schema.range("spec.settings.asyncLagMs", 1, 10_000);
-    schema.choice("spec.settings.maxmemoryPolicy", &POLICIES);
-
-    schema.at("spec.settings.restrictedCommands")["maxItems"] = json!(LIST_LEN_MAX);
-    schema.pattern(
-        "spec.settings.restrictedCommands.[]",
-        64,
-        r"[A-Za-z][-A-Za-z_.]*(\|[-A-Za-z_]+)?",
-        "must be a command or a subcommand, such as flushall or config|set",
-    );
-    schema.at("spec.settings.allowedSubcommands")["maxItems"] = json!(LIST_LEN_MAX);
-    schema.pattern(
-        "spec.settings.allowedSubcommands.[]",
-        64,
-        r"[A-Za-z]+\|[-A-Za-z_]+",
-        "must be a subcommand, such as command|info",
-    );
-
-    schema.pattern(
-        "spec.settings.notifyKeyspaceEvents",
-        32,
-        "[Ag$lshzxeKEtmdn]*",
-        "must consist of letters from Ag$lshzxeKEtmdn",
-    );
-    schema.pattern(
-        "spec.settings.pubsubBufferLimit",
-        64,
-        "(?i)([0-9]+([kmg]?b?) +){2}[0-9]+",
-        "must be HARD SOFT SECONDS, such as \"32mb 8mb 60\"",
-    );
-    schema.range("spec.settings.databases", 1, DATABASES_MAX);
-
-    schema.range("spec.settings.searchTimeout", 1, 5000);
-    schema.range("spec.settings.searchTimeoutMax", 1, 30_000);
-    schema.pattern(
-        "spec.settings.reportedVersion",
-        11,
-        r"[0-9]{1,3}(\.[0-9]{1,3}){2}",
-        "must be a version such as 7.4.0",
     );
 }
 

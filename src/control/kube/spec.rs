@@ -17,6 +17,7 @@ use pontoon_control::plan::Plan;
 
 use crate::launch::Target;
 use crate::quantity::Quantity;
+use crate::settings::{ALLOW_LIST, Settings};
 use crate::shards::ReshardingOptions;
 use crate::status::CacheStatus;
 
@@ -161,10 +162,7 @@ impl CacheSpec {
         let memory = memory.unwrap_or(memory_mib);
         let cpu = self.cpu.as_ref().and_then(Quantity::millis);
         let disk = self.disk.as_ref().and_then(Quantity::mib);
-        let disk_factor = match self.settings.as_ref().and_then(|settings| settings.tiered) {
-            Some(true) => 16,
-            _ => 4,
-        };
+        let disk_factor = if self.is_tiered() { 16 } else { 4 };
         Size {
             memory_mib: memory,
             cpu_millis: cpu.unwrap_or(cpu_millis),
@@ -186,96 +184,17 @@ impl CacheSpec {
 
     /// Returns the spec's settings, including the allow-list, keyed by their `CONFIG SET` names.
     pub fn config(&self) -> BTreeMap<&'static str, String> {
-        let none = Settings::default();
-        let s = self.settings.as_ref().unwrap_or(&none);
-        let switch = |on: Option<bool>| on.map(|on| if on { "yes" } else { "no" }.to_string());
-        let number = |n: Option<u32>| n.map(|n| n.to_string());
-        let words = |list: &Option<Vec<String>>| list.as_ref().map(|list| list.join(" "));
-        let buffer_limit = s.pubsub_buffer_limit.as_ref();
-
-        [
-            ("allow-list", words(&self.allow_list)),
-            ("durability", s.durability.clone()),
-            ("async-lag-ms", number(s.async_lag_ms)),
-            ("maxmemory-policy", s.maxmemory_policy.clone()),
-            ("lfu-log-factor", number(s.lfu_log_factor)),
-            ("lfu-decay-time", number(s.lfu_decay_time)),
-            ("lua-scripting", switch(s.lua_scripting)),
-            ("functions", switch(s.functions)),
-            ("restricted-commands", words(&s.restricted_commands)),
-            ("notify-keyspace-events", s.notify_keyspace_events.clone()),
-            (
-                "client-output-buffer-limit",
-                buffer_limit.map(|limit| format!("pubsub {limit}")),
-            ),
-            ("timeout", number(s.timeout)),
-            ("databases", number(s.databases)),
-            ("redirect", switch(s.redirect)),
-            ("allowed-subcommands", words(&s.allowed_subcommands)),
-            ("search-timeout", number(s.search_timeout)),
-            ("search-timeout-max", number(s.search_timeout_max)),
-            ("reported-version", s.reported_version.clone()),
-            ("sentinel-name", s.sentinel_name.clone()),
-            ("tiered", switch(s.tiered)),
-        ]
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect()
+        let mut config: BTreeMap<_, _> = self.settings.iter().flat_map(Settings::config).collect();
+        if let Some(list) = &self.allow_list {
+            config.insert(ALLOW_LIST, list.join(" "));
+        }
+        config
     }
-}
 
-/// Settings that take effect without a restart.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Settings {
-    /// sync (the default) acknowledges a write once a majority of the nodes has it on disk. async
-    /// does not wait for that, so a crash can lose the last writes.
-    pub durability: Option<String>,
-    /// Asynchronous replies wait while a write has been uncommitted for this many milliseconds.
-    /// The default is 100.
-    pub async_lag_ms: Option<u32>,
-    /// Which keys are evicted when memory is full, such as allkeys-s3fifo or allkeys-lru. The
-    /// default is noeviction.
-    pub maxmemory_policy: Option<String>,
-    /// How slowly a key's access counter grows under the LFU policies.
-    pub lfu_log_factor: Option<u32>,
-    /// The minutes after which an idle key's LFU counter decreases by one.
-    pub lfu_decay_time: Option<u32>,
-    /// Allows Lua scripts. The default is true.
-    pub lua_scripting: Option<bool>,
-    /// Allows Redis functions. The default is false.
-    pub functions: Option<bool>,
-    /// The commands that are refused for all clients. It replaces the default list.
-    pub restricted_commands: Option<Vec<String>>,
-    /// The keyspace notifications to publish, as letters from Ag$lshzxeKEtmdn.
-    pub notify_keyspace_events: Option<String>,
-    /// The output buffer limit for subscribers: HARD SOFT SECONDS, such as "32mb 8mb 60".
-    pub pubsub_buffer_limit: Option<String>,
-    /// The seconds after which an idle client is disconnected. 0 = never.
-    pub timeout: Option<u32>,
-    /// The number of databases. The default is 16.
-    pub databases: Option<u32>,
-    /// Standbys reply MOVED instead of forwarding commands, for cluster-aware drivers.
-    pub redirect: Option<bool>,
-    /// Subcommands that are allowed although their command is restricted, such as command|info.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub allowed_subcommands: Option<Vec<String>>,
-    /// The milliseconds after which a search fails. The default is 500.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub search_timeout: Option<u32>,
-    /// The milliseconds to which a search can raise that limit with TIMEOUT. The default is 10000.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub search_timeout_max: Option<u32>,
-    /// The Redis version that INFO and HELLO report. A new cache reports 7.4.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reported_version: Option<String>,
-    /// The name under which SENTINEL MASTERS lists the cache. The default is mymaster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sentinel_name: Option<String>,
-    /// Keeps rarely used values only on disk, so that the service holds four times its memory in
-    /// data. The default is false.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tiered: Option<bool>,
+    /// Whether the spec turns data tiering on.
+    pub fn is_tiered(&self) -> bool {
+        self.config().get("tiered").is_some_and(|on| on == "yes")
+    }
 }
 
 /// How the Services are exposed.

@@ -112,7 +112,7 @@ impl Pass<'_> {
         let volume = self.volume();
         // A volume needs twice the size of the data, to leave room for the store's compactions.
         // A tiered service has up to six times as much data as the memory that it reports.
-        let is_tiered = self.cache.spec.settings.as_ref().and_then(|s| s.tiered) == Some(true);
+        let is_tiered = self.cache.spec.is_tiered();
         let factor = if is_tiered { 2 * 6 } else { 2 };
         let needed_mib = self
             .observed

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use pontoon_common::memory::pressure;
+use pontoon_settings::Setting;
 
 use self::footprint::{Footprint, MESSAGE_OVERHEAD};
 use self::names::Names;
@@ -76,8 +77,7 @@ const FIXED_BYTES: usize = 1800;
 const INBOX_IDLE_CAPACITY: usize = 128;
 
 /// The default of client-output-buffer-limit.
-pub const OUTPUT_LIMITS: &str =
-    "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
+pub const OUTPUT_LIMITS: &str = Setting::declared("client-output-buffer-limit").default;
 
 /// The limits on a subscriber's unread messages: the class pubsub of client-output-buffer-limit.
 pub struct OutputLimits {

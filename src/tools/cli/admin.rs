@@ -86,14 +86,9 @@ enum Action {
     /// absolute expiry times move with cluster time. Redis replicas copy the data again.
     #[command(after_help = "Example:\n  pontoon admin correct-clock --dir ./cluster")]
     CorrectClock,
-    /// Run a Redis command with admin rights, including restricted commands
-    ///
-    /// CONFIG SET applies to the whole service: every node receives the setting, and it survives
-    /// restarts and failovers. In addition to Redis's parameters, you can set allow-list (the
-    /// addresses and CIDR blocks that may connect), restricted-commands, allowed-subcommands,
-    /// lua-scripting, functions, redirect, durability (sync or async), async-lag-ms,
-    /// search-timeout, search-timeout-max, reported-version and close-subscribers-on-failover.
     #[command(
+        about = exec::ABOUT,
+        long_about = exec::long_about(),
         after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST"
     )]
     Command(exec::Command),

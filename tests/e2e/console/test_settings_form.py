@@ -4,9 +4,10 @@ import html.parser
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import yaml
 from test_pages import HOSTILE, Session
 
-from harness import Console, pontoon, wait_for
+from harness import REPOSITORY, Console, pontoon, wait_for
 
 EVENTS = "notify-keyspace-events"
 
@@ -80,6 +81,25 @@ def service(tmp_path_factory):
         yield Service(console)
     finally:
         console.stop()
+
+
+def test_every_setting_reaches_every_surface(service):
+    settings = service.console.api("GET", service.path)[1]
+    form = service.open()
+    command = ["service", "settings", service.id, "--dir", service.console.dir, "--describe"]
+    described = pontoon(*command).stdout
+    for setting in settings:
+        name = setting["name"]
+        assert form.fields[f"was.{name}"] == setting["value"]
+        assert setting["label"] in form.page.text
+        assert f"{setting['label']}: {name}=" in described and setting["about"] in described
+
+    # The API lists only what CONFIG GET returned, so this also compares the server with the Cache.
+    crd = yaml.safe_load((REPOSITORY / "cluster/helm/pontoon/crds/caches.yaml").read_text())
+    spec = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]
+    fields = {field.lower() for field in spec["properties"]["settings"]["properties"]}
+    names = {setting["name"].replace("-", "") for setting in settings}
+    assert names - {"allowlist", "clientoutputbufferlimit"} == fields - {"pubsubbufferlimit"}
 
 
 def test_one_button_saves_what_changed(service):

@@ -1077,7 +1077,7 @@ spec:
                   allowedSubcommands:
                     description: >-
                       Subcommands that are allowed although their command is restricted, such as
-                      command|info.
+                      command|info for Redis OM.
                     items:
                       maxLength: 64
                       type: string
@@ -1088,49 +1088,58 @@ spec:
                     type: array
                   asyncLagMs:
                     description: >-
-                      Asynchronous replies wait while a write has been uncommitted for this many
-                      milliseconds. The default is 100.
+                      Milliseconds of asynchronous writes that a crash can lose; beyond that, replies
+                      wait. The default is 100.
                     format: int64
                     maximum: 10000
                     minimum: 1
                     type: integer
                   databases:
-                    description: The number of databases. The default is 16.
+                    description: >-
+                      Number of databases; can be lowered only if the databases being removed are
+                      empty. The default is 16.
                     format: int64
                     maximum: 16384
                     minimum: 1
                     type: integer
                   durability:
                     description: >-
-                      sync (the default) acknowledges a write once a majority of the nodes has it on
-                      disk. async does not wait for that, so a crash can lose the last writes.
+                      A synchronous write is acknowledged once a majority of the nodes has it on
+                      disk. Asynchronous writes are faster, but a crash can lose the last ones. Users and
+                      connections can override the mode. The choices are sync, async. The default is
+                      sync.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
                     - message: must be one of sync, async
                       rule: self.lowerAscii() in ["sync","async"]
                   functions:
-                    description: Allows Redis functions. The default is false.
+                    description: Allow Redis functions (FUNCTION and FCALL). The default is false.
                     type: boolean
                   lfuDecayTime:
-                    description: The minutes after which an idle key's LFU counter decreases by one.
+                    description: >-
+                      Minutes after which an idle key's LFU access counter decreases by one. The
+                      default is 1.
                     format: int64
                     maximum: 2147483647
                     minimum: 0
                     type: integer
                   lfuLogFactor:
-                    description: How slowly a key's access counter grows under the LFU policies.
+                    description: >-
+                      How slowly a key's access counter grows under the LFU policies. The default is
+                      10.
                     format: int64
                     maximum: 2147483647
                     minimum: 0
                     type: integer
                   luaScripting:
-                    description: Allows Lua scripts. The default is true.
+                    description: Allow Lua scripts (EVAL and related commands). The default is true.
                     type: boolean
                   maxmemoryPolicy:
                     description: >-
-                      Which keys are evicted when memory is full, such as allkeys-s3fifo or
-                      allkeys-lru. The default is noeviction.
+                      Which keys are evicted when memory is full. The choices are noeviction,
+                      allkeys-lru, allkeys-lfu, allkeys-s3fifo, allkeys-random, volatile-lru, volatile-lfu,
+                      volatile-s3fifo, volatile-random, volatile-ttl. The default is noeviction.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -1141,31 +1150,37 @@ spec:
                         self.lowerAscii() in
                         ["noeviction","allkeys-lru","allkeys-lfu","allkeys-s3fifo","allkeys-random","volatile-lru","volatile-lfu","volatile-s3fifo","volatile-random","volatile-ttl"]
                   notifyKeyspaceEvents:
-                    description: The keyspace notifications to publish, as letters from Ag$lshzxeKEtmdn.
+                    description: >-
+                      Keyspace notifications to publish, as letters from Ag$lshzxeKEtmdn; empty for
+                      none.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
                     - message: must consist of letters from Ag$lshzxeKEtmdn
                       rule: self.matches(r'^([Ag$lshzxeKEtmdn]*)$')
                   pubsubBufferLimit:
-                    description: "The output buffer limit for subscribers: HARD SOFT SECONDS, such as \"32mb 8mb 60\"."
+                    description: "Output buffer limit for subscribers: HARD SOFT SECONDS, such as \"32mb 8mb 60\"."
                     maxLength: 64
                     type: string
                     x-kubernetes-validations:
                     - message: must be HARD SOFT SECONDS, such as "32mb 8mb 60"
                       rule: self.matches(r'^((?i)([0-9]+([kmg]?b?) +){2}[0-9]+)$')
                   redirect:
-                    description: Standbys reply MOVED instead of forwarding commands, for cluster-aware drivers.
+                    description: >-
+                      Standbys reply MOVED instead of forwarding commands, for cluster-aware drivers.
+                      The default is false.
                     type: boolean
                   reportedVersion:
-                    description: The Redis version that INFO and HELLO report. A new cache reports 7.4.0.
+                    description: >-
+                      The Redis version that INFO and HELLO report, which is 7.4.0 in a new service;
+                      some libraries use hash field expiry only with 7.4.0 or later.
                     maxLength: 11
                     type: string
                     x-kubernetes-validations:
                     - message: must be a version such as 7.4.0
                       rule: self.matches(r'^([0-9]{1,3}(\.[0-9]{1,3}){2})$')
                   restrictedCommands:
-                    description: The commands that are refused for all clients. It replaces the default list.
+                    description: Commands that are disabled for all clients; replaces the default list.
                     items:
                       maxLength: 64
                       type: string
@@ -1175,29 +1190,32 @@ spec:
                     maxItems: 256
                     type: array
                   searchTimeout:
-                    description: The milliseconds after which a search fails. The default is 500.
+                    description: Milliseconds after which a search of an index fails. The default is 500.
                     format: int64
                     maximum: 5000
                     minimum: 1
                     type: integer
                   searchTimeoutMax:
                     description: >-
-                      The milliseconds to which a search can raise that limit with TIMEOUT. The
+                      Milliseconds to which a search can raise its time limit with TIMEOUT. The
                       default is 10000.
                     format: int64
                     maximum: 30000
                     minimum: 1
                     type: integer
                   sentinelName:
-                    description: The name under which SENTINEL MASTERS lists the cache. The default is mymaster.
+                    description: >-
+                      The name under which clients that are configured for Redis Sentinel find the
+                      service. The default is mymaster.
                     type: string
                   tiered:
                     description: >-
-                      Keeps rarely used values only on disk, so that the service holds four times its
-                      memory in data. The default is false.
+                      Keep rarely used values only on disk, so that the service holds four times its
+                      memory in data; can be turned off while the data fits in memory. The default is
+                      false.
                     type: boolean
                   timeout:
-                    description: The seconds after which an idle client is disconnected. 0 = never.
+                    description: Seconds after which an idle client is disconnected; 0 = never. The default is 0.
                     format: int64
                     maximum: 2147483647
                     minimum: 0

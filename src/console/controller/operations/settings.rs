@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::settings::Set;
-use pontoon_console_service_admin::settings::definitions::Setting;
+use pontoon_console_service_admin::settings::values;
 
 use super::Operations;
 use save::{Edit, Outcome, SaveRequest, combined_error};
@@ -49,7 +49,7 @@ impl Operations {
 
         let mut edits: Vec<Edit> = Vec::new();
         for (name, value) in settings {
-            let name = Setting::parse(name)?.name;
+            let name = values::parse_name(name)?.name;
             if edits.iter().any(|edit| edit.name == name) {
                 return Err(Error::Invalid(format!(
                     "{name}: duplicate parameter; give it only once"
@@ -63,7 +63,7 @@ impl Operations {
         }
 
         for (name, value) in expected {
-            let name = Setting::parse(name)?.name;
+            let name = values::parse_name(name)?.name;
             let Some(edit) = edits.iter_mut().find(|edit| edit.name == name) else {
                 return Err(Error::Invalid(format!(
                     "{name} has an expected value but no new one; set it too, or leave it out"

@@ -2,6 +2,10 @@
 //!
 //! Invariant: every server setting is in exactly one group.
 
+use std::sync::LazyLock;
+
+use pontoon_settings::{Kind, SETTINGS, Setting, Unit};
+
 // The settings that the console stores itself, which can be changed without a primary.
 pub const SERVICE_NAME: &str = "service-name";
 pub const BACKUP_HOUR: &str = "backup-hour";
@@ -13,72 +17,35 @@ pub const RELEASE: &str = "release";
 pub struct Group {
     pub title: &'static str,
     /// The name and the label of each setting.
-    pub settings: &'static [(&'static str, &'static str)],
+    pub settings: Vec<(&'static str, &'static str)>,
 }
 
 /// All groups, in the order of the page.
-pub const GROUPS: &[Group] = &[
-    Group {
+pub static GROUPS: LazyLock<Vec<Group>> = LazyLock::new(|| {
+    let mut groups = vec![Group {
         title: "General",
-        settings: &[
+        settings: vec![
             (SERVICE_NAME, "Name"),
             (BACKUP_HOUR, "Daily full backup (UTC)"),
         ],
-    },
-    Group {
-        title: "Connections",
-        settings: &[
-            ("allow-list", "IP allow-list"),
-            ("timeout", "Idle timeout"),
-            ("redirect", "Redirect clients to the primary"),
-        ],
-    },
-    Group {
-        title: "Durability",
-        settings: &[
-            ("durability", "Write mode"),
-            ("async-lag-ms", "Asynchronous lag limit"),
-        ],
-    },
-    Group {
-        title: "Memory and databases",
-        settings: &[
-            ("maxmemory-policy", "Eviction policy"),
-            ("tiered", "Data tiering"),
-            ("lfu-log-factor", "Access counter growth"),
-            ("lfu-decay-time", "Access counter decay"),
-            ("databases", "Databases"),
-        ],
-    },
-    Group {
-        title: "Commands",
-        settings: &[
-            ("lua-scripting", "Lua scripts"),
-            ("functions", "Functions"),
-            ("restricted-commands", "Restricted commands"),
-            ("allowed-subcommands", "Exceptions to restricted commands"),
-            ("search-timeout", "Search timeout"),
-            ("search-timeout-max", "Longest search"),
-            ("reported-version", "Reported Redis version"),
-            ("sentinel-name", "Name for Sentinel clients"),
-        ],
-    },
-    Group {
-        title: "Publish and subscribe",
-        settings: &[
-            ("notify-keyspace-events", "Keyspace notifications"),
-            ("client-output-buffer-limit", "Limits for slow subscribers"),
-        ],
-    },
-    Group {
+    }];
+
+    for &title in pontoon_settings::GROUPS {
+        let rows = SETTINGS.iter().filter(|row| row.group == title);
+        let settings = rows.map(|row| (row.name, row.label)).collect();
+        groups.push(Group { title, settings });
+    }
+
+    groups.push(Group {
         title: "Upgrade and maintenance",
-        settings: &[
+        settings: vec![
             (MAINTENANCE_DAY, "Maintenance day"),
             (MAINTENANCE_HOUR, "Maintenance hour (UTC)"),
             (RELEASE, "Release"),
         ],
-    },
-];
+    });
+    groups
+});
 
 /// Returns the title of a setting's group, and its label.
 pub fn group_and_label(name: &str) -> (&'static str, &str) {
@@ -89,21 +56,20 @@ pub fn group_and_label(name: &str) -> (&'static str, &str) {
     found.unwrap_or(("", name))
 }
 
-/// Describes one of a server setting's choices.
-pub fn choice_label(choice: &str) -> &str {
-    match choice {
-        "sync" => "Synchronous",
-        "async" => "Asynchronous",
-        "noeviction" => "None: refuse writes",
-        "allkeys-lru" => "Any key: least recently used (LRU)",
-        "allkeys-lfu" => "Any key: least frequently used (LFU)",
-        "allkeys-s3fifo" => "Any key: rarely reused (S3-FIFO)",
-        "allkeys-random" => "Any key: random",
-        "volatile-lru" => "Expiring keys: least recently used (LRU)",
-        "volatile-lfu" => "Expiring keys: least frequently used (LFU)",
-        "volatile-s3fifo" => "Expiring keys: rarely reused (S3-FIFO)",
-        "volatile-random" => "Expiring keys: random",
-        "volatile-ttl" => "Expiring keys: soonest to expire",
-        other => other,
-    }
+/// Describes a server setting, and how its value is written in the console.
+pub fn description(setting: &Setting) -> String {
+    let syntax = match setting.kind {
+        Kind::Number(min, max, _) if max < i128::from(i32::MAX) => {
+            return format!("{}. The range is {min} to {max}", setting.about);
+        }
+        Kind::Number(_, _, Unit::Milliseconds | Unit::Seconds | Unit::Minutes) => {
+            ". A duration such as 5m is accepted too"
+        }
+        Kind::Addresses | Kind::Commands | Kind::Subcommands => {
+            ". Separate the entries with spaces or commas"
+        }
+        Kind::OutputLimits => ": pubsub HARD_BYTES SOFT_BYTES SOFT_SECONDS",
+        _ => "",
+    };
+    format!("{}{syntax}", setting.about)
 }

@@ -5,16 +5,42 @@
 use std::collections::BTreeSet;
 
 use pontoon_common::input;
+use pontoon_console_provisioning::Error;
 use pontoon_net::allowlist::Allow;
+use pontoon_settings::{Kind, SETTINGS, Setting, Unit};
 
-pub(super) const YES_NO: &[&str] = &["yes", "no"];
+/// Finds a setting by a name that a user typed.
+pub fn parse_name(name: &str) -> Result<&'static Setting, Error> {
+    let names: Vec<&str> = SETTINGS.iter().map(|setting| setting.name).collect();
+    let name = input::choice("setting", name, &names).map_err(Error::Invalid)?;
+    Ok(Setting::named(name).expect("the name was chosen from SETTINGS"))
+}
 
-/// Converts a user-supplied value of the setting `name` to the syntax of CONFIG SET. Most
-/// validation is left to CONFIG SET itself.
-pub(super) fn normalize(name: &str, choices: &[&str], value: &str) -> Result<String, String> {
-    let value = input::trim(value);
-    Ok(match name {
-        "allow-list" | "restricted-commands" => {
+/// The value in a service that has not changed the setting, if that is the same in all services.
+pub fn default_value(setting: &Setting) -> Option<String> {
+    match setting.name {
+        "restricted-commands" => Some(pontoon_config::RESTRICTED.join(" ")),
+        // The value depends on the release that created the service.
+        "reported-version" => None,
+        // The limits for replicas have no effect, and are left alone.
+        "client-output-buffer-limit" => {
+            let words: Vec<&str> = setting.default.split(' ').collect();
+            let classes = words.chunks(4).filter(|class| class[0] != "slave");
+            Some(classes.flatten().copied().collect::<Vec<_>>().join(" "))
+        }
+        _ => Some(setting.default.into()),
+    }
+}
+
+/// Converts a value that a user typed to the syntax of CONFIG SET, which does most of the
+/// validation.
+pub fn normalize(setting: &Setting, value: &str) -> Result<String, Error> {
+    convert(setting.kind, input::trim(value)).map_err(Error::Invalid)
+}
+
+fn convert(kind: Kind, value: &str) -> Result<String, String> {
+    Ok(match kind {
+        Kind::Addresses | Kind::Commands => {
             let items = input::list(value);
             // An empty list lifts the restriction, so refuse input that is empty only because all
             // of it is commented out.
@@ -23,18 +49,16 @@ pub(super) fn normalize(name: &str, choices: &[&str], value: &str) -> Result<Str
             }
             items.join(" ")
         }
-        "allowed-subcommands" => input::list(value).join(" "),
-        "async-lag-ms" | "search-timeout" | "search-timeout-max" => {
-            input::milliseconds(value)?.to_string()
-        }
-        "timeout" => input::seconds(value)?.to_string(),
-        "lfu-decay-time" => input::duration(value, input::MINUTE)?.to_string(),
-        "client-output-buffer-limit" => buffer_limits(value)?,
-        _ if choices == YES_NO => match input::switch(value) {
+        Kind::Subcommands => input::list(value).join(" "),
+        Kind::Number(_, _, Unit::Milliseconds) => input::milliseconds(value)?.to_string(),
+        Kind::Number(_, _, Unit::Seconds) => input::seconds(value)?.to_string(),
+        Kind::Number(_, _, Unit::Minutes) => input::duration(value, input::MINUTE)?.to_string(),
+        Kind::OutputLimits => buffer_limits(value)?,
+        Kind::Bool => match input::switch(value) {
             Ok(on) => if on { "yes" } else { "no" }.into(),
             Err(_) => value.into(),
         },
-        _ => input::find(value, choices.iter().copied())
+        _ => input::find(value, kind.choices().iter().copied())
             .unwrap_or(value)
             .into(),
     })
@@ -84,8 +108,13 @@ pub fn event_letters(value: &str) -> BTreeSet<char> {
     value.replace('A', "g$lshzxetd").chars().collect()
 }
 
-/// Whether the normalized value `given` means the same as `current`, which the primary reported.
-pub(super) fn is_same(name: &str, given: &str, current: &str) -> bool {
+/// Whether setting the value `given` would keep the value `current`, which the primary reported.
+pub fn is_same(setting: &Setting, given: &str, current: &str) -> bool {
+    let Ok(given) = normalize(setting, given) else {
+        return false;
+    };
+    let given = given.as_str();
+
     let words = |text: &str| -> Vec<String> {
         text.split_whitespace()
             .map(str::to_ascii_lowercase)
@@ -93,13 +122,13 @@ pub(super) fn is_same(name: &str, given: &str, current: &str) -> bool {
     };
     let items = |text: &str| BTreeSet::from_iter(words(text));
 
-    match name {
-        "allow-list" => given
+    match setting.kind {
+        Kind::Addresses => given
             .parse::<Allow>()
             .is_ok_and(|list| items(&list.to_string()) == items(current)),
-        "restricted-commands" | "allowed-subcommands" => items(given) == items(current),
-        "notify-keyspace-events" => event_letters(given) == event_letters(current),
-        "client-output-buffer-limit" if !given.is_empty() => {
+        Kind::Commands | Kind::Subcommands => items(given) == items(current),
+        Kind::Events => event_letters(given) == event_letters(current),
+        Kind::OutputLimits if !given.is_empty() => {
             // The client classes that a value omits keep their limits.
             let current = words(current);
             let is_current = |class: &[String]| current.chunks(4).any(|own| own == class);
@@ -128,8 +157,9 @@ mod tests {
                 "pubsub 2 1 6",
             ),
         ] {
-            assert!(is_same(name, same, current), "{name}");
-            assert!(!is_same(name, different, current), "{name}");
+            let setting = Setting::declared(name);
+            assert!(is_same(setting, same, current), "{name}");
+            assert!(!is_same(setting, different, current), "{name}");
         }
     }
 }

@@ -21,7 +21,7 @@ use pontoon_common::input;
 use pontoon_console_controller::Console;
 use pontoon_console_controller::operations::{CreateOptions, RequestKey};
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_admin::settings::definitions::Setting;
+use pontoon_console_service_admin::settings::values;
 use pontoon_control::model::{Create, Service};
 use pontoon_control::workload::Workload;
 
@@ -246,7 +246,7 @@ fn warn_or_refuse(name: &str) -> Result<String, Error> {
             "unknown field {name:?}; did you mean {known:?}?"
         )));
     }
-    let advice = Setting::parse(name).map_or("", |_| "; put it in \"settings\"");
+    let advice = values::parse_name(name).map_or("", |_| "; put it in \"settings\"");
     Ok(format!("the unknown field {name:?} was ignored{advice}"))
 }
 

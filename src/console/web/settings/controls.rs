@@ -4,12 +4,12 @@
 
 use pontoon_common::input;
 use pontoon_console_controller::operations::settings::save::{Reason, Refusal};
-use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{
-    BACKUP_HOUR, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, choice_label,
+    BACKUP_HOUR, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE,
 };
 use pontoon_console_service_admin::settings::values::event_letters;
 use pontoon_control::model::Day;
+use pontoon_settings::{Kind, Setting, Unit};
 
 use crate::layout::{Fields, capitalized, field};
 
@@ -50,7 +50,7 @@ pub(super) const BUFFER_LIMITS: [(&str, &str); 3] = [
 
 /// How a setting is edited.
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum Control {
     Text,
     List,
     Switch,
@@ -59,20 +59,27 @@ pub(super) enum Kind {
     BufferLimits,
 }
 
-impl Kind {
-    pub(super) fn of(name: &str) -> Kind {
-        match name {
-            "allow-list" | "restricted-commands" => Kind::List,
-            "notify-keyspace-events" => Kind::Events,
-            "client-output-buffer-limit" => Kind::BufferLimits,
-            BACKUP_HOUR | MAINTENANCE_DAY | MAINTENANCE_HOUR | RELEASE => Kind::Select,
-            _ => match Setting::choices_of(name) {
-                [] => Kind::Text,
-                ["yes", "no"] => Kind::Switch,
-                _ => Kind::Select,
-            },
+impl Control {
+    pub(super) fn of(name: &str) -> Control {
+        if matches!(
+            name,
+            BACKUP_HOUR | MAINTENANCE_DAY | MAINTENANCE_HOUR | RELEASE
+        ) {
+            return Control::Select;
+        }
+        match kind_of(name) {
+            Kind::Addresses | Kind::Commands => Control::List,
+            Kind::Bool => Control::Switch,
+            Kind::Word(_) => Control::Select,
+            Kind::Events => Control::Events,
+            Kind::OutputLimits => Control::BufferLimits,
+            _ => Control::Text,
         }
     }
+}
+
+fn kind_of(name: &str) -> Kind {
+    Setting::named(name).map_or(Kind::Text, |setting| setting.kind)
 }
 
 /// Returns the values that a setting's drop-down list offers, except for releases.
@@ -80,7 +87,8 @@ pub(super) fn choices(name: &str) -> Vec<String> {
     match name {
         BACKUP_HOUR | MAINTENANCE_HOUR => (0..24u8).map(|hour| hour.to_string()).collect(),
         MAINTENANCE_DAY => Day::ALL.map(|day| day.name().to_string()).to_vec(),
-        _ => Setting::choices_of(name)
+        _ => Setting::named(name)
+            .map_or_else(Vec::new, Setting::choices)
             .iter()
             .map(ToString::to_string)
             .collect(),
@@ -89,14 +97,14 @@ pub(super) fn choices(name: &str) -> Vec<String> {
 
 /// Returns the contents of the controls that show `value`, by field name.
 pub(super) fn fill(name: &str, value: &str) -> Fields {
-    match Kind::of(name) {
-        Kind::Events => {
+    match Control::of(name) {
+        Control::Events => {
             let letters = event_letters(value);
             let check_box =
                 |(letter, name, _): &EventBox| (name.to_string(), yes_no(letters.contains(letter)));
             CHANNELS.iter().chain(EVENTS).map(check_box).collect()
         }
-        Kind::BufferLimits => {
+        Control::BufferLimits => {
             let names = BUFFER_LIMITS.map(|(name, _)| name.to_string());
             names.into_iter().zip(subscriber_limits(value)).collect()
         }
@@ -106,9 +114,9 @@ pub(super) fn fill(name: &str, value: &str) -> Fields {
 
 /// Reads a setting's value from its submitted controls, which were filled with `shown`.
 pub(super) fn read(name: &str, shown: &str, fields: &Fields) -> Result<String, Vec<Refusal>> {
-    match Kind::of(name) {
-        Kind::Switch => Ok(yes_no(is_checked(fields, name))),
-        Kind::Events => {
+    match Control::of(name) {
+        Control::Switch => Ok(yes_no(is_checked(fields, name))),
+        Control::Events => {
             // Start from the old value, to keep letters that only a newer release knows.
             let mut letters = event_letters(shown);
             for (letter, name, _) in CHANNELS.iter().chain(EVENTS) {
@@ -120,7 +128,7 @@ pub(super) fn read(name: &str, shown: &str, fields: &Fields) -> Result<String, V
             }
             Ok(letters.into_iter().collect())
         }
-        Kind::BufferLimits => read_buffer_limits(fields),
+        Control::BufferLimits => read_buffer_limits(fields),
         _ => Ok(fields.get(name).map_or(shown, String::as_str).to_string()),
     }
 }
@@ -148,17 +156,18 @@ fn read_buffer_limits(fields: &Fields) -> Result<String, Vec<Refusal>> {
 
 /// Describes a value in the words of its controls.
 pub(super) fn describe(name: &str, value: &str) -> String {
-    match (name, Kind::of(name)) {
+    match (name, Control::of(name)) {
         (BACKUP_HOUR, _) if value.is_empty() => "24 hours after the previous one".into(),
         _ if value.is_empty() => "empty".into(),
         (BACKUP_HOUR | MAINTENANCE_HOUR, _) => format!("{value:0>2}:00"),
         (MAINTENANCE_DAY, _) => capitalized(value),
-        ("timeout", _) => format!("{value} s"),
-        ("async-lag-ms" | "search-timeout" | "search-timeout-max", _) => format!("{value} ms"),
-        ("lfu-decay-time", _) => format!("{value} min"),
-        (_, Kind::Switch) => if value == "yes" { "on" } else { "off" }.into(),
-        (_, Kind::Select) => choice_label(value).into(),
-        (_, Kind::Events) => {
+        (_, Control::Switch) => if value == "yes" { "on" } else { "off" }.into(),
+        (_, Control::Select) => {
+            let labels = Setting::named(name).map_or(&[][..], |setting| setting.choice_labels);
+            let found = labels.iter().find(|(choice, _)| *choice == value);
+            found.map_or(value, |(_, label)| *label).into()
+        }
+        (_, Control::Events) => {
             let letters = event_letters(value);
             let boxes = CHANNELS.iter().chain(EVENTS);
             let checked = boxes.filter(|(letter, ..)| letters.contains(letter));
@@ -167,11 +176,16 @@ pub(super) fn describe(name: &str, value: &str) -> String {
                 .collect::<Vec<_>>()
                 .join(", ")
         }
-        (_, Kind::BufferLimits) => {
+        (_, Control::BufferLimits) => {
             let [hard, soft, seconds] = subscriber_limits(value);
             format!("{hard}, or {soft} for {seconds} s")
         }
-        (_, Kind::Text | Kind::List) => value.into(),
+        (_, Control::Text | Control::List) => match kind_of(name) {
+            Kind::Number(_, _, Unit::Milliseconds) => format!("{value} ms"),
+            Kind::Number(_, _, Unit::Seconds) => format!("{value} s"),
+            Kind::Number(_, _, Unit::Minutes) => format!("{value} min"),
+            _ => value.into(),
+        },
     }
 }
 
@@ -200,10 +214,30 @@ fn exact_size(bytes: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_service_admin::settings::values;
+
     use super::*;
 
     fn round_trip(name: &str, shown: &str, value: &str) -> String {
         read(name, shown, &fill(name, value)).ok().unwrap()
+    }
+
+    #[test]
+    fn every_setting_has_labeled_controls_that_keep_its_default() {
+        for setting in pontoon_settings::SETTINGS {
+            let name = setting.name;
+            assert!(!setting.label.is_empty(), "{name} has no label");
+            assert!(!setting.about.is_empty(), "{name} has no description");
+            for choice in choices(name) {
+                assert_ne!(describe(name, &choice), choice, "{name} lacks a label");
+            }
+
+            let submitted = round_trip(name, setting.default, setting.default);
+            assert!(
+                values::is_same(setting, &submitted, setting.default),
+                "{name}"
+            );
+        }
     }
 
     #[test]

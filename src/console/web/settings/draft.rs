@@ -44,7 +44,7 @@ impl Draft {
         };
         let mut kept = vec![CONFIRM.to_string(), UPGRADE_NOW.to_string()];
 
-        for &(name, _) in GROUPS.iter().flat_map(|group| group.settings) {
+        for &(name, _) in GROUPS.iter().flat_map(|group| &group.settings) {
             let Some(original) = sent.get(&original_field(name)) else {
                 continue;
             };

@@ -12,14 +12,14 @@ use pontoon_console_controller::operations::settings::save::{Reason, current_val
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::Runtime;
 use pontoon_console_service_admin::settings::Set;
-use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{
     BACKUP_HOUR, GROUPS, Group, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, SERVICE_NAME,
-    group_and_label,
+    description, group_and_label,
 };
 use pontoon_control::model::{DesiredState, Role, Service};
+use pontoon_settings::Setting;
 
-use super::controls::{self, BUFFER_LIMITS, CHANNELS, EVENTS, Kind};
+use super::controls::{self, BUFFER_LIMITS, CHANNELS, Control, EVENTS};
 use super::draft::{CONFIRM, Draft, UPGRADE_NOW, original_field};
 use crate::forms::{Field, FormState};
 use crate::layout::{Fields, csrf_field, field, log_failure};
@@ -57,7 +57,7 @@ pub(super) async fn render(
         form.settings method="post" action=(Tab::Settings.path(id)) autocomplete="off" {
             (csrf_field(caller))
             input type="hidden" name="action" value="save";
-            @for group in GROUPS { (form.group(group)) }
+            @for group in GROUPS.iter() { (form.group(group)) }
             @if form.may_change {
                 div.actions.save-bar {
                     button { "Save changes" }
@@ -174,13 +174,15 @@ impl SettingsForm<'_> {
     fn controls(&self, name: &str, label: &str, original: &str) -> Markup {
         let form = FormState::default();
         let initial = controls::fill(name, original);
-        let control = match Kind::of(name) {
-            Kind::Text => form.input(name, name, label),
-            Kind::List => form.textarea(name, name, label),
-            Kind::Switch => form.checkbox(name, name, label),
-            Kind::Select => form.select(name, name, label, self.options(name, original)),
-            Kind::Events => return self.fieldset(name, label, &self.event_boxes(&initial)),
-            Kind::BufferLimits => return self.fieldset(name, label, &self.buffer_limits(&initial)),
+        let control = match Control::of(name) {
+            Control::Text => form.input(name, name, label),
+            Control::List => form.textarea(name, name, label),
+            Control::Switch => form.checkbox(name, name, label),
+            Control::Select => form.select(name, name, label, self.options(name, original)),
+            Control::Events => return self.fieldset(name, label, &self.event_boxes(&initial)),
+            Control::BufferLimits => {
+                return self.fieldset(name, label, &self.buffer_limits(&initial));
+            }
         };
 
         let help = self.help(name);
@@ -282,11 +284,6 @@ impl SettingsForm<'_> {
                 let state = upgrade_result(self.console, self.service);
                 return format!("{state} An upgrade restarts one node at a time.");
             }
-            "durability" => {
-                "A synchronous write is acknowledged once it is on disk. Asynchronous writes are \
-                 faster, but a crash can lose the last ones. Users and connections can override \
-                 the mode"
-            }
             "notify-keyspace-events" => {
                 "Publishes a message when a key changes. Nothing is published unless you choose at \
                  least one kind of channel and one event"
@@ -295,7 +292,7 @@ impl SettingsForm<'_> {
                 "A subscriber is disconnected when its unread messages exceed the hard limit, or \
                  stay above the soft limit for too long. Enter sizes such as 32 MiB"
             }
-            _ => Setting::named(name).map_or("", |setting| setting.about),
+            _ => return Setting::named(name).map(description).unwrap_or_default() + ".",
         };
         format!("{help}.")
     }

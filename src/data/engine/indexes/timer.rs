@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use pontoon_search::{TIMED_OUT, Timer};
+use pontoon_settings::Setting;
 
 use crate::command::Settings;
 
-/// The defaults of the settings `search-timeout` and `search-timeout-max`.
-const TIMEOUT: Duration = Duration::from_millis(500);
-const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT: &Setting = Setting::declared("search-timeout");
+const TIMEOUT_MAX: &Setting = Setting::declared("search-timeout-max");
 
 /// The range of the time for which a query runs under the engine's lock before it is restarted on
 /// another thread. Most queries need less than the change of threads would.
@@ -27,14 +27,8 @@ pub(super) struct TimeLimits {
 
 impl TimeLimits {
     pub(super) fn of(settings: &Settings) -> TimeLimits {
-        let read = |name| {
-            let ms = settings.shown.get(name)?.parse().ok()?;
-            Some(Duration::from_millis(ms))
-        };
-        let default = read("search-timeout").unwrap_or(TIMEOUT);
-        let max = read("search-timeout-max")
-            .unwrap_or(TIMEOUT_MAX)
-            .max(default);
+        let default = Duration::from_millis(TIMEOUT.read(&settings.shown));
+        let max = Duration::from_millis(TIMEOUT_MAX.read(&settings.shown)).max(default);
         TimeLimits { default, max }
     }
 

@@ -162,7 +162,7 @@ fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     out.map(found.len());
     for (name, parameter) in found {
         out.bulk(name.as_bytes());
-        out.bulk(parameter.kind.shown(value(exec, parameter)).as_bytes());
+        out.bulk(kinds::shown(parameter.kind, value(exec, parameter)).as_bytes());
     }
     Ok(())
 }
@@ -173,7 +173,7 @@ fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
 /// Returns the reason for which CONFIG SET would refuse the value.
 pub fn check_value(name: &str, value: &str) -> Result<(), String> {
     let parameter = table::by_name(name.as_bytes()).ok_or("unknown setting")?;
-    let parsed = parameter.kind.parse(value.as_bytes(), parameter.default);
+    let parsed = kinds::parse(parameter.kind, value.as_bytes(), parameter.default);
     parsed.map(drop).map_err(String::from)
 }
 
@@ -233,9 +233,7 @@ fn parse_set(
     let mut parsed = Vec::new();
     for (parameter, name, text) in chosen {
         let current = value(exec, parameter);
-        let value = parameter
-            .kind
-            .parse(text, &current)
+        let value = kinds::parse(parameter.kind, text, &current)
             .map_err(|reason| set_error(name, &reason))?;
         if parameter.name == "maxclients" {
             check_file_limit(&value).map_err(|reason| set_error(name, &reason))?;
@@ -294,7 +292,7 @@ pub(crate) fn adopt_changes(core: &mut EngineState) {
 /// Whether `text` equals the parameter's current value after parsing, so that `YES` matches `yes`.
 fn is_current(exec: &Exec<'_>, parameter: &Parameter, text: &[u8]) -> bool {
     let current = value(exec, parameter);
-    parameter.kind.parse(text, &current).as_ref() == Ok(&current)
+    kinds::parse(parameter.kind, text, &current).as_ref() == Ok(&current)
 }
 
 /// Checks that the databases numbered `count` and above are empty.

@@ -12,6 +12,7 @@ mod tiering;
 
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
+use pontoon_settings::Setting;
 
 use crate::dispatch::{Exec, Handler};
 use crate::shards::diversion;
@@ -22,7 +23,7 @@ pub use sections::replication_id;
 pub const COMMANDS: &[(&str, Handler)] = &[("info", info)];
 
 /// The Redis version that Pontoon reports and is compatible with.
-pub const REDIS_VERSION: &str = "7.2.6";
+pub const REDIS_VERSION: &str = Setting::declared("reported-version").default;
 
 /// Writes one section's lines.
 type Write = fn(&Exec<'_>, &mut String);

@@ -4,10 +4,25 @@ use anyhow::bail;
 use serde_json::{Value as Json, json};
 
 use pontoon_resp::Value;
+use pontoon_settings::SETTINGS;
 use pontoon_term::{ExitStatus, Output, print};
 
 use super::modes::Modes;
 use super::target::Cluster;
+
+pub(super) const ABOUT: &str =
+    "Run a Redis command with admin rights, including restricted commands";
+
+pub(super) fn long_about() -> String {
+    let added = SETTINGS.iter().filter(|setting| !setting.is_in_redis);
+    let names: Vec<&str> = added.map(|setting| setting.name).collect();
+    format!(
+        "{ABOUT}\n\nCONFIG SET applies to the whole service: every node receives the setting, and \
+         it survives restarts and failovers. In addition to Redis's parameters, you can set {} and \
+         close-subscribers-on-failover.",
+        names.join(", ")
+    )
+}
 
 /// A command.
 #[derive(Debug, clap::Args)]

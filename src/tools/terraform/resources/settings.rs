@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
-use pontoon_console_service_admin::settings::definitions::{SETTINGS, Setting};
+use pontoon_console_service_admin::settings::values;
 use pontoon_net::allowlist::Allow;
+use pontoon_settings::{SETTINGS, Setting};
 
 use crate::value::{items, text};
 
@@ -18,7 +19,7 @@ const ALLOW_LIST: &str = "allow-list";
 pub(super) fn check(settings: &Json) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for (name, value) in entries(settings) {
-        let setting = Setting::parse(name).map_err(|error| error.to_string())?;
+        let setting = values::parse_name(name).map_err(|error| error.to_string())?;
         if setting.name == ALLOW_LIST {
             return Err("use the attribute allow_list for the allow-list".into());
         }
@@ -26,10 +27,11 @@ pub(super) fn check(settings: &Json) -> Result<(), String> {
             return Err(format!("{} is given twice", setting.name));
         }
 
-        let value = setting.normalize(value);
+        let value = values::normalize(setting, value);
         let value = value.map_err(|error| format!("{name}: {error}"))?;
-        if !setting.choices.is_empty() {
-            input::choice(name, &value, setting.choices)?;
+        let choices = setting.choices();
+        if !choices.is_empty() {
+            input::choice(name, &value, &choices)?;
         }
     }
     Ok(())
@@ -69,13 +71,15 @@ pub(super) fn attributes(list: &Json, old: &Json) -> (Json, Json) {
             continue;
         };
         let actual = text(&entry["value"]);
-        let is_changed = |default: String| !setting.is_same(&default, actual);
+        let is_changed = |default: String| !values::is_same(setting, &default, actual);
 
         match entry_of(old, setting) {
             _ if setting.name == ALLOW_LIST => allow_list = json!(input::list(actual)),
-            Some((name, given)) if setting.is_same(given, actual) => settings[name] = json!(given),
+            Some((name, given)) if values::is_same(setting, given, actual) => {
+                settings[name] = json!(given)
+            }
             Some((name, _)) => settings[name] = json!(actual),
-            None if setting.default_value().is_some_and(is_changed) => {
+            None if values::default_value(setting).is_some_and(is_changed) => {
                 settings[setting.name] = json!(actual);
             }
             None => {}
@@ -88,11 +92,11 @@ fn changes(old: &Json, new: &Json) -> BTreeMap<&'static str, String> {
     let change = |setting: &'static Setting| {
         let value_in = |settings: &Json| {
             let given = entry_of(settings, setting).map(|(_, value)| value.to_string());
-            given.or_else(|| setting.default_value())
+            given.or_else(|| values::default_value(setting))
         };
         let new = value_in(new)?;
-        let old = value_in(old).and_then(|old| setting.normalize(&old).ok());
-        let is_same = old.is_some_and(|old| setting.is_same(&new, &old));
+        let old = value_in(old).and_then(|old| values::normalize(setting, &old).ok());
+        let is_same = old.is_some_and(|old| values::is_same(setting, &new, &old));
         (!is_same).then_some((setting.name, new))
     };
     SETTINGS.iter().filter_map(change).collect()

@@ -13,13 +13,14 @@ use pontoon_common::input;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_service_admin::settings::Set;
-use pontoon_console_service_admin::settings::definitions::Setting;
 use pontoon_console_service_admin::settings::labels::{
     BACKUP_HOUR, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE, SERVICE_NAME,
 };
+use pontoon_console_service_admin::settings::values;
 use pontoon_control::model::{Day, Service};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::ext::AllowExt;
+use pontoon_settings::Setting;
 
 use crate::operations::Operations;
 
@@ -109,7 +110,7 @@ pub fn current_value(service: &Service, server: &[Set], name: &str) -> Option<St
 /// Whether `given` is a way to write `current`, the value of the setting `name`.
 pub fn is_same_value(name: &str, given: &str, current: &str) -> bool {
     input::trim(given) == input::trim(current)
-        || Setting::named(name).is_some_and(|setting| setting.is_same(given, current))
+        || Setting::named(name).is_some_and(|setting| values::is_same(setting, given, current))
 }
 
 impl Operations {
@@ -232,7 +233,7 @@ impl Operations {
             BACKUP_HOUR | MAINTENANCE_HOUR => Ok(parse_hour(value)?.to_string()),
             MAINTENANCE_DAY => Ok(parse_day(value)?.name().into()),
             RELEASE => self.check_release(service, value).map(|()| value.into()),
-            name => Setting::parse(name)?.normalize(value),
+            name => values::normalize(values::parse_name(name)?, value),
         }
     }
 

@@ -9,102 +9,57 @@ use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::table;
 use pontoon_net::allowlist::Allow;
 use pontoon_resp::number;
+use pontoon_settings::{Kind, Unit};
 
 use crate::tls_policy::Versions;
-
-/// How a number is written.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Unit {
-    Plain,
-    /// A number of bytes with an optional suffix: `k`, `kb`, `m`, `mb`, `g` or `gb`.
-    Memory,
-    /// Like `Memory`, or a percentage such as `5%`. As in Redis, the parameter's negative minimum
-    /// encodes the highest percentage: -100 allows up to 100%.
-    Percent,
-    Octal,
-}
-
-/// The values that a parameter accepts.
-#[derive(Clone, Copy)]
-pub(super) enum Kind {
-    Bool,
-    /// An integer, described by its minimum, its maximum and its unit.
-    Number(i128, i128, Unit),
-    /// One of these words.
-    Word(&'static [&'static str]),
-    /// Any subset of these words. The first word stands for the empty set.
-    Words(&'static [&'static str]),
-    Text,
-    /// The value of `save`: a list of `seconds changes` pairs.
-    Save,
-    /// The value of client-output-buffer-limit: a list of `class hard soft seconds` groups. Client
-    /// classes that are left out keep their limits.
-    OutputLimits,
-    OomScores,
-    /// The event class letters of notify-keyspace-events.
-    Events,
-    Percentiles,
-    /// Addresses and CIDR blocks.
-    Addresses,
-    /// Names of commands.
-    Commands,
-    /// Names of TLS versions.
-    TlsVersions,
-    /// Names of subcommands, such as `command|info`.
-    Subcommands,
-    /// A Redis version, such as `7.4.0`.
-    Version,
-}
 
 /// The reason for rejecting a value, in Redis's wording.
 pub(super) type ParseError = Cow<'static, str>;
 
-impl Kind {
-    /// Formats a stored value for CONFIG GET. As in Redis, notify-keyspace-events omits the event
-    /// class `n` when `A` is set.
-    pub(super) fn shown(&self, stored: String) -> String {
-        match self {
-            Kind::Events if stored.starts_with('A') => stored.replace('n', ""),
-            _ => stored,
-        }
+/// Formats a stored value for CONFIG GET. As in Redis, notify-keyspace-events omits the event
+/// class `n` when `A` is set.
+pub(super) fn shown(kind: Kind, stored: String) -> String {
+    match kind {
+        Kind::Events if stored.starts_with('A') => stored.replace('n', ""),
+        _ => stored,
     }
+}
 
-    /// Validates a value and returns its stored form. `current` is the parameter's present value.
-    pub(super) fn parse(&self, value: &[u8], current: &str) -> Result<String, ParseError> {
-        let text = String::from_utf8_lossy(value).into_owned();
-        match self {
-            Kind::Bool => match text.to_ascii_lowercase().as_str() {
-                v @ ("yes" | "no") => Ok(v.into()),
-                _ => Err("argument must be 'yes' or 'no'".into()),
-            },
-            Kind::Number(min, max, unit) => parse_number(value, *min, *max, *unit),
-            Kind::Word(words) => words
-                .iter()
-                .find(|w| w.eq_ignore_ascii_case(&text))
-                .map(|w| w.to_string())
-                .ok_or_else(|| one_of(words)),
-            Kind::Words(words) => parse_words(&text, words),
-            Kind::Text => Ok(text),
-            Kind::Save => parse_save(&text),
-            Kind::OutputLimits => parse_output_limits(&text, current),
-            Kind::OomScores => parse_oom_scores(&text),
-            Kind::Events => events(value)
-                .map(events_text)
-                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
-            Kind::Percentiles => parse_percentiles(&text),
-            Kind::Addresses => Ok(text
-                .parse::<Allow>()
-                .map_err(|e| e.to_string())?
-                .to_string()),
-            Kind::Commands => parse_commands(&text),
-            Kind::TlsVersions => Ok(text
-                .parse::<Versions>()
-                .map_err(|e| e.to_string())?
-                .text()
-                .into()),
-            Kind::Subcommands => parse_subcommands(&text),
-            Kind::Version => parse_version(&text),
-        }
+/// Validates a value and returns its stored form. `current` is the parameter's present value.
+pub(super) fn parse(kind: Kind, value: &[u8], current: &str) -> Result<String, ParseError> {
+    let text = String::from_utf8_lossy(value).into_owned();
+    match kind {
+        Kind::Bool => match text.to_ascii_lowercase().as_str() {
+            v @ ("yes" | "no") => Ok(v.into()),
+            _ => Err("argument must be 'yes' or 'no'".into()),
+        },
+        Kind::Number(min, max, unit) => parse_number(value, min, max, unit),
+        Kind::Word(words) => words
+            .iter()
+            .find(|w| w.eq_ignore_ascii_case(&text))
+            .map(|w| w.to_string())
+            .ok_or_else(|| one_of(words)),
+        Kind::Words(words) => parse_words(&text, words),
+        Kind::Text => Ok(text),
+        Kind::Save => parse_save(&text),
+        Kind::OutputLimits => parse_output_limits(&text, current),
+        Kind::OomScores => parse_oom_scores(&text),
+        Kind::Events => events(value)
+            .map(events_text)
+            .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
+        Kind::Percentiles => parse_percentiles(&text),
+        Kind::Addresses => Ok(text
+            .parse::<Allow>()
+            .map_err(|e| e.to_string())?
+            .to_string()),
+        Kind::Commands => parse_commands(&text),
+        Kind::TlsVersions => Ok(text
+            .parse::<Versions>()
+            .map_err(|e| e.to_string())?
+            .text()
+            .into()),
+        Kind::Subcommands => parse_subcommands(&text),
+        Kind::Version => parse_version(&text),
     }
 }
 
@@ -169,7 +124,7 @@ fn parse_number(value: &[u8], min: i128, max: i128, unit: Unit) -> Result<String
     }
 
     let (parsed, message) = match unit {
-        Unit::Plain => (
+        Unit::Plain | Unit::Milliseconds | Unit::Seconds | Unit::Minutes => (
             number::parse_i64(value).map(i128::from),
             "argument couldn't be parsed into an integer",
         ),
@@ -367,21 +322,21 @@ mod tests {
     #[test]
     fn numbers_are_parsed_with_units_and_ranges() {
         let memory = Kind::Number(0, u64::MAX as i128, Unit::Memory);
-        assert_eq!(memory.parse(b"10MB", "").as_deref(), Ok("10485760"));
-        assert!(memory.parse(b"-1", "").is_err());
+        assert_eq!(parse(memory, b"10MB", "").as_deref(), Ok("10485760"));
+        assert!(parse(memory, b"-1", "").is_err());
 
         let percent = Kind::Number(-100, i64::MAX as i128, Unit::Percent);
-        assert_eq!(percent.parse(b"5%", "").as_deref(), Ok("5%"));
-        assert!(percent.parse(b"101%", "").is_err());
+        assert_eq!(parse(percent, b"5%", "").as_deref(), Ok("5%"));
+        assert!(parse(percent, b"101%", "").is_err());
 
         let plain = Kind::Number(0, 10, Unit::Plain);
         assert_eq!(
-            plain.parse(b"11", "").unwrap_err(),
+            parse(plain, b"11", "").unwrap_err(),
             "argument must be between 0 and 10 inclusive"
         );
         for no_integer in ["1k", "18446744073709551615"] {
             assert_eq!(
-                plain.parse(no_integer.as_bytes(), "").unwrap_err(),
+                parse(plain, no_integer.as_bytes(), "").unwrap_err(),
                 "argument couldn't be parsed into an integer"
             );
         }
@@ -390,18 +345,18 @@ mod tests {
     #[test]
     fn compound_values_are_normalized() {
         let now = "normal 0 0 0 slave 1 2 3 pubsub 4 5 6";
-        let set = Kind::OutputLimits.parse(b"replica 1k 0 9", now);
+        let set = parse(Kind::OutputLimits, b"replica 1k 0 9", now);
         assert_eq!(
             set.as_deref(),
             Ok("normal 0 0 0 slave 1000 0 9 pubsub 4 5 6")
         );
 
-        assert_eq!(Kind::Events.parse(b"KEA", "").as_deref(), Ok("AKE"));
-        assert_eq!(Kind::Events.parse(b"$lK", "").as_deref(), Ok("$lK"));
-        assert_eq!(Kind::Save.parse(b"", "").as_deref(), Ok(""));
-        assert!(Kind::Save.parse(b"1 2 3", "").is_err());
+        assert_eq!(parse(Kind::Events, b"KEA", "").as_deref(), Ok("AKE"));
+        assert_eq!(parse(Kind::Events, b"$lK", "").as_deref(), Ok("$lK"));
+        assert_eq!(parse(Kind::Save, b"", "").as_deref(), Ok(""));
+        assert!(parse(Kind::Save, b"1 2 3", "").is_err());
         assert_eq!(
-            Kind::Percentiles.parse(b"50 99.9", "").as_deref(),
+            parse(Kind::Percentiles, b"50 99.9", "").as_deref(),
             Ok("50 99.9")
         );
     }

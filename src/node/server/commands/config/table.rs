@@ -1,14 +1,14 @@
-//! The table of CONFIG parameters, with each one's name, alias, value type, Redis 7.2 default and
-//! flags. Parameters with a getter and setter are also listed in `live`. The others are stored as
-//! text.
+//! The CONFIG parameters, with each one's name, alias, value type, Redis 7.2 default and flags: the
+//! settings of `pontoon_settings`, and the parameters that only CONFIG offers. Those with a getter
+//! and setter are also listed in `live`. The others are stored as text.
 //!
-//! Invariant: the table is sorted by name.
+//! Invariant: no two parameters have the same name.
 
-use pontoon_common::limits::DATABASES_MAX;
+use std::sync::LazyLock;
 
-use super::kinds::Kind::{self, *};
-use super::kinds::Unit::*;
-use crate::commands::info::REDIS_VERSION;
+use pontoon_settings::Kind::{self, *};
+use pontoon_settings::SETTINGS;
+use pontoon_settings::Unit::*;
 
 /// The parameter can be set only at startup.
 pub(super) const IMMUTABLE: u8 = 1 << 0;
@@ -25,6 +25,7 @@ const LONG: i128 = i64::MAX as i128;
 const ULLONG: i128 = u64::MAX as i128;
 
 /// The definition of a CONFIG parameter.
+#[derive(Clone)]
 pub(super) struct Parameter {
     pub name: &'static str,
     /// An alternative name, which is either Redis's former name or Valkey's name. It is empty if
@@ -52,8 +53,19 @@ const fn p(
 }
 
 /// All CONFIG parameters, sorted by name.
+pub(super) static PARAMETERS: LazyLock<Vec<Parameter>> = LazyLock::new(|| {
+    let mut all = CONFIG_ONLY.to_vec();
+    for row in SETTINGS {
+        let traits = if row.is_in_redis { 0 } else { HIDDEN };
+        all.push(p(row.name, row.alias, row.kind, row.default, traits));
+    }
+    all.sort_by_key(|parameter| parameter.name);
+    all
+});
+
+/// The parameters that neither the console nor a `Cache` offers.
 #[rustfmt::skip]
-pub(super) static PARAMETERS: &[Parameter] = &[
+static CONFIG_ONLY: &[Parameter] = &[
     p("acl-pubsub-default", "", Word(&["allchannels", "resetchannels"]), "resetchannels", 0),
     p("aclfile", "", Text, "", IMMUTABLE),
     p("acllog-max-len", "", Number(0, LONG, Plain), "128", 0),
@@ -66,8 +78,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("active-expire-effort", "", Number(1, 10, Plain), "1", 0),
     p("activedefrag", "", Bool, "no", 0),
     p("activerehashing", "", Bool, "yes", 0),
-    p("allow-list", "", Addresses, "", HIDDEN),
-    p("allowed-subcommands", "", Subcommands, "", HIDDEN),
     p("always-show-logo", "", Bool, "no", IMMUTABLE),
     p("aof-disable-auto-gc", "", Bool, "no", HIDDEN),
     p("aof-load-truncated", "", Bool, "yes", 0),
@@ -79,7 +89,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("appendfilename", "", Text, "appendonly.aof", IMMUTABLE),
     p("appendfsync", "", Word(&["everysec", "always", "no"]), "everysec", 0),
     p("appendonly", "", Bool, "no", 0),
-    p("async-lag-ms", "async_lag_ms", Number(1, 10_000, Plain), "100", HIDDEN),
     p("auto-aof-rewrite-min-size", "", Number(0, LONG, Memory), "67108864", 0),
     p("auto-aof-rewrite-percentage", "", Number(0, INT, Plain), "100", 0),
     p("bgsave_cpulist", "", Text, "", IMMUTABLE),
@@ -87,7 +96,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("bind-source-addr", "", Text, "", 0),
     p("bio_cpulist", "", Text, "", IMMUTABLE),
     p("busy-reply-threshold", "lua-time-limit", Number(0, LONG, Plain), "5000", 0),
-    p("client-output-buffer-limit", "", OutputLimits, crate::clients::OUTPUT_LIMITS, 0),
     p("client-query-buffer-limit", "", Number(1048576, LONG, Memory), "1073741824", 0),
     p("close-subscribers-on-failover", "", Bool, "yes", HIDDEN),
     p("cluster-allow-pubsubshard-when-down", "", Bool, "yes", 0),
@@ -117,17 +125,14 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("crash-log-enabled", "", Bool, "yes", 0),
     p("crash-memcheck-enabled", "", Bool, "yes", 0),
     p("daemonize", "", Bool, "no", IMMUTABLE),
-    p("databases", "", Number(1, DATABASES_MAX as i128, Plain), "16", 0),
     p("dbfilename", "", Text, "dump.rdb", PROTECTED),
     p("debug-cool-values", "", Word(&["no", "idle", "always"]), "no", HIDDEN),
     p("dir", "", Text, "", PROTECTED),
     p("disable-thp", "", Bool, "yes", IMMUTABLE),
-    p("durability", "", Word(&["sync", "async"]), "sync", HIDDEN),
     p("dynamic-hz", "", Bool, "yes", 0),
     p("enable-debug-command", "", Word(&["no", "yes", "local"]), "no", IMMUTABLE),
     p("enable-module-command", "", Word(&["no", "yes", "local"]), "no", IMMUTABLE),
     p("enable-protected-configs", "", Word(&["no", "yes", "local"]), "no", IMMUTABLE),
-    p("functions", "", Bool, "no", HIDDEN),
     p("hash-max-listpack-entries", "hash-max-ziplist-entries", Number(0, LONG, Plain), "128", 0),
     p("hash-max-listpack-value", "hash-max-ziplist-value", Number(0, LONG, Memory), "64", 0),
     p("hll-sparse-max-bytes", "", Number(0, LONG, Memory), "3000", 0),
@@ -145,15 +150,12 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("lazyfree-lazy-server-del", "", Bool, "no", 0),
     p("lazyfree-lazy-user-del", "", Bool, "no", 0),
     p("lazyfree-lazy-user-flush", "", Bool, "no", 0),
-    p("lfu-decay-time", "", Number(0, INT, Plain), "1", 0),
-    p("lfu-log-factor", "", Number(0, INT, Plain), "10", 0),
     p("list-compress-depth", "", Number(0, INT, Plain), "0", 0),
     p("list-max-listpack-size", "list-max-ziplist-size", Number(-2147483648, INT, Plain), "-2", 0),
     p("loading-process-events-interval-bytes", "", Number(1024, INT, Plain), "2097152", HIDDEN),
     p("locale-collate", "", Text, "", 0),
     p("logfile", "", Text, "", IMMUTABLE),
     p("loglevel", "", Word(&["debug", "verbose", "notice", "warning", "nothing"]), "notice", 0),
-    p("lua-scripting", "", Bool, "yes", HIDDEN),
     p("masterauth", "", Text, "", SECRET),
     p("masteruser", "", Text, "", SECRET),
     p("maxclients", "", Number(1, UINT, Plain), "10000", 0),
@@ -161,12 +163,10 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("maxmemory", "", Number(0, ULLONG, Memory), "0", 0),
     p("maxmemory-clients", "", Number(-100, LONG, Percent), "0", 0),
     p("maxmemory-eviction-tenacity", "", Number(0, 100, Plain), "10", 0),
-    p("maxmemory-policy", "", Word(&["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction", "volatile-s3fifo", "allkeys-s3fifo"]), "noeviction", 0),
     p("maxmemory-samples", "", Number(1, INT, Plain), "5", 0),
     p("min-replicas-max-lag", "min-slaves-max-lag", Number(0, INT, Plain), "10", 0),
     p("min-replicas-to-write", "min-slaves-to-write", Number(0, INT, Plain), "0", 0),
     p("no-appendfsync-on-rewrite", "", Bool, "no", 0),
-    p("notify-keyspace-events", "", Events, "", 0),
     p("oom-score-adj", "", Word(&["no", "yes", "relative", "absolute"]), "no", 0),
     p("oom-score-adj-values", "", OomScores, "0 200 800", 0),
     p("pidfile", "", Text, "", IMMUTABLE),
@@ -180,7 +180,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("rdb-save-incremental-fsync", "", Bool, "yes", 0),
     p("rdbchecksum", "", Bool, "yes", IMMUTABLE),
     p("rdbcompression", "", Bool, "yes", 0),
-    p("redirect", "", Bool, "no", HIDDEN),
     p("repl-backlog-size", "", Number(1, LONG, Memory), "1048576", 0),
     p("repl-backlog-ttl", "", Number(0, LONG, Plain), "3600", 0),
     p("repl-disable-tcp-nodelay", "", Bool, "no", 0),
@@ -200,14 +199,9 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("replica-read-only", "slave-read-only", Bool, "yes", 0),
     p("replica-serve-stale-data", "slave-serve-stale-data", Bool, "yes", 0),
     p("replicaof", "slaveof", Text, "", IMMUTABLE),
-    p("reported-version", "reported_version", Version, REDIS_VERSION, HIDDEN),
     p("requirepass", "", Text, "", SECRET),
-    p("restricted-commands", "", Commands, "", HIDDEN),
     p("sanitize-dump-payload", "", Word(&["no", "yes", "clients"]), "no", 0),
     p("save", "", Save, "", 0),
-    p("search-timeout", "", Number(1, 5000, Plain), "500", HIDDEN),
-    p("search-timeout-max", "", Number(1, 30_000, Plain), "10000", HIDDEN),
-    p("sentinel-name", "", Text, "mymaster", HIDDEN),
     p("server_cpulist", "", Text, "", IMMUTABLE),
     p("set-max-intset-entries", "", Number(0, LONG, Plain), "512", 0),
     p("set-max-listpack-entries", "", Number(0, LONG, Plain), "128", 0),
@@ -228,8 +222,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     p("syslog-ident", "", Text, "redis", IMMUTABLE),
     p("tcp-backlog", "", Number(0, INT, Plain), "511", IMMUTABLE),
     p("tcp-keepalive", "", Number(0, INT, Plain), "300", 0),
-    p("tiered", "", Bool, "no", HIDDEN),
-    p("timeout", "", Number(0, INT, Plain), "0", 0),
     p("tls-auth-clients", "", Word(&["no", "yes", "optional"]), "yes", 0),
     p("tls-ca-cert-dir", "", Text, "", 0),
     p("tls-ca-cert-file", "", Text, "", 0),
@@ -270,12 +262,32 @@ pub(super) fn by_name(name: &[u8]) -> Option<&'static Parameter> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::config::kinds;
+    use crate::testing::{Shell, server};
 
     #[test]
-    fn sorted_and_each_default_is_valid() {
+    fn every_setting_starts_at_its_default_and_can_be_set() {
+        let mut shell = Shell::of(&server(|options| options.functions = false));
+        let listed = shell.run("config get *");
+        for setting in SETTINGS {
+            let name = setting.name;
+            let pair = format!("{name:?}, {:?}", setting.default);
+            assert_eq!(
+                shell.run(&format!("config get {name}")),
+                format!("[{pair}]")
+            );
+            assert_eq!(listed.contains(&pair), setting.is_in_redis, "{name}");
+
+            let set = format!("config set {name} '{}'", setting.default);
+            assert_eq!(shell.run(&set), "OK", "{name}");
+        }
+    }
+
+    #[test]
+    fn names_are_unique_and_each_default_is_valid() {
         assert!(PARAMETERS.windows(2).all(|w| w[0].name < w[1].name));
-        for p in PARAMETERS {
-            let parsed = p.kind.parse(p.default.as_bytes(), p.default);
+        for p in PARAMETERS.iter() {
+            let parsed = kinds::parse(p.kind, p.default.as_bytes(), p.default);
             assert_eq!(parsed.as_deref(), Ok(p.default), "{}", p.name);
         }
     }
