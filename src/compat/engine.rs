@@ -9,9 +9,8 @@ pub mod apply {
 }
 pub mod blocked {}
 pub mod clock {
-    pub use pontoon_engine::clock::{
-        ClockAnchor, ClockAnchor as Course, ServiceClock, lower_median as middle,
-    };
+    pub use pontoon_engine::clock::{ClockAnchor, ClockAnchor as Course, lower_median as middle};
+    pub use pontoon_engine::compat::ServiceClock;
 }
 pub mod command {
     pub use pontoon_engine::command::{

@@ -63,6 +63,11 @@ impl std::fmt::Debug for Clock {
     }
 }
 
+/// The system's wall time in Unix milliseconds, for code that the simulation does not run.
+pub fn now_ms() -> u64 {
+    System.wall_us() / 1000
+}
+
 /// CLOCK_BOOTTIME and the system's real-time clock.
 struct System;
 

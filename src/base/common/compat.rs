@@ -24,3 +24,19 @@ pub fn listen_address(addr: SocketAddr) -> Result<(), String> {
 pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), String> {
     rlimit::ensure_open_files(needed, purpose).map_err(|error| error.to_string())
 }
+
+/// Defines the methods of a released wrapper that only call the method of the same name on the
+/// value that the wrapper's `current` method returns.
+#[macro_export]
+macro_rules! forward {
+    (async $(fn $name:ident(&self $(, $arg:ident: $type:ty)* $(,)?) $(-> $result:ty)?;)*) => {$(
+        pub async fn $name(&self $(, $arg: $type)*) $(-> $result)? {
+            self.current().$name($($arg),*).await
+        }
+    )*};
+    ($(fn $name:ident(&self $(, $arg:ident: $type:ty)* $(,)?) $(-> $result:ty)?;)*) => {$(
+        pub fn $name(&self $(, $arg: $type)*) $(-> $result)? {
+            self.current().$name($($arg),*)
+        }
+    )*};
+}

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::net::TcpStream;
 
 use crate::allowlist::{Allow, ParseError};
-use crate::tls::proxy::Key;
+use crate::tls::proxy::{self, Key};
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
@@ -28,10 +28,10 @@ impl Allow {
 #[cfg_attr(clippy, deprecated)]
 impl Key {
     pub fn make() -> String {
-        Self::generate()
+        proxy::generate_key_file()
     }
 
     pub async fn take(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-        self.read_header(tcp).await
+        Ok(proxy::read(self, tcp).await?.map(|header| header.client))
     }
 }

@@ -7,7 +7,6 @@
 //! Invariant: the console itself does not use this crate.
 
 pub mod console;
-pub mod forward;
 pub mod metrics;
 pub mod operations;
 pub mod settings;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
+use pontoon_common::forward;
 use pontoon_console_backups::RecoveryWindow;
 use pontoon_console_controller::deleted::DeletedService;
 use pontoon_console_controller::forks::Undelete;
@@ -27,7 +28,6 @@ use pontoon_control::model::{
 };
 
 use crate::console::Console;
-use crate::forward::forward;
 use crate::metrics::Metrics;
 
 /// A request to create a new service from the backups of another.

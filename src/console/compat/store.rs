@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
+use pontoon_common::forward;
 use pontoon_console_db::{self as db, Denied, NewEvent};
 use pontoon_console_provisioning::provider::DiscoveredService;
 use pontoon_control::model::{
     Create, DesiredState, Event, Member, Organization, Principal, Role, Service, Token, Window,
 };
-
-use crate::forward::forward;
 
 /// The console's database.
 pub struct Store(db::Store);

@@ -15,14 +15,10 @@ pub mod service;
 pub mod task_failures;
 
 pub use error::Error;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Returns the current Unix time in milliseconds.
 pub fn now_ms() -> i64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    pontoon_common::clock::now_ms().cast_signed()
 }
 
 /// Installs the process-wide rustls crypto provider, which HTTP clients need, unless one is already

@@ -16,10 +16,9 @@ use pontoon_common::data_dir;
 use pontoon_common::{lock_file, secret};
 use pontoon_config as config;
 use pontoon_control::plan::Plan;
-use pontoon_net::ext::KeyExt;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::Files;
-use pontoon_net::tls::proxy::Key;
+use pontoon_net::tls::proxy;
 
 use super::container;
 use super::process::Identity;
@@ -119,7 +118,8 @@ impl ClusterDir {
 
         let key = self.dir.join(PROXY_KEY);
         if !key.exists() {
-            secret::write(&key, &Key::generate()).with_context(|| key.display().to_string())?;
+            secret::write(&key, &proxy::generate_key_file())
+                .with_context(|| key.display().to_string())?;
         }
 
         if self.spec.console_port != 0 {

@@ -71,7 +71,7 @@ pub enum ApplyError {
 
 /// Returns the index of the last applied log entry that may have changed data.
 pub fn last_change(state: &EngineState) -> u64 {
-    state.last_change
+    state.applied_log.last_change
 }
 
 impl EngineState {
@@ -93,7 +93,7 @@ impl EngineState {
         };
 
         if !applied.rows.is_empty() {
-            self.last_change = index;
+            self.applied_log.last_change = index;
         }
 
         // Indexing can be slow, and the caller has prepared only this call for slow work.
@@ -116,18 +116,18 @@ impl EngineState {
         if self.is_primary() {
             self.end_epoch();
         }
-        self.parts.clear();
+        self.applied_log.parts.clear();
 
         let mut effects = Effects::default();
         self.ks.shift_expiry(by_ms, (slice, of), &mut effects)?;
         self.seal_replayed(&mut effects);
         self.flush_invalidations(true);
-        self.committed_digest = self.ks.digest();
+        self.applied_log.digest = self.ks.digest();
 
         Ok(Applied {
             rows: effects.rows,
             complete: true,
-            digest: self.committed_digest,
+            digest: self.applied_log.digest,
             garbage: effects.garbage,
         })
     }
@@ -141,8 +141,8 @@ impl EngineState {
     /// Returns the result for an entry that changed no data.
     fn unchanged(&self) -> Applied {
         Applied {
-            complete: self.parts.is_empty(),
-            digest: self.committed_digest,
+            complete: self.applied_log.parts.is_empty(),
+            digest: self.applied_log.digest,
             ..Applied::default()
         }
     }
@@ -160,7 +160,7 @@ impl EngineState {
             self.end_epoch();
         }
 
-        self.parts.clear();
+        self.applied_log.parts.clear();
         self.release_undone_values();
         if self.sequence.epoch == 0 && self.ks.is_empty() {
             self.ks
@@ -195,10 +195,10 @@ impl EngineState {
 
         let epoch = header.epoch;
         let leads_epoch = self.role == Role::Leading { epoch };
-        if header.part != self.parts.len() as u64 {
+        if header.part != self.applied_log.parts.len() as u64 {
             // An earlier part is missing from the log, so every node skips the whole batch. Its
             // leader ends the epoch, because later batches depend on this one.
-            self.parts.clear();
+            self.applied_log.parts.clear();
             if leads_epoch {
                 self.end_epoch();
             }
@@ -210,7 +210,7 @@ impl EngineState {
         if header.more {
             // Buffer this part until the batch's last part commits. The leader does so too: if it
             // loses leadership before then, it must apply the parts as a standby does.
-            self.parts.push(payload.clone());
+            self.applied_log.parts.push(payload.clone());
             return Ok(Applied::default());
         }
 
@@ -220,7 +220,7 @@ impl EngineState {
         self.sequence.time_ms = header.time_ms;
         if is_own && let Some(batch) = self.in_flight.pop_front() {
             if let Some(tap) = &mut self.tap {
-                tap.push(self.parts.iter().chain([payload]));
+                tap.push(self.applied_log.parts.iter().chain([payload]));
             }
             return Ok(self.commit_own_batch(header, batch));
         }
@@ -234,9 +234,9 @@ impl EngineState {
     /// Commits a batch that this leader has already executed, and releases its replies and events.
     fn commit_own_batch(&mut self, header: &Header, batch: InFlight) -> Applied {
         debug_assert!(self.is_primary(), "only a primary has batches in flight");
-        self.parts.clear();
-        self.committed_digest = header.digest;
-        self.committed_gen = self
+        self.applied_log.parts.clear();
+        self.applied_log.digest = header.digest;
+        self.applied_log.next_gen = self
             .in_flight
             .front()
             .map_or(self.pending_next_gen(), |b| b.next_gen_before);
@@ -244,7 +244,12 @@ impl EngineState {
         self.record_sealed_commit(batch.tick);
         self.record_async_lag(&batch);
         self.commit(header.sequence, batch.size.changes, batch.proposed_us);
-        if let Some(sink) = self.sink.as_ref().filter(|_| !batch.events.is_empty()) {
+        if let Some(sink) = self
+            .events
+            .sink
+            .as_ref()
+            .filter(|_| !batch.events.is_empty())
+        {
             sink(batch.events);
         }
         self.queue_ready_events(batch.later_events);
@@ -293,8 +298,8 @@ impl EngineState {
         let digest = self.verify_digest(header)?;
         self.seal_replayed(&mut effects);
         self.flush_invalidations(true);
-        self.committed_digest = digest;
-        self.committed_gen = self.ks.next_gen();
+        self.applied_log.digest = digest;
+        self.applied_log.next_gen = self.ks.next_gen();
         Ok(Applied {
             rows: effects.rows,
             complete: true,
@@ -311,7 +316,7 @@ impl EngineState {
         effects: &mut Effects,
     ) -> Result<Vec<u8>, ApplyError> {
         let mut reassembled = Vec::new();
-        let mut parts = std::mem::take(&mut self.parts).into_iter();
+        let mut parts = std::mem::take(&mut self.applied_log.parts).into_iter();
         while let Some(part) = parts.next() {
             let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
                 continue;
@@ -359,7 +364,7 @@ impl EngineState {
     /// Whether some, but not all, log entries of a multi-part batch have been applied. The batch
     /// takes effect only with its last entry.
     pub(crate) fn has_partial_batch(&self) -> bool {
-        !self.parts.is_empty()
+        !self.applied_log.parts.is_empty()
     }
 
     /// Whether an entry is expensive to apply even if it is short. That is the case if it is not a

@@ -33,7 +33,14 @@ pub async fn make_room_for_entry(engine: &Engine, len: usize) {
         return;
     }
 
-    let earlier_parts: usize = engine.locked().await.parts.iter().map(Bytes::len).sum();
+    let earlier_parts: usize = engine
+        .locked()
+        .await
+        .applied_log
+        .parts
+        .iter()
+        .map(Bytes::len)
+        .sum();
     // The batch is copied into the keyspace and into the store's rows.
     pressure::make_room(2 * (earlier_parts + len)).await;
 }

@@ -30,7 +30,6 @@ use pontoon_keyspace::system::Table;
 pub use self::anchor::{ClockAnchor, Sample, estimate_ms};
 pub use self::wall_clocks::{SKEW_MAX_MS, WallClocks, WallReading, lower_median};
 use crate::command::CommandError;
-pub use crate::compat::ServiceClock;
 use crate::{Engine, EngineState, Role};
 
 /// A smaller correction is left to the slew, which needs at most 25 seconds for it.
@@ -39,7 +38,7 @@ const CORRECTION_MIN_MS: u64 = 100;
 /// One node's view of cluster time. It has its own locks, so that reading the time does not wait
 /// for a command.
 pub struct ClusterClock {
-    machine: Clock,
+    pub(crate) machine: Clock,
     pub(crate) anchor: Arc<Mutex<ClockAnchor>>,
     walls: Mutex<Walls>,
 }
@@ -49,7 +48,7 @@ struct Walls {
     last_poll: WallClocks,
     /// The poll from whose median this node starts if it becomes the primary without an estimate.
     fallback: Option<WallClocks>,
-    /// How often this node has done so.
+    /// How often this node has set cluster time from wall clocks.
     starts: u64,
 }
 
@@ -82,6 +81,11 @@ impl ClusterClock {
     /// This machine's wall clock, in Unix microseconds.
     pub fn wall_us(&self) -> u64 {
         self.machine.wall_us()
+    }
+
+    /// Whether the estimate is recent enough to continue from without asking other nodes.
+    pub fn has_recent_estimate(&self) -> bool {
+        self.anchor.lock().is_recent(self.machine.boottime_us())
     }
 
     /// The sum of all corrections, in milliseconds.

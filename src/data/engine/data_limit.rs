@@ -14,12 +14,29 @@ use pontoon_keyspace::{Keys, SystemTables};
 
 use crate::EngineState;
 
+/// How far the data is above maxmemory for the time being.
+pub(crate) struct Overage {
+    /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
+    pub evicted_to: u64,
+    /// The bytes by which the data may exceed maxmemory because an upgrade changed the memory
+    /// accounting, or `u64::MAX` if that is not yet computed.
+    upgrade_allowance: u64,
+}
+
+impl Overage {
+    /// The state after a role change.
+    pub(crate) const UNKNOWN: Overage = Overage {
+        evicted_to: 0,
+        upgrade_allowance: u64::MAX,
+    };
+}
+
 impl EngineState {
     /// Returns the data size in bytes above which keys are evicted or writes are refused. It is
     /// normally maxmemory, but lower while the node is close to its cgroup's memory limit.
     #[inline]
     pub(crate) fn data_limit(&mut self) -> u64 {
-        pressure::data_limit(match self.upgrade_allowance {
+        pressure::data_limit(match self.overage.upgrade_allowance {
             0 => self.settings.maxmemory,
             _ => self.limit_around_upgrade(),
         })
@@ -40,11 +57,11 @@ impl EngineState {
         // in maxmemory under the new accounting.
         let newly_counted = used.saturating_sub(used_by_old_count);
         if maxmemory == 0 || used <= maxmemory {
-            self.upgrade_allowance = 0;
-        } else if self.upgrade_allowance == u64::MAX {
-            self.upgrade_allowance = used - maxmemory;
+            self.overage.upgrade_allowance = 0;
+        } else if self.overage.upgrade_allowance == u64::MAX {
+            self.overage.upgrade_allowance = used - maxmemory;
         }
-        maxmemory.saturating_add(self.upgrade_allowance.min(newly_counted))
+        maxmemory.saturating_add(self.overage.upgrade_allowance.min(newly_counted))
     }
 }
 

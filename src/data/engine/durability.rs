@@ -275,7 +275,7 @@ fn is_steady(engine: &Engine, state: &EngineState) -> bool {
 pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies: u64) -> bool {
     state.note_first_write();
     let marker = state.async_writes.era.marker;
-    let is_allowed = marker.is_some_and(|marker| marker <= state.committed)
+    let is_allowed = marker.is_some_and(|marker| marker <= state.commits.last)
         && state.gate.system() == 0
         && (state.is_within_async_limits() || fault_injection::is("async-unbounded"))
         && is_steady(engine, state);
@@ -292,7 +292,7 @@ pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies
     if !state.async_writes.has_acknowledged(batch) {
         state.async_writes.era.acknowledged = batch;
         // The batch's proposal may now be delayed, so the proposer must start a timer for it.
-        state.needs_hold_timer = true;
+        state.proposals.needs_hold_timer = true;
     }
     if fault_injection::is("async-leak") {
         state.gate.commit(batch);

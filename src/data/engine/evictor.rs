@@ -38,7 +38,7 @@ impl EngineState {
     /// write may proceed, which is false if the data is still too large and no key can be evicted.
     /// During REPLICAOF, eviction is left to the external primary.
     pub fn make_room(&mut self) -> bool {
-        self.make_room_within(match self.evicted_to {
+        self.make_room_within(match self.overage.evicted_to {
             0 => EVICT_PER_COMMAND_MAX,
             _ => CONTINUED_PER_COMMAND,
         })
@@ -53,7 +53,7 @@ impl EngineState {
             return true;
         }
         if shard::defers_eviction(self) {
-            self.evicted_to = 0;
+            self.overage.evicted_to = 0;
             return self.charged(max) - max <= max / DEFERRED_SHARE;
         }
 
@@ -61,42 +61,42 @@ impl EngineState {
         // Evict at least back to the size at which the previous eviction stopped. With only a fixed
         // number of keys per command, large writes could add data faster than evicting small keys
         // removes it.
-        let catch_up_target = match self.evicted_to {
+        let catch_up_target = match self.overage.evicted_to {
             0 => u64::MAX,
             last => last.max(self.charged(max).saturating_sub(CATCH_UP_MAX)),
         };
         let fits = self.evict_down_to(max, keys_max, catch_up_target);
 
         let charged = self.charged(max);
-        self.evicted_to = if fits && charged > max { charged } else { 0 };
+        self.overage.evicted_to = if fits && charged > max { charged } else { 0 };
         self.report_latency("eviction-cycle", started_us);
         fits
     }
 
     /// Makes [`Self::evict_more`] check the limit, after memory has grown without a command.
     pub(crate) fn schedule_eviction(&mut self) {
-        if self.is_primary() && self.evicted_to == 0 {
-            self.evicted_to = self.charged(self.settings.maxmemory);
+        if self.is_primary() && self.overage.evicted_to == 0 {
+            self.overage.evicted_to = self.charged(self.settings.maxmemory);
         }
     }
 
     /// Continues an eviction that a command left unfinished. Returns whether to call again.
     pub fn evict_more(&mut self) -> bool {
-        if self.evicted_to == 0 || self.is_batch_full() {
+        if self.overage.evicted_to == 0 || self.is_batch_full() {
             return false;
         }
 
         self.tick();
         let max = self.data_limit();
         if self.charged(max) <= max || !self.may_evict() {
-            self.evicted_to = 0;
+            self.overage.evicted_to = 0;
             return false;
         }
 
         lock_times::attribute(self, Cause::Eviction);
         self.make_room_within(EVICT_PER_SLICE_MAX);
         self.serve_blocked();
-        self.evicted_to > 0
+        self.overage.evicted_to > 0
     }
 
     /// Evicts some keys to make room for a large request that needs `bytes` more memory than the
@@ -111,7 +111,7 @@ impl EngineState {
         if !self.is_primary() || !self.may_evict() || before <= target {
             return false;
         }
-        if self.cool_ahead(target) || self.is_batch_full() {
+        if self.cool_for_request(target) || self.is_batch_full() {
             return true;
         }
         if shard::defers_eviction(self) {
@@ -170,7 +170,7 @@ impl EngineState {
         let threshold = self.settings.latency_monitor_ms;
         if threshold > 0
             && ms >= threshold
-            && let Some(sink) = &self.on_latency
+            && let Some(sink) = &self.observers.on_latency
         {
             sink(event, ms);
         }

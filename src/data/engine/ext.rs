@@ -8,17 +8,9 @@ use tokio::sync::watch;
 use pontoon_common::extension_trait;
 
 use crate::apply::Applied;
-use crate::clock::ClockAnchor;
 use crate::command::batch::Savepoint;
 use crate::state::EngineState;
 use crate::{Engine, EventSink, Guard};
-
-extension_trait! {
-    pub trait ClockAnchorExt for ClockAnchor {
-        fn is_recent(self: &Self, boot_us: u64) -> bool;
-        fn trusted(time_ms: u64, boot_us: u64) -> ClockAnchor;
-    }
-}
 
 extension_trait! {
     pub trait EngineExt for Engine {

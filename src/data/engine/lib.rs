@@ -436,12 +436,12 @@ impl Engine {
     fn publish_commits(&self, state: &EngineState) {
         // Batch numbers restart in each era. Reset `committed` before publishing a new era, so that
         // `outcome` never compares a new batch number with the old era's last commit.
-        if self.era.load(Ordering::Relaxed) != state.era {
+        if self.era.load(Ordering::Relaxed) != state.commits.era {
             self.committed.store(0, Ordering::Release);
-            self.era.store(state.era, Ordering::Release);
+            self.era.store(state.commits.era, Ordering::Release);
         }
-        if self.committed.load(Ordering::Relaxed) != state.committed {
-            self.committed.store(state.committed, Ordering::Release);
+        if self.committed.load(Ordering::Relaxed) != state.commits.last {
+            self.committed.store(state.commits.last, Ordering::Release);
         }
     }
 

@@ -452,7 +452,7 @@ impl EngineState {
 
     /// Cools values so that the memory usage approaches `target`, for a large request. Returns
     /// whether that has freed memory or soon will.
-    pub(crate) fn cool_ahead(&mut self, target: u64) -> bool {
+    pub(crate) fn cool_for_request(&mut self, target: u64) -> bool {
         if !is_active(self) {
             return false;
         }

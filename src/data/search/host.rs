@@ -83,7 +83,7 @@ pub trait Host: Source {
     /// Counts an access to a key, for the eviction policy.
     fn record_use(&mut self, key: &[u8]);
 
-    /// The host of a query on a shared catalog has no writer.
+    /// Returns write access, or `None` for a query, which shares the catalog and only reads it.
     fn writer(&mut self) -> Option<&mut dyn Writer>;
 }
 

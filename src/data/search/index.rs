@@ -120,7 +120,7 @@ impl Index {
                 Ok(extract) => extract,
                 Err(error) => return failure = Some(error),
             };
-            if let Err(effort) = self.check_effort(id, Some(&extract), effort_max) {
+            if let Err(effort) = self.check_effort_limit(id, Some(&extract), effort_max) {
                 return outcome = Some(Err(effort));
             }
 
@@ -142,7 +142,9 @@ impl Index {
         outcome
     }
 
-    fn check_effort(
+    /// Fails with the estimated work of replacing the document `id` by `extract`, if that exceeds
+    /// `effort_max`.
+    fn check_effort_limit(
         &self,
         id: Option<u32>,
         extract: Option<&Extract<'_>>,
@@ -162,7 +164,7 @@ impl Index {
     }
 
     fn remove(&mut self, id: u32, effort_max: usize) -> Result<(), Effort> {
-        self.check_effort(Some(id), None, effort_max)?;
+        self.check_effort_limit(Some(id), None, effort_max)?;
         for field in &mut self.fields {
             field.remove(id);
         }

@@ -50,7 +50,7 @@ pub struct Database {
     pub time_limit: Option<Duration>,
     pub room: Option<usize>,
     pub cursors: Cursors,
-    /// Some node is older than the additions to the first release of search.
+    /// Simulates a rolling upgrade, in which some node lacks the newer search features.
     pub is_upgrading: bool,
     /// The user may access only the keys with this prefix.
     pub allowed_prefix: Vec<u8>,

@@ -62,6 +62,7 @@ pub mod writer;
 pub use create::{archive, base, base_from_any, offline};
 pub use credentials::{MASTER_KEY, StoreCredentials, WorkloadIdentity};
 pub use error::Error;
+pub use pontoon_common::clock::now_ms;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
@@ -80,12 +81,6 @@ pub fn generation(now_ms: u64) -> String {
 /// Maximum number of milliseconds by which a restore time may be in the future, to allow for clock
 /// skew.
 const CLOCK_SKEW_MAX_MS: u64 = 60_000;
-
-/// The wall-clock time in Unix milliseconds.
-pub fn now_ms() -> u64 {
-    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// Refuses a restore time in the future, which is a typo or a wrong time zone.
 pub fn check_restore_time(ms: u64) -> Result<u64, String> {

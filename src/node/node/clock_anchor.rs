@@ -94,15 +94,18 @@ pub(crate) async fn save_periodically(engine: Weak<Engine>, dir: PathBuf, boot: 
 
 #[cfg(test)]
 mod tests {
-    use pontoon_engine::ext::ClockAnchorExt;
 
     use super::*;
+
+    fn anchor_at(time_us: u64, boot_us: u64) -> ClockAnchor {
+        serde_json::from_value(serde_json::json!({ "last": [time_us, boot_us] })).unwrap()
+    }
 
     #[test]
     fn only_this_boot_counts() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(dir.path(), "b").is_none());
-        let anchor = ClockAnchor::trusted(7_000, 9);
+        let anchor = anchor_at(7_000_000, 9);
         write(dir.path(), "b".into(), anchor).unwrap();
         assert_eq!(read(dir.path(), "b"), Some(anchor));
         assert!(read(dir.path(), "c").is_none());
@@ -119,7 +122,7 @@ mod tests {
             std::fs::write(dir.path().join(FILE), text).unwrap();
             read(dir.path(), "b")
         };
-        assert_eq!(read_with(0), Some(ClockAnchor::trusted(7_000, 9_000_000)));
+        assert_eq!(read_with(0), Some(anchor_at(7_000_000, 9_000_000)));
         assert_eq!(read_with(8_000_000), None);
     }
 }

@@ -16,7 +16,6 @@ use tonic::{Code, Request, Response, Status};
 
 use pontoon_engine::Engine;
 use pontoon_engine::clock::{ClusterClock, SKEW_MAX_MS, Sample, WallClocks, WallReading};
-use pontoon_engine::ext::ClockAnchorExt;
 use pontoon_proto::clocks_client::ClocksClient;
 use pontoon_proto::clocks_server::Clocks;
 use pontoon_proto::{ClockReply, ClockRequest, ExtentReply};
@@ -110,11 +109,7 @@ impl Group {
 
     /// Whether this node's estimate is recent enough to open an epoch without a poll.
     pub(super) fn knows_cluster_time(&self) -> bool {
-        let known = self
-            .engine
-            .course
-            .lock()
-            .is_recent(self.clock.boottime_us());
+        let known = self.cluster_clock().has_recent_estimate();
         known || pontoon_common::fault_injection::is("time-by-own-clock")
     }
 

@@ -1,5 +1,6 @@
 //! The clocks against which expiry times are compared: this host's, and the service's.
 
+use pontoon_common::clock::now_ms;
 use pontoon_psync::Conn;
 use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 use pontoon_resp::number::parse_u64;
@@ -18,13 +19,6 @@ pub(crate) fn check_cluster_time(service: &mut Conn) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the current Unix time in milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |t| t.as_millis() as u64)
-}
-
 /// Returns a server's TIME in Unix microseconds, or `None` if it refuses the command.
 pub(crate) fn server_time_us(server: &mut Conn) -> Option<u64> {
     let reply = server.ask(&[b"TIME"]).ok()?;
@@ -37,15 +31,15 @@ pub(crate) fn server_time_us(server: &mut Conn) -> Option<u64> {
 }
 
 /// The service's cluster time. It decides which keys have expired, whatever this host's clock says.
-pub(crate) struct ServiceTime {
+pub(crate) struct ClusterTime {
     time_ms: u64,
     read_at: std::time::Instant,
 }
 
-impl ServiceTime {
+impl ClusterTime {
     /// Reads the service's TIME. Falls back on this host's clock if the user may not run it.
-    pub(crate) fn read(service: &mut Conn) -> ServiceTime {
-        ServiceTime {
+    pub(crate) fn read(service: &mut Conn) -> ClusterTime {
+        ClusterTime {
             time_ms: server_time_us(service).map_or_else(now_ms, |us| us / 1000),
             read_at: std::time::Instant::now(),
         }

@@ -9,12 +9,14 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Context;
 use ring::hmac;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
+
+use pontoon_common::clock::now_ms;
 
 /// The first bytes of a header. A TLS handshake never starts with them.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
@@ -77,6 +79,11 @@ pub async fn read(key: &Key, tcp: &mut TcpStream) -> io::Result<Option<Header>> 
     Ok(Some(key.verify_header(&header, now_ms())?))
 }
 
+/// Returns the contents of a new key file.
+pub fn generate_key_file() -> String {
+    hex::encode(rand::random::<[u8; 32]>())
+}
+
 /// The HMAC key that gateways and nodes share.
 #[derive(Clone)]
 pub struct Key(hmac::Key);
@@ -107,11 +114,6 @@ impl Key {
             .context("expected 64 hexadecimal digits (openssl rand -hex 32)")
             .with_context(context)?;
         Ok(Key::of(&bytes))
-    }
-
-    /// Generates a random key, in the format of a key file.
-    pub(crate) fn generate() -> String {
-        hex::encode(rand::random::<[u8; 32]>())
     }
 
     /// Builds a signed PROXY header for a client at `from` that is connected to `to`.
@@ -186,11 +188,6 @@ impl Key {
             destination_port: port_at(2 * width + 2),
         })
     }
-
-    /// Like [`read`], but returns only the client's address.
-    pub(crate) async fn read_header(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-        Ok(read(self, tcp).await?.map(|header| header.client))
-    }
 }
 
 /// Why a PROXY header is not trusted.
@@ -224,11 +221,6 @@ fn to_ipv6(ip: IpAddr) -> std::net::Ipv6Addr {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
     }
-}
-
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -304,7 +296,8 @@ mod tests {
             client.write_all(&header).await.unwrap();
             client.write_all(b"\x16\x03\x01hello").await.unwrap();
             let (mut tcp, _) = listener.accept().await.unwrap();
-            assert_eq!(key.read_header(&mut tcp).await.unwrap(), expected);
+            let found = read(&key, &mut tcp).await.unwrap();
+            assert_eq!(found.map(|header| header.client), expected);
             let mut rest = [0; 8];
             tcp.read_exact(&mut rest).await.unwrap();
             assert_eq!(&rest, b"\x16\x03\x01hello");
@@ -316,6 +309,6 @@ mod tests {
         forged[14..16].copy_from_slice(&12u16.to_be_bytes());
         client.write_all(&forged).await.unwrap();
         let (mut tcp, _) = listener.accept().await.unwrap();
-        assert!(key.read_header(&mut tcp).await.is_err());
+        assert!(read(&key, &mut tcp).await.is_err());
     }
 }

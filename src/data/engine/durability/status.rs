@@ -102,7 +102,7 @@ pub fn status(state: &EngineState) -> Status {
     if super::is_supported(state) {
         status.mode = async_writes.mode;
     }
-    if async_writes.has_acknowledged(state.committed + 1) {
+    if async_writes.has_acknowledged(state.commits.last + 1) {
         status.lag_ms = state.uncommitted_age_us().div_ceil(1000);
         status.lag_bytes = state.uncommitted_bytes() as u64;
         status.lag_peak_ms = status.lag_peak_ms.max(status.lag_ms);

@@ -305,7 +305,7 @@ impl Call<'_> {
         } else {
             state.memory()
         };
-        let committed = state.committed;
+        let committed = state.commits.last;
         let cursors = state.indexes.cursors.clone();
 
         // The context borrows the whole state, so the indexes leave it while the command runs. If

@@ -13,8 +13,17 @@ use pontoon_keyspace::mutation::entry::encode_open;
 
 use super::{EngineState, Role};
 use crate::command::PendingBatch;
-use crate::limits::ERAS_REMEMBERED;
+use crate::data_limit::Overage;
 use crate::lock_times::{self, Cause};
+
+#[derive(Default)]
+pub(super) struct Epochs {
+    /// The number of epochs that this node has opened.
+    opened: u64,
+    /// The CLIENT PAUSE that was in effect when the previous epoch ended, as (Raft term, deadline,
+    /// whether its mode is ALL).
+    saved_pause: (u64, u64, bool),
+}
 
 impl EngineState {
     /// Ends the current epoch and returns the entry that opens a new one. Raft must have elected
@@ -22,16 +31,16 @@ impl EngineState {
     pub fn open_epoch(&mut self, term: u64) -> Bytes {
         self.end_epoch();
 
-        let (paused_in, until, all) = self.saved_pause;
+        let (paused_in, until, all) = self.epochs.saved_pause;
         if paused_in == term && until > self.settings.paused_until {
             self.settings.paused_until = until;
             self.settings.pause_all = all;
         }
 
-        self.epochs_opened += 1;
+        self.epochs.opened += 1;
         // The epoch number is unique: each Raft term has only one leader, and the low bits count
         // the epochs that this node has opened.
-        let epoch = (term << 16) | (self.epochs_opened & 0xffff);
+        let epoch = (term << 16) | (self.epochs.opened & 0xffff);
         self.role = Role::Opening { epoch };
 
         let offset = ClockOffset::of(&self.ks);
@@ -63,11 +72,12 @@ impl EngineState {
                 if let Some(undo) = batch.effects.undo.take() {
                     self.ks.undo(undo);
                 }
-                self.pending_next_gen = batch.next_gen_before;
+                self.proposals.next_gen = batch.next_gen_before;
             }
-            self.ks.set_next_gen(self.pending_next_gen);
+            self.ks.set_next_gen(self.proposals.next_gen);
             debug_assert!(
-                self.ks.digest() == self.committed_digest || pontoon_common::fault_injection::any(),
+                self.ks.digest() == self.applied_log.digest
+                    || pontoon_common::fault_injection::any(),
                 "the data equals the committed state after an epoch ends"
             );
         }
@@ -77,7 +87,7 @@ impl EngineState {
         // Save CLIENT PAUSE, which resumes if this node opens another epoch in the same term.
         let until = std::mem::take(&mut self.settings.paused_until);
         let all = std::mem::take(&mut self.settings.pause_all);
-        self.saved_pause = (epoch >> 16, until, all);
+        self.epochs.saved_pause = (epoch >> 16, until, all);
 
         self.role = Role::Standby;
         self.next_era();
@@ -87,30 +97,23 @@ impl EngineState {
     /// batches. The last committed batch number is remembered, to determine the outcome of replies
     /// that are still waiting.
     pub(super) fn next_era(&mut self) {
-        self.past_eras.push_back((self.era, self.committed));
-        if self.past_eras.len() > ERAS_REMEMBERED {
-            self.past_eras.pop_front();
-        }
-
-        self.era += 1;
-        let committed = std::mem::take(&mut self.committed);
+        let committed = self.commits.next_era();
         self.gate.clear();
         self.tap = None;
         self.update_indexes();
         self.indexes.begin_era();
         self.pending = PendingBatch::new(1);
-        self.pending_next_gen = self.ks.next_gen();
-        self.force_proposal = false;
-        self.group_commit.cancel_hold();
+        self.proposals.next_gen = self.ks.next_gen();
+        self.proposals.is_forced = false;
+        self.proposals.group_commit.cancel_hold();
         self.async_writes.end_era();
-        self.ready_events.clear();
-        self.published = 0;
-        self.evicted_to = 0;
-        self.upgrade_allowance = u64::MAX;
+        self.events.ready.clear();
+        self.events.bytes = 0;
+        self.overage = Overage::UNKNOWN;
 
         self.reset_tracking_and_stream();
         self.release_blocked_for_retry(committed);
-        for (_, wakers) in std::mem::take(&mut self.waiters) {
+        for (_, wakers) in std::mem::take(&mut self.commits.waiters) {
             self.wake.extend(wakers);
         }
     }

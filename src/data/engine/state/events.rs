@@ -5,13 +5,24 @@
 //! the lease or a later commit has confirmed its leadership.
 
 use super::{EngineState, Role};
+use crate::EventSink;
 use crate::command::batch::{Event, Savepoint};
+
+#[derive(Default)]
+pub(crate) struct EventQueue {
+    pub sink: Option<EventSink>,
+    /// Events that can be delivered as soon as leadership is confirmed.
+    pub(super) ready: Vec<Event>,
+    /// The size of the messages for subscribers and Redis replicas that may still be waiting for a
+    /// commit.
+    pub(super) bytes: usize,
+}
 
 /// Whether any event is queued but not yet delivered.
 pub fn has_undelivered(state: &EngineState) -> bool {
     let mut in_flight = state.in_flight.iter();
     !state.pending.events.is_empty()
-        || !state.ready_events.is_empty()
+        || !state.events.ready.is_empty()
         || in_flight.any(|batch| !batch.events.is_empty() || !batch.later_events.is_empty())
 }
 
@@ -28,17 +39,22 @@ pub fn count_since(state: &mut EngineState, savepoint: &Savepoint) {
         // `publish` has counted a message, and the tracking table limits invalidations.
         Event::Publish { .. } | Event::Invalidate(_) | Event::StreamEnds => 0,
     });
-    state.published += sizes.sum::<usize>();
+    state.events.bytes += sizes.sum::<usize>();
 }
 
 impl EngineState {
+    /// Sets the callback that receives committed events.
+    pub(crate) fn set_event_sink(&mut self, sink: EventSink) {
+        self.events.sink = Some(sink);
+    }
+
     /// Queues an event for delivery once everything executed so far has committed.
     pub fn publish(&mut self, event: Event) {
         if let Event::Publish {
             channel, payload, ..
         } = &event
         {
-            self.published += size_of::<Event>() + channel.len() + payload.len();
+            self.events.bytes += size_of::<Event>() + channel.len() + payload.len();
         }
         self.pending.events.push(event);
     }
@@ -64,7 +80,7 @@ impl EngineState {
                 last.batch
             }
             None => {
-                self.ready_events.extend(events);
+                self.events.ready.extend(events);
                 0
             }
         }
@@ -87,7 +103,7 @@ impl EngineState {
 
         if is_leading {
             self.pending.events.extend(events);
-        } else if let Some(sink) = &self.sink {
+        } else if let Some(sink) = &self.events.sink {
             sink(events);
         }
     }
@@ -97,7 +113,7 @@ impl EngineState {
     pub(super) fn reset_tracking_and_stream(&mut self) {
         self.tracking.touch_all();
         let events = self.tracking.drain(true);
-        if let Some(sink) = &self.sink {
+        if let Some(sink) = &self.events.sink {
             let events = events.into_iter().map(Event::Invalidate);
             sink(events.chain([Event::StreamEnds]).collect());
         }
@@ -106,20 +122,20 @@ impl EngineState {
 
     /// Queues events whose preceding writes have committed, for `release_ready`.
     pub(crate) fn queue_ready_events(&mut self, events: Vec<Event>) {
-        self.ready_events.extend(events);
+        self.events.ready.extend(events);
     }
 
-    /// Delivers `ready_events` if the leader's lease is valid. Otherwise attaches them to the next
+    /// Delivers the ready events if the leader's lease is valid. Otherwise attaches them to the next
     /// batch to commit, because that commit confirms leadership.
     pub(crate) fn release_ready(&mut self, lease: impl Fn() -> bool) {
-        if self.ready_events.is_empty() {
+        if self.events.ready.is_empty() {
             return;
         }
 
-        let events = std::mem::take(&mut self.ready_events);
+        let events = std::mem::take(&mut self.events.ready);
         if lease() {
-            self.published = 0;
-            if let Some(sink) = &self.sink {
+            self.events.bytes = 0;
+            if let Some(sink) = &self.events.sink {
                 sink(events);
             }
         } else if let Some(next) = self.in_flight.front_mut() {
@@ -127,7 +143,7 @@ impl EngineState {
             next.events.splice(0..0, events);
         } else {
             self.pending.events.splice(0..0, events);
-            self.force_proposal = true;
+            self.proposals.is_forced = true;
         }
     }
 }

@@ -14,11 +14,72 @@ use pontoon_keyspace::tiering;
 use pontoon_keyspace::undo::retained::retained_bytes;
 
 use super::{EngineState, InFlight, Proposal, Role};
+use crate::group_commit::GroupCommit;
 use crate::limits::{DEFERRED_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
 use crate::lock_times::{self, Cause};
-use crate::pipeline::BatchSize;
+use crate::pipeline::{BatchSize, Pipeline};
+
+#[derive(Default)]
+pub(crate) struct Proposals {
+    /// The pending batch must be proposed even if it is empty, because a reply waits for it.
+    pub(super) is_forced: bool,
+    /// Whether the proposer task must be woken to start a timeout, because the pending batch is
+    /// being delayed for more writes.
+    pub needs_hold_timer: bool,
+    pub(super) group_commit: GroupCommit,
+    pub(super) pipeline: Pipeline,
+    /// The maximum bytes of mutations in one log entry.
+    piece_len: usize,
+    /// See [`EngineState::pending_next_gen`].
+    pub(super) next_gen: u64,
+    /// The number of mutations executed before the pending batch.
+    changes: u64,
+    /// The number of mutations executed before the last SAVE or BGSAVE.
+    changes_at_save: u64,
+    /// Injected bug: fragments of transactions, each proposed as a separate batch.
+    #[cfg(feature = "planted-bugs")]
+    torn: std::collections::VecDeque<Proposal>,
+}
+
+impl Proposals {
+    pub(super) fn new() -> Proposals {
+        Proposals {
+            piece_len: PIECE_LEN_MAX,
+            ..Proposals::default()
+        }
+    }
+}
 
 impl EngineState {
+    /// The number of mutations executed on this node since the last SAVE or BGSAVE.
+    pub fn unsaved(&self) -> u64 {
+        self.executed()
+            .saturating_sub(self.proposals.changes_at_save)
+    }
+
+    /// Returns the total number of mutations executed on this node.
+    pub(crate) fn executed(&self) -> u64 {
+        self.proposals.changes + self.pending.count
+    }
+
+    /// Records a SAVE or BGSAVE.
+    pub(crate) fn record_save(&mut self) {
+        self.proposals.changes_at_save = self.executed();
+    }
+
+    /// Returns the keyspace's generation counter (see [`Self::committed_next_gen`]) as of the start
+    /// of the pending batch.
+    pub(crate) fn pending_next_gen(&self) -> u64 {
+        self.proposals.next_gen
+    }
+
+    /// Forces a proposal of the pending batch, even if it is empty, and returns its number. Without
+    /// a lease, a read waits for that commit to confirm leadership.
+    pub(crate) fn force_proposal(&mut self) -> u64 {
+        self.proposals.is_forced = true;
+        self.pending.batch
+    }
+
     /// The number of mutations in the pending batch.
     pub(crate) fn pending_changes(&self) -> u64 {
         self.pending.count
@@ -27,7 +88,7 @@ impl EngineState {
     /// The size of the pending batch in bytes, including its rows, its undo records with the old
     /// values, and messages that may be waiting for a commit.
     pub(crate) fn pending_bytes(&self) -> usize {
-        self.pending.bytes() + retained_bytes(&self.pending.effects) + self.published
+        self.pending.bytes() + retained_bytes(&self.pending.effects) + self.events.bytes
     }
 
     /// Whether the pending batch has exceeded its size limit, and so must be proposed before more
@@ -39,24 +100,24 @@ impl EngineState {
 
     pub(crate) fn wants_proposal(&self) -> bool {
         #[cfg(feature = "planted-bugs")]
-        if !self.torn.is_empty() {
+        if !self.proposals.torn.is_empty() {
             return true;
         }
         matches!(self.role, Role::Leading { .. })
-            && (self.force_proposal || !self.pending.is_empty() && !self.is_held_back())
+            && (self.proposals.is_forced || !self.pending.is_empty() && !self.is_held_back())
             && self.has_room_in_flight()
     }
 
     /// Whether the pending batch is held back for more writes.
     pub(crate) fn is_held_back(&self) -> bool {
-        self.is_deferred() || !self.group_commit.may_propose(self.pending.count)
+        self.is_deferred() || !self.proposals.group_commit.may_propose(self.pending.count)
     }
 
     /// Whether the pending batch's proposal may be delayed to collect more asynchronous writes,
     /// because no client or subscriber waits for its commit.
     fn is_deferred(&self) -> bool {
         self.async_writes.may_defer(self.pending.batch)
-            && !self.waiters.contains_key(&self.pending.batch)
+            && !self.commits.waiters.contains_key(&self.pending.batch)
             && self.pending.events.is_empty()
             && self.pending_bytes() < DEFERRED_BYTES_MAX
     }
@@ -69,7 +130,9 @@ impl EngineState {
         });
         // The `refused-proposal` failpoint allows a second batch in flight, which it needs to
         // create a gap in the batch numbers.
-        self.pipeline.admits(in_flight, self.pending_size())
+        self.proposals
+            .pipeline
+            .admits(in_flight, self.pending_size())
             || self.in_flight.len() == 1
                 && pontoon_common::fault_injection::staged("refused-proposal")
     }
@@ -84,17 +147,17 @@ impl EngineState {
     /// Sets the network round-trip time of a commit, which determines how many batches may be in
     /// flight at once.
     pub fn set_round_trip(&mut self, round_trip: Duration) {
-        self.pipeline.set_round_trip(round_trip);
+        self.proposals.pipeline.set_round_trip(round_trip);
     }
 
     /// Sets the maximum bytes of mutations in one log entry.
     pub fn set_piece_len(&mut self, len: usize) {
-        self.piece_len = len.min(PIECE_LEN_MAX);
+        self.proposals.piece_len = len.min(PIECE_LEN_MAX);
     }
 
     /// Enables group commit, which pays off only when the log is replicated.
     pub(crate) fn set_group_commit(&mut self, on: bool) {
-        self.group_commit.set_enabled(on);
+        self.proposals.group_commit.set_enabled(on);
     }
 
     /// How long the pending batch may wait for more writes, or `None` if it is not held back.
@@ -102,29 +165,30 @@ impl EngineState {
         if self.is_deferred() {
             return Some(self.async_writes.deferral_left(self.boottime_us()));
         }
-        self.group_commit.hold_time(self.pending.count)
+        self.proposals.group_commit.hold_time(self.pending.count)
     }
 
     /// Stops holding back the pending batch, after the time from [`Self::proposal_delay`] has
     /// passed.
     pub(crate) fn end_proposal_delay(&mut self) {
         self.end_deferral();
-        self.group_commit
-            .finish_hold(self.time.boottime_us(), self.pending.count);
+        self.proposals
+            .group_commit
+            .finish_hold(self.boottime_us(), self.pending.count);
     }
 
     pub(crate) fn take_needs_hold_timer(&mut self) -> bool {
-        std::mem::take(&mut self.needs_hold_timer)
+        std::mem::take(&mut self.proposals.needs_hold_timer)
     }
 
     /// Injected bug: proposes the part of a transaction executed so far as a separate batch.
     #[cfg(feature = "planted-bugs")]
     pub fn tear(&mut self) {
-        let can_tear = self.torn.is_empty() && !self.pending.is_empty();
+        let can_tear = self.proposals.torn.is_empty() && !self.pending.is_empty();
         if pontoon_common::fault_injection::is("torn-transaction") && can_tear {
-            self.force_proposal = true;
+            self.proposals.is_forced = true;
             let piece = self.take_proposal();
-            self.torn.extend(piece);
+            self.proposals.torn.extend(piece);
         }
     }
 
@@ -132,7 +196,7 @@ impl EngineState {
     /// room.
     pub fn take_proposal(&mut self) -> Option<Proposal> {
         #[cfg(feature = "planted-bugs")]
-        if let Some(piece) = self.torn.pop_front() {
+        if let Some(piece) = self.proposals.torn.pop_front() {
             return Some(piece);
         }
 
@@ -146,19 +210,21 @@ impl EngineState {
         lock_times::attribute(self, Cause::Propose);
         self.tick();
         self.flush_invalidations(true);
-        self.force_proposal = false;
+        self.proposals.is_forced = false;
 
         let tick = tiering::seal(&mut self.ks, &mut self.pending.effects.rows);
         let batch = self.pending.batch;
         let size = self.pending_size();
         let next = self.pending.successor();
         let pending = std::mem::replace(&mut self.pending, next);
-        self.changes += pending.count;
-        let proposed_us = self.time.boottime_us();
-        self.group_commit.finish_hold(proposed_us, size.changes);
+        self.proposals.changes += pending.count;
+        let proposed_us = self.boottime_us();
+        self.proposals
+            .group_commit
+            .finish_hold(proposed_us, size.changes);
 
         let payloads = self.encode_entries(epoch, batch, pending.mutations);
-        let next_gen_before = std::mem::replace(&mut self.pending_next_gen, self.ks.next_gen());
+        let next_gen_before = std::mem::replace(&mut self.proposals.next_gen, self.ks.next_gen());
         self.in_flight.push_back(InFlight {
             batch,
             effects: pending.effects,
@@ -172,7 +238,7 @@ impl EngineState {
         });
         debug_assert!(self.in_flight.len() <= IN_FLIGHT_ENTRIES_MAX);
         Some(Proposal {
-            era: self.era,
+            era: self.commits.era,
             batch,
             payloads,
         })
@@ -198,6 +264,6 @@ impl EngineState {
             };
             encode_batch(&header, piece.bytes).into()
         };
-        mutations.into_pieces(self.piece_len, encode)
+        mutations.into_pieces(self.proposals.piece_len, encode)
     }
 }

@@ -138,7 +138,13 @@ impl EngineState {
         let mut seen = HashSet::new();
         let mut previous = None;
         let mut starts_within_mutation = false;
-        for part in self.parts.iter().map(|part| &part[..]).chain([payload]) {
+        for part in self
+            .applied_log
+            .parts
+            .iter()
+            .map(|part| &part[..])
+            .chain([payload])
+        {
             let Ok(Entry::Batch(header, mutations)) = decode(part) else {
                 continue;
             };

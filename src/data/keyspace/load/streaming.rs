@@ -233,9 +233,9 @@ impl Load<'_> {
                 skipped_bytes: 0,
             };
             if batch.is_tiered {
-                reader.read_sparse(&*self.values)?;
+                reader.read_hot_rows(&*self.values)?;
             } else {
-                reader.read_dense(self.source)?;
+                reader.read_all_rows(self.source)?;
             }
         }
 
@@ -331,7 +331,7 @@ impl ElementReader<'_> {
             .ok_or_else(|| malformed(&owner.entry.key))
     }
 
-    fn read_dense(&mut self, source: &dyn RowSource) -> anyhow::Result<()> {
+    fn read_all_rows(&mut self, source: &dyn RowSource) -> anyhow::Result<()> {
         let Some([first, last]) = self.bounds() else {
             return Ok(());
         };
@@ -340,8 +340,8 @@ impl ElementReader<'_> {
         source.scan(&from, Some(&to), &mut |key, value| self.add(key, value))
     }
 
-    /// Like [`Self::read_dense`], but seeks past the rows of cold values.
-    fn read_sparse(&mut self, store: &dyn ValueStore) -> anyhow::Result<()> {
+    /// Like [`Self::read_all_rows`], but seeks past the rows of cold values.
+    fn read_hot_rows(&mut self, store: &dyn ValueStore) -> anyhow::Result<()> {
         while let Some(bounds) = self.bounds() {
             let [first, last] = bounds.map(|generation| rows::element_row(generation, &[]));
             let mut added = Ok(());

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use indicatif::HumanBytes;
 use serde_json::json;
 
+use pontoon_common::clock::now_ms;
 use pontoon_common::limits::{DATABASES_MAX, MEMORY_BASE};
 use pontoon_config::MAXMEMORY_PERCENT;
 use pontoon_keyspace::rdb::file::Key;
@@ -21,7 +22,6 @@ use super::file::Files;
 use super::live;
 use super::options::Options;
 use super::report::Report;
-use crate::clock::now_ms;
 use crate::service::{select_database, shard_count};
 /// A tiered service keeps maxmemory divided by this for the values in use and the store's cache.
 const TIERED_RESERVE_SHARE: u64 = 3;

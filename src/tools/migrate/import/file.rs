@@ -27,7 +27,7 @@ use self::replay::{Plan, Replay};
 use super::options::Options;
 use super::report::Report;
 use super::snapshot::{Meter, Visit, format_position};
-use crate::clock::{ServiceTime, check_cluster_time};
+use crate::clock::{ClusterTime, check_cluster_time};
 use crate::service::{Service, check_databases};
 
 /// The result of a first pass over the files of one server.
@@ -234,7 +234,7 @@ pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report
         options.prepare_service(service)?;
     }
 
-    let now = ServiceTime::read(&mut connections[0]).now_ms();
+    let now = ClusterTime::read(&mut connections[0]).now_ms();
     let mut destination = Destination::new(connections, options)?;
     let mut meter = Meter::new();
     let found = files.read(now, &mut |item| {

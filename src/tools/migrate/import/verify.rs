@@ -5,12 +5,13 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use pontoon_common::clock::now_ms;
 use pontoon_keyspace::rdb::{Value, file::Key, payload};
 use pontoon_keyspace::types::{Hash, Limits, Stream};
 use pontoon_psync::Conn;
 
 use super::report::{ComparisonResult, Report};
-use crate::clock::{ServiceTime, now_ms};
+use crate::clock::ClusterTime;
 use crate::read::fetched::Fetched;
 use crate::read::large;
 use crate::read::reply::is_size_refusal;
@@ -307,7 +308,7 @@ pub(crate) fn compare_written(
     }
 
     // The samples expire by the service's time, but `read` adds each TTL to this host's clock.
-    let skew_ms = now_ms().wrapping_sub(ServiceTime::read(service).now_ms());
+    let skew_ms = now_ms().wrapping_sub(ClusterTime::read(service).now_ms());
     let to_local = |at: u64| at.saturating_add_signed(skew_ms.cast_signed());
     for Sample { expected, .. } in &mut samples {
         expected.expiry = expected

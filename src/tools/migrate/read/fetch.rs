@@ -6,6 +6,7 @@
 
 use anyhow::bail;
 
+use pontoon_common::clock::now_ms;
 use pontoon_keyspace::rdb::{module, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_module::ValueType;
@@ -15,7 +16,6 @@ use super::fetched::{Expiry, Fetched};
 use super::large;
 use super::plain;
 use super::reply::{ask_optional, is_size_refusal, read_optional_reply};
-use crate::clock::now_ms;
 
 /// Number of keys requested in one round trip. The source may have to buffer all of their values.
 const FETCH_KEYS: usize = 256;

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use pontoon_common::clock::now_ms;
 use pontoon_keyspace::modules;
 use pontoon_keyspace::mutation::codec::put_bytes;
 use pontoon_keyspace::rdb::{PRODUCER_STATE, Value};
@@ -22,7 +23,6 @@ use pontoon_resp::number::parse_f64;
 use super::fetched::Fetched;
 use super::reply::{field, is_size_refusal, read_optional_reply, text};
 use crate::bloom::Filter;
-use crate::clock::now_ms;
 
 /// Maximum number of elements to read with one request.
 const PAGE_MAX: usize = 1000;

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
 
+use pontoon_common::clock::now_ms;
 use pontoon_engine::command::args::is;
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_psync::Change;
@@ -21,7 +22,6 @@ use pontoon_resp::Value;
 
 use super::control::{Control, Info};
 use super::requests::{KeyName, keys_of};
-use crate::clock::now_ms;
 use crate::import::loader::Loader;
 use crate::import::report::Report;
 use crate::import::verify::decode;

@@ -17,7 +17,7 @@ use super::control::{Control, Scan};
 use super::lease::Lease;
 use super::requests::KeyName;
 use super::topology::{Node, Topology};
-use crate::clock::ServiceTime;
+use crate::clock::ClusterTime;
 use crate::import::loader::Loader;
 use crate::import::report::Report;
 use crate::service::check_databases;
@@ -76,7 +76,7 @@ type Position = (Option<ReplOffset>, u64);
 pub(crate) struct Session<'a> {
     pub topology: &'a Topology<'a>,
     pub lease: Lease,
-    time: ServiceTime,
+    time: ClusterTime,
     positions: Mutex<Vec<Position>>,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Session<'a> {
         let mut service = options.service.open()?;
         Ok(Session {
             topology,
-            time: ServiceTime::read(&mut service),
+            time: ClusterTime::read(&mut service),
             // With --merge, the keys that the service already holds must go on expiring.
             lease: Lease::acquire(service, !options.merges())?,
             positions: Mutex::new(vec![(None, 0); topology.nodes.len()]),

@@ -1,0 +1,120 @@
+//! Tracks which batches have committed, and the tasks that wait for the others.
+//!
+//! Invariant: the batches of an era commit in order, and its end wakes every task that still waits.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Waker;
+
+use hdrhistogram::Histogram;
+
+use super::EngineState;
+use crate::Outcome;
+use crate::limits::ERAS_REMEMBERED;
+
+/// How many of a batch's most recent wakers are checked for a duplicate.
+const WAKERS_COMPARED: usize = 8;
+
+pub(crate) struct Commits {
+    /// See [`crate::Engine::era`].
+    pub era: u64,
+    /// The number of the last committed batch. Batch numbers restart whenever `era` increases.
+    pub last: u64,
+    pub(super) waiters: BTreeMap<u64, Vec<Waker>>,
+    /// Recent eras, each with the number of its last committed batch. They determine the outcome of
+    /// replies that were still waiting when this node stopped leading.
+    past_eras: VecDeque<(u64, u64)>,
+    latencies: Histogram<u64>,
+}
+
+impl Commits {
+    pub(super) fn new() -> Commits {
+        Commits {
+            era: 0,
+            last: 0,
+            waiters: BTreeMap::new(),
+            past_eras: VecDeque::new(),
+            latencies: Histogram::new_with_bounds(1, 60_000_000, 2).expect("valid bounds"),
+        }
+    }
+
+    /// Starts the next era, and returns the last committed batch of the previous one.
+    pub(super) fn next_era(&mut self) -> u64 {
+        self.past_eras.push_back((self.era, self.last));
+        if self.past_eras.len() > ERAS_REMEMBERED {
+            self.past_eras.pop_front();
+        }
+
+        self.era += 1;
+        std::mem::take(&mut self.last)
+    }
+}
+
+impl EngineState {
+    pub fn era(&self) -> u64 {
+        self.commits.era
+    }
+
+    /// Latencies from proposal to commit, in microseconds.
+    pub fn commits(&self) -> &Histogram<u64> {
+        &self.commits.latencies
+    }
+
+    /// Registers `waker` to be woken when `batch` commits or this node stops leading.
+    pub(crate) fn wake_on_commit(&mut self, batch: u64, waker: &Waker) {
+        let wakers = self.commits.waiters.entry(batch).or_default();
+        // Checking every waker would be quadratic, and a duplicate wakeup is harmless.
+        let mut last = wakers.iter().rev().take(WAKERS_COMPARED);
+        if !last.any(|w| w.will_wake(waker)) {
+            wakers.push(waker.clone());
+        }
+    }
+
+    /// Returns the commit status of a batch.
+    pub fn outcome(&self, era: u64, batch: u64) -> Outcome {
+        if era == self.commits.era {
+            return if batch <= self.commits.last {
+                Outcome::Committed
+            } else {
+                Outcome::Pending
+            };
+        }
+        match self.commits.past_eras.iter().find(|(e, _)| *e == era) {
+            Some((_, last)) if batch <= *last => Outcome::Committed,
+            _ => Outcome::Unknown,
+        }
+    }
+
+    /// Marks a batch as committed, and wakes the tasks that wait for it.
+    pub(crate) fn commit(&mut self, batch: u64, count: u64, proposed_us: u64) {
+        // Skipping a batch would acknowledge its writes although they never committed.
+        assert_eq!(batch, self.commits.last + 1, "batches commit in order");
+
+        let now_us = self.boottime_us();
+        let latency_us = now_us.saturating_sub(proposed_us);
+        self.commits.latencies.saturating_record(latency_us.max(1));
+
+        let clients = self.commits.waiters.get(&batch).map_or(0, Vec::len);
+        // Group commit does not help asynchronous clients, which do not wait for commits.
+        self.proposals.needs_hold_timer |= !self.proposals.pipeline.overlaps()
+            && !self.async_writes.has_acknowledged(batch)
+            && self.proposals.group_commit.record_commit(
+                now_us,
+                latency_us,
+                count,
+                clients,
+                self.pending.count,
+            );
+
+        self.commits.last = batch;
+        self.events.bytes = 0;
+        self.gate.commit(batch);
+        while let Some(entry) = self
+            .commits
+            .waiters
+            .first_entry()
+            .filter(|e| *e.key() <= batch)
+        {
+            self.wake.extend(entry.remove());
+        }
+    }
+}
