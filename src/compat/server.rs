@@ -1,13 +1,15 @@
 //! The released names under `pontoon::server`.
 
+pub use pontoon_server::compat::session::Session;
 pub use pontoon_server::{
     Clients, ClusterView, ClusterView as View, CommandCounters, Counters, Monitors, Options, Peer,
     PubSub as Hub, PubSub, RaftStats as Facts, RaftStats, RuntimeConfig as Live, RuntimeConfig,
-    Server, Session, Stats,
+    Server, Stats,
 };
 pub mod access {
-    pub use pontoon_server::authorize::{Identity, log_denial as note};
+    pub use pontoon_server::authorize::Identity;
     pub use pontoon_server::compat::commands::{check, fail, note_denied};
+    pub use pontoon_server::compat::session::note;
 }
 pub mod acks {
     pub use pontoon_server::wait::{Acks, Target, WaitTarget, WaitTarget as Wanted};
@@ -18,8 +20,9 @@ pub mod acllog {
 pub mod allow {}
 pub mod allowlist {}
 pub mod authorize {
-    pub use pontoon_server::authorize::{Identity, log_denial as note};
+    pub use pontoon_server::authorize::Identity;
     pub use pontoon_server::compat::commands::{check, fail, note_denied};
+    pub use pontoon_server::compat::session::note;
 }
 pub mod buffers {
     pub use pontoon_server::client_eviction::{memory_limit as bound, watch};
@@ -38,70 +41,76 @@ pub mod clients {
     };
 }
 pub mod commands {
-    pub use pontoon_server::compat::commands::{handler, is_local, is_of_handshake};
+    pub use pontoon_server::compat::commands::{is_local, is_of_handshake};
+    pub use pontoon_server::compat::handlers::handler;
     pub mod acl {
-        pub use pontoon_server::commands::acl::COMMANDS;
+        pub use pontoon_server::compat::handlers::ACL as COMMANDS;
     }
     pub mod client {
-        pub use pontoon_server::commands::client::{COMMANDS, check_name, line};
+        pub use pontoon_server::commands::client::{check_name, line};
+        pub use pontoon_server::compat::handlers::CLIENT as COMMANDS;
     }
     pub mod cluster {
-        pub use pontoon_server::commands::cluster::{COMMANDS, split};
+        pub use pontoon_server::commands::cluster::split;
         pub use pontoon_server::compat::commands::reads_only;
+        pub use pontoon_server::compat::handlers::CLUSTER as COMMANDS;
     }
     pub mod commandinfo {
-        pub use pontoon_server::commands::commandinfo::COMMANDS;
+        pub use pontoon_server::compat::handlers::COMMANDINFO as COMMANDS;
     }
     pub mod config {
-        pub use pontoon_server::commands::config::{COMMANDS, Own, memory, shown, take};
+        pub use pontoon_server::commands::config::{Own, memory, take};
+        pub use pontoon_server::compat::handlers::{CONFIG as COMMANDS, shown};
     }
     pub mod connection {
-        pub use pontoon_server::commands::connection::{COMMANDS, credentials};
+        pub use pontoon_server::commands::connection::credentials;
+        pub use pontoon_server::compat::handlers::CONNECTION as COMMANDS;
     }
     pub mod debug {
-        pub use pontoon_server::commands::debug::COMMANDS;
         pub use pontoon_server::compat::commands::falls_asleep;
+        pub use pontoon_server::compat::handlers::DEBUG as COMMANDS;
     }
     pub mod functions {
-        pub use pontoon_server::commands::functions::{COMMANDS, write_stats};
+        pub use pontoon_server::commands::functions::write_stats;
+        pub use pontoon_server::compat::handlers::FUNCTIONS as COMMANDS;
     }
     pub mod help {
         pub use pontoon_engine::command::help::reply;
     }
     pub mod info {
-        pub use pontoon_server::commands::info::{
-            COMMANDS, Memory, REDIS_VERSION, human, replication_id,
-        };
+        pub use pontoon_server::commands::info::{Memory, REDIS_VERSION, human, replication_id};
+        pub use pontoon_server::compat::handlers::INFO as COMMANDS;
     }
     pub mod latency {
-        pub use pontoon_server::commands::latency::COMMANDS;
+        pub use pontoon_server::compat::handlers::LATENCY as COMMANDS;
     }
     pub mod memory {
-        pub use pontoon_server::commands::memory::COMMANDS;
+        pub use pontoon_server::compat::handlers::MEMORY as COMMANDS;
     }
     pub mod migrate {
-        pub use pontoon_server::commands::migrate::COMMANDS;
+        pub use pontoon_server::compat::handlers::MIGRATE as COMMANDS;
     }
     pub mod pubsub {
-        pub use pontoon_server::commands::pubsub::COMMANDS;
+        pub use pontoon_server::compat::handlers::PUBSUB as COMMANDS;
     }
     pub mod replication {
-        pub use pontoon_server::commands::replication::COMMANDS;
+        pub use pontoon_server::compat::handlers::REPLICATION as COMMANDS;
     }
     pub mod scripting {
-        pub use pontoon_server::commands::scripting::{COMMANDS, stats};
+        pub use pontoon_server::compat::handlers::{SCRIPTING as COMMANDS, stats};
     }
     pub mod server {
-        pub use pontoon_server::commands::server::COMMANDS;
+        pub use pontoon_server::compat::handlers::SERVER as COMMANDS;
     }
     pub mod slowlog {
-        pub use pontoon_server::commands::slowlog::{COMMANDS, Entry, Slowlog};
+        pub use pontoon_server::commands::slowlog::{Entry, Slowlog};
+        pub use pontoon_server::compat::handlers::SLOWLOG as COMMANDS;
     }
     pub mod tracking {
-        pub use pontoon_server::commands::tracking::COMMANDS;
+        pub use pontoon_server::compat::handlers::TRACKING as COMMANDS;
     }
     pub mod transaction {
-        pub use pontoon_server::commands::transaction::COMMANDS;
+        pub use pontoon_server::compat::handlers::TRANSACTION as COMMANDS;
     }
 }
 pub mod conn {
@@ -112,10 +121,11 @@ pub mod dispatch {
         Blocked, DispatchResult, DispatchResult as Step, execute, is_restricted, refuse,
         restricted, run, served,
     };
+    pub use pontoon_server::compat::handlers::{Exec, Handler};
+    pub use pontoon_server::compat::session::{multi, suppress_reply as hush, suppress_reply};
     pub use pontoon_server::dispatch::{
-        CROSS_SLOT, Exec, Handler, begin_transaction as multi, check_disk_space as no_room,
-        check_min_replicas as no_replicas, paused_until as held_back, suppress_reply as hush,
-        suppress_reply, wall_us,
+        CROSS_SLOT, check_disk_space as no_room, check_min_replicas as no_replicas,
+        paused_until as held_back, wall_us,
     };
 }
 pub mod follow {
@@ -126,7 +136,8 @@ pub mod follow {
     };
     pub mod lease {
         pub use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
-        pub use pontoon_server::replicaof::lease::{Lease, command};
+        pub use pontoon_server::compat::handlers::import_lease as command;
+        pub use pontoon_server::replicaof::lease::Lease;
     }
 }
 pub mod forward {
@@ -211,7 +222,8 @@ pub mod replicaof {
     };
     pub mod lease {
         pub use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
-        pub use pontoon_server::replicaof::lease::{Lease, command};
+        pub use pontoon_server::compat::handlers::import_lease as command;
+        pub use pontoon_server::replicaof::lease::Lease;
     }
 }
 pub mod replicas {
@@ -228,28 +240,25 @@ pub mod scripts {
         CachedVm, CachedVm as Machine, Library, Running, Scripts, shebang,
     };
     pub mod busy {
-        pub use pontoon_server::scripts::busy::{answer, starts_at as since};
+        pub use pontoon_server::compat::session::answer;
+        pub use pontoon_server::scripts::busy::starts_at as since;
     }
     pub mod caller {
-        pub use pontoon_server::scripts::caller::{
-            Plan, feed_monitors as announce, number_of_keys, run,
-        };
+        pub use pontoon_server::compat::handlers::{announce, run_script as run};
+        pub use pontoon_server::scripts::caller::{Plan, number_of_keys};
     }
     pub mod long {
-        pub use pontoon_server::scripts::worker::{
-            Job, JobResult as Done, Reply, run, submit as hand,
-        };
+        pub use pontoon_server::compat::session::{Done, hand, run_slow_script as run};
+        pub use pontoon_server::scripts::worker::{Job, Reply};
     }
     pub mod worker {
-        pub use pontoon_server::scripts::worker::{
-            Job, JobResult as Done, Reply, run, submit as hand,
-        };
+        pub use pontoon_server::compat::session::{Done, hand, run_slow_script as run};
+        pub use pontoon_server::scripts::worker::{Job, Reply};
     }
 }
 pub mod session {
-    pub use pontoon_server::session::{
-        Memory, Multi, Progress, ReplyMode, Session, TrackingFlags as Tracks, Watch,
-    };
+    pub use pontoon_server::compat::session::{Progress, Session, Tracks};
+    pub use pontoon_server::session::{BufferSizes as Memory, Multi, ReplyMode, Watch};
 }
 pub mod staleness {
     pub use pontoon_server::compat::ask;

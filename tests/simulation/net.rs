@@ -23,8 +23,7 @@ use pontoon_net::tls::Identity;
 use pontoon_net::transport::{
     Accepted, BoxFuture, Dial, Handshake, Listen, PeerStream, Protocol, Stream,
 };
-use pontoon_server::ext::PoolExt;
-use pontoon_server::listener::{Job, Pool};
+use pontoon_server::listener::{Job, Pool, assign};
 use pontoon_server::{Server, shards};
 
 use crate::duplicates::{Recording, Replays};
@@ -301,7 +300,7 @@ impl Net {
         let (caller, callee) = self.connect(CLIENTS, to).await?;
         let pool = self.0.lock().pools.get(&to).cloned();
         let (pool, _) = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
-        pool.assign(Job::Piped(Box::new(callee), addr(CLIENTS)));
+        assign(&pool, Job::Piped(Box::new(callee), addr(CLIENTS)));
         Ok(caller)
     }
 

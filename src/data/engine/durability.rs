@@ -84,8 +84,6 @@ struct EraState {
     started_us: Option<u64>,
     /// Whether the pending batch must be proposed without waiting for more writes.
     is_due: bool,
-    /// Whether the running request must wait for its commit even on an asynchronous connection.
-    is_barrier: bool,
 }
 
 impl Default for AsyncWrites {
@@ -300,17 +298,9 @@ pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies
     true
 }
 
-/// Makes the running request, and the transaction or script around it, wait for its commit on an
-/// asynchronous connection too.
-pub fn require_commit(state: &mut EngineState) {
-    state.async_writes.era.is_barrier = true;
+/// Proposes the pending batch without waiting for more writes, because a reply needs its commit.
+pub fn propose_without_delay(state: &mut EngineState) {
     state.end_deferral();
-}
-
-/// Returns and clears the flag that [`require_commit`] sets.
-#[inline]
-pub fn take_barrier(state: &mut EngineState) -> bool {
-    std::mem::take(&mut state.async_writes.era.is_barrier)
 }
 
 /// Removes and returns the cache invalidations queued since `start` for clients with asynchronous

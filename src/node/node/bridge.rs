@@ -10,7 +10,6 @@ use pontoon_net::transport::Stream;
 use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 use pontoon_raft::standby_progress;
-use pontoon_server::ext::AcksExt;
 use pontoon_server::forward::Dial;
 use pontoon_server::listener::Pool;
 use pontoon_server::{ClusterView, Peer, RaftStats, Server, wait};
@@ -78,7 +77,7 @@ pub(crate) async fn serve_wait_commands(group: Arc<Group>, server: Arc<Server>) 
     let mut metrics = group.raft.metrics();
     let mut reports = standby_progress::watch_reports(&group);
     loop {
-        server.acks.wait_for_clients().await;
+        wait::first_waiter(&server.acks).await;
         pontoon_raft::follower_delay::suspend(&group);
         server.serve_acks(&mut *server.engine.locked().await);
         standby_progress::ask_for(&group, wait::awaited_index(&server.acks));

@@ -19,8 +19,7 @@ use pontoon_raft::standby_progress::ProgressService;
 use pontoon_raft::types::Member;
 use pontoon_raft::{admin, follower_delay, listener, peer_service};
 use pontoon_server::Server;
-use pontoon_server::ext::PoolExt;
-use pontoon_server::listener::{Job, Pool};
+use pontoon_server::listener::{Job, Pool, assign};
 
 use crate::disk_limits;
 use crate::limits::RELAYS_QUEUED_MAX;
@@ -153,7 +152,7 @@ impl PeerPort {
 async fn dispatch_sessions(mut sessions: mpsc::Receiver<Relayed>, pool: Option<Pool>) {
     while let Some(session) = sessions.recv().await {
         if let Some(pool) = &pool {
-            pool.assign(Job::Relayed(Box::new(session)));
+            assign(pool, Job::Relayed(Box::new(session)));
         }
     }
 }

@@ -16,8 +16,7 @@ use pontoon_net::shard_transport::{self, SharedListen};
 use pontoon_net::tls;
 use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
-use pontoon_server::ext::PoolExt;
-use pontoon_server::listener::Pool;
+use pontoon_server::listener::{Pool, limit_while_replicated};
 use pontoon_server::{Server, handoff, shards, tls_policy};
 use pontoon_store::{Backend, Rocks};
 use pontoon_wal::disk::{self, Disk};
@@ -162,7 +161,7 @@ impl Env for SystemEnv {
             // Without standbys, Raft leaves its core to a second client thread.
             let threads = config.client_threads().max(config.threads().min(2));
             let mut pool = Pool::start(threads, server.clone(), acceptor)?;
-            pool.limit_while_replicated(config.client_threads());
+            limit_while_replicated(&mut pool, config.client_threads());
             let _ = self.shards.set(shards::receiver(server, pool.clone()));
 
             let tcp = bind(config.client_addr)?;

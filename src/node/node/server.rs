@@ -17,7 +17,6 @@ use pontoon_net::shard_directory::FILE_NAME;
 use pontoon_net::tls::proxy::Key;
 use pontoon_raft::ext::GroupExt;
 use pontoon_server::endpoints::{self, Endpoints};
-use pontoon_server::ext::FreshnessExt;
 use pontoon_server::{
     Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,
     metrics, replicaof, replicas, shards, staleness, wait,
@@ -45,7 +44,7 @@ pub(crate) fn create(
     let dialer = Arc::new(forward::Links::new(direct, view.clone()));
 
     let server = Arc::new(Server {
-        freshness: Arc::new(staleness::Freshness::with_clock(env.clock())),
+        freshness: Arc::new(staleness::Freshness::from(env.clock())),
         facts: {
             let group = group.clone();
             Arc::new(move || match group.get() {

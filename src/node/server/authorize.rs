@@ -25,6 +25,7 @@ use super::{Server, Session, commands};
 const NO_VERSION: u64 = u64::MAX;
 
 /// The user that a session runs as.
+#[derive(Clone)]
 pub struct Identity {
     user: Bytes,
     /// The user's ACL rules, cached from version `rules_version` of the user table.
@@ -103,14 +104,14 @@ impl Identity {
 impl Session {
     /// Authenticates the session as `user`.
     pub fn log_in(&mut self, user: &Bytes) {
-        self.authenticated = true;
+        self.login.authenticated = true;
         self.set_user(user.clone());
     }
 
     /// Sets the session's user without changing whether it is authenticated.
     pub(crate) fn set_user(&mut self, user: Bytes) {
         self.client.about.lock().user = user.clone();
-        self.identity = Identity::of(user);
+        self.login.identity = Identity::of(user);
     }
 }
 
@@ -123,24 +124,24 @@ pub fn check(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<(), Denied> {
-    if session.operator {
+    if session.login.is_admin {
         return Ok(());
     }
 
     core.refresh_users();
-    let denied = match session.identity.authorize(&core.users, spec, args) {
+    let denied = match session.login.identity.authorize(&core.users, spec, args) {
         Ok(()) => return Ok(()),
         Err(denied) => denied,
     };
 
     // Inside a transaction, CLIENT LIST keeps showing EXEC as the client's last command.
-    if !session.in_exec {
+    if !session.execution.is_nested {
         session.last_command = spec.full_name;
     }
     log_denied_command(server, core, session, spec, args, denied);
 
     // Close the session if its user was deleted. Usually the deletion has closed it already.
-    if core.users.get(session.identity.user()).is_none() {
+    if core.users.get(session.login.identity.user()).is_none() {
         session.closing = true;
     }
     Err(denied)
@@ -160,7 +161,7 @@ pub fn log_denied_command(
         Why::Key => (Reason::Key, args[denied.at]),
         Why::Channel => (Reason::Channel, args[denied.at]),
     };
-    let user = session.identity.user().clone();
+    let user = session.login.identity.user().clone();
     log_denial(server, core, session, reason, object, user);
 }
 
@@ -187,7 +188,7 @@ pub fn log_denial(
     };
     counter.fetch_add(1, Relaxed);
 
-    let in_transaction = session.multi.is_some() || session.in_exec;
+    let in_transaction = session.multi.is_some() || session.execution.is_nested;
     session.publish_info();
     let now = wall_us() / 1000;
     let max = core.settings.shown.get("acllog-max-len");
@@ -196,7 +197,7 @@ pub fn log_denial(
             id: 0,
             count: 1,
             reason,
-            context: match (session.in_script, in_transaction) {
+            context: match (session.execution.in_script, in_transaction) {
                 (true, _) => Context::Script,
                 (false, true) => Context::Multi,
                 (false, false) => Context::Toplevel,
@@ -215,7 +216,7 @@ pub fn log_denial(
 pub fn denial_error(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
     CommandError::text(format!(
         "NOPERM {}",
-        acl::denial_message(denied, session.identity.user(), spec)
+        acl::denial_message(denied, session.login.identity.user(), spec)
     ))
 }
 

@@ -1,15 +1,16 @@
 //! Items that exist only because a past release exported them. Product code must not use them.
 
 pub mod commands;
+pub mod handlers;
+pub mod session;
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::task::Waker;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_common::clock::Clock;
@@ -18,7 +19,6 @@ use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::System;
 use pontoon_net::transport::Stream;
-use pontoon_resp::Proto;
 
 use crate::clients::{Client, Clients};
 use crate::forward::{ForwardOutcome, Preamble, StateSender, forward};
@@ -29,7 +29,6 @@ use crate::pubsub::{Kind, PubSub};
 use crate::replicas::Replicas;
 use crate::runtime_config::RuntimeConfig;
 use crate::scripts::{CachedVm, Scripts};
-use crate::session::{Progress, Session};
 use crate::staleness::Freshness;
 use crate::tls_policy::{UnsupportedVersion, Versions};
 use crate::wait::Acks;
@@ -63,16 +62,6 @@ impl Server {
     }
 }
 
-impl crate::dispatch::Exec<'_> {
-    /// Changes a system table, and makes the reply wait for the commit.
-    pub fn change_system(
-        &mut self,
-        mutation: pontoon_keyspace::compat::mutation::Mutation<'_>,
-    ) -> Result<(), pontoon_engine::command::CommandError> {
-        self.mutate_system(pontoon_keyspace::compat::mutation::to_current(mutation))
-    }
-}
-
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Versions {
@@ -86,7 +75,7 @@ impl Versions {
 #[cfg_attr(clippy, deprecated)]
 impl Acks {
     pub async fn somebody(&self) {
-        self.wait_for_clients().await
+        crate::wait::first_waiter(self).await
     }
 }
 
@@ -145,7 +134,7 @@ impl Counters {
 #[cfg_attr(clippy, deprecated)]
 impl Freshness {
     pub fn by(clock: Clock) -> Freshness {
-        Self::with_clock(clock)
+        Self::from(clock)
     }
 
     pub fn want(&self) {
@@ -205,23 +194,11 @@ impl PendingReplies {
 #[cfg_attr(clippy, deprecated)]
 impl Pool {
     pub fn hand(&self, job: Job) {
-        self.assign(job)
+        crate::listener::assign(self, job)
     }
 
     pub fn room(&self) -> Option<ConnectionPermit> {
         self.reserve_connection()
-    }
-}
-
-#[doc(hidden)]
-#[cfg_attr(clippy, deprecated)]
-impl Progress {
-    pub fn again(&mut self) {
-        self.restart()
-    }
-
-    pub fn step(&mut self) {
-        self.count_command()
     }
 }
 
@@ -288,46 +265,6 @@ impl Server {
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
-impl Session {
-    pub async fn become_that_of(&mut self, server: &Server, preamble: Preamble) {
-        self.restore(server, preamble).await
-    }
-
-    pub fn counts(&self) -> bool {
-        self.should_count()
-    }
-
-    pub fn leave_unless_welcome(&self, server: &Server) {
-        self.disconnect_if_revoked(server)
-    }
-
-    pub fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
-        self.subscriptions_mut(kind)
-    }
-
-    pub fn show(&self) {
-        self.publish_info()
-    }
-
-    pub fn show_at(&self, now: Instant) {
-        self.publish_info_at(now)
-    }
-
-    pub fn speak_for(&mut self, user: Bytes) {
-        self.set_user(user)
-    }
-
-    pub fn stays(&self) -> bool {
-        self.is_pinned()
-    }
-
-    pub fn tied(&self) -> bool {
-        self.needs_primary()
-    }
-}
-
-#[doc(hidden)]
-#[cfg_attr(clippy, deprecated)]
 impl StateSender {
     pub fn back(&self, blocked_request: &[u8]) {
         self.hand_back(blocked_request)
@@ -335,16 +272,6 @@ impl StateSender {
 
     pub fn bye(&self) {
         self.end_session()
-    }
-
-    pub fn tell(
-        &mut self,
-        (consumed, blocked): (u64, bool),
-        session: &Session,
-        proto: Proto,
-        force: bool,
-    ) -> bool {
-        self.report((consumed, blocked), session, proto, force)
     }
 }
 

@@ -11,7 +11,7 @@ mod event_loop;
 mod execute;
 mod forwarding;
 mod intake;
-mod prefetch;
+mod pipeline;
 mod routing;
 mod stall;
 
@@ -51,7 +51,7 @@ thread_local! {
     static SCRATCH: std::cell::RefCell<Vec<u8>> = std::cell::RefCell::new(vec![0; READ_LEN]);
 }
 
-/// Why `drive` returned.
+/// Why `next_event` returned.
 enum Event {
     Closed,
     /// The session must be forwarded or handed back to another node, or needs a read index.
@@ -104,8 +104,8 @@ pub struct Conn<S> {
     /// Blocked commands that have their reply, but are not in the statistics yet.
     uncounted: Vec<(CommandId, BlockedReply)>,
     /// The time at which to retry a postponed request, for example at the end of CLIENT PAUSE; see
-    /// [`dispatch::DispatchResult::Held`].
-    paused_until: Option<Instant>,
+    /// [`dispatch::DispatchResult::Postponed`].
+    retry_at: Option<Instant>,
     /// The client is included in the gauge of blocked clients.
     counted_as_blocked: bool,
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -195,21 +195,21 @@ impl RequeuedRequest {
 impl Conn<forward::Framed> {
     /// Creates the connection for a session that another node forwards to this one. For
     /// `takes_back`, see [`forward::Preamble::takes_back`].
-    pub fn relayed(
+    pub(crate) fn forwarded(
         stream: Stream,
         server: Arc<Server>,
         session: Session,
         takes_back: bool,
     ) -> Self {
         let (stream, state_sender) = forward::Framed::new(stream, takes_back);
-        let mut conn = Conn::new(stream, server, session);
+        let mut conn = Conn::open(stream, server, session);
         conn.state_sender = Some(state_sender);
         conn
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    pub fn new(stream: S, server: Arc<Server>, session: Session) -> Self {
+    pub(crate) fn open(stream: S, server: Arc<Server>, session: Session) -> Self {
         let proto = if session.client.resp3() {
             Proto::Resp3
         } else {
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             worker_job: None,
             needs_engine_sync: false,
             uncounted: Vec::new(),
-            paused_until: None,
+            retry_at: None,
             counted_as_blocked: false,
             timer: None,
             stall: None,
@@ -328,7 +328,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.session = done.session;
         }
 
-        if self.blocked.is_some() || self.session.progress.search.is_waiting() {
+        if self.blocked.is_some() || self.session.attempts.search.is_waiting() {
             let mut core = self.server.engine.locked().await;
             blocking::remove(&mut core.blocking, self.session.client.id);
             indexes::cancel(&mut core, self.session.client.id);
@@ -339,7 +339,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         self.session.unsubscribe_all(&self.server.hub);
         self.server.monitors.remove(self.session.client.id);
-        if self.session.replica {
+        if self.session.replication.is_replica {
             let mut core = self.server.engine.locked().await;
             self.server
                 .replicas
@@ -374,7 +374,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// As in Redis, MULTI itself never fails, since the commands pipelined behind it would then run
     /// outside a transaction. Its EXEC fails instead.
     fn refuse_next(&mut self, error: &str) {
-        let authenticated = self.session.authenticated || self.server.users.load().open();
+        let authenticated = self.session.login.authenticated || self.server.users.load().open();
         let request = match self.parser.next(&self.input, authenticated) {
             Ok(Some(request)) => request,
             Ok(None) => return,
@@ -413,6 +413,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         dispatch::suppress_reply(&mut self.session, &mut self.replies.out, from);
+        self.session.attempts.has_awaited_io = false;
         self.consume(consumed);
         self.replies.mark(0, 0);
     }
@@ -466,13 +467,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Called when there is nothing to do. Sets the timer for the end of a pause, and closes a
     /// client that has been idle or unauthenticated for too long.
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        let mut deadline = self.paused_until;
+        let mut deadline = self.retry_at;
         let timeout = self.server.live.timeout_s.load(Relaxed);
-        let is_waiting =
-            self.session.subscriptions() > 0 || self.blocked.is_some() || self.worker_job.is_some();
+        let is_waiting = self.session.subscriptions.count() > 0
+            || self.blocked.is_some()
+            || self.worker_job.is_some();
         let exempt = is_waiting
             || self.session.monitor
-            || self.session.replica
+            || self.session.replication.is_replica
             || self.session.client.is_routed();
 
         // A client whose replies wait for a commit does not count as idle. A client that leaves
@@ -490,10 +492,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             deadline = Some(idle_until);
         }
 
-        if let Some(until) = self
-            .login_deadline()
-            .filter(|_| self.paused_until.is_none())
-        {
+        if let Some(until) = self.login_deadline().filter(|_| self.retry_at.is_none()) {
             if until <= Instant::now() {
                 return Poll::Ready(Event::Closed);
             }
@@ -547,8 +546,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                         self.replies.recycle_buffer();
                         // Update the output buffer size that client eviction sees. Otherwise the
                         // client could be evicted for a large reply that it has already read.
-                        if self.session.memory.output > READ_LEN {
-                            self.session.memory.output = self.replies.len();
+                        if self.session.buffers.output > READ_LEN {
+                            self.session.buffers.output = self.replies.len();
                             self.session.publish_info();
                         }
                     }
@@ -556,7 +555,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.has_unreported_replies = true;
                     let counters = &self.server.counters;
                     counters.bytes_out.fetch_add(n as u64, Relaxed);
-                    if self.session.replica {
+                    if self.session.replication.is_replica {
                         counters.replica_bytes.fetch_add(n as u64, Relaxed);
                     }
                     self.flushing = true;

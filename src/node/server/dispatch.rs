@@ -2,11 +2,12 @@
 //! `execute` runs the requests that pass.
 //!
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
+//! Everything that a shard session sends is an internal request, so such a session runs no command.
 
 mod execute;
-mod internal;
 mod prerequisites;
 mod repeat;
+mod result;
 pub(crate) mod search;
 pub(crate) mod slots;
 mod standby;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 
 pub use execute::{count_unblocked, execute, wall_us};
 pub(crate) use repeat::LastCommand;
+pub use result::{Abort, Blocked, Delay, DispatchResult};
 pub use slots::CROSS_SLOT;
 pub(crate) use tally::Tally;
 
@@ -33,7 +35,7 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::table::{self, CommandId, Control, Flags, Properties, Spec, Unknown};
+use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
@@ -41,53 +43,24 @@ use pontoon_engine::{EngineState, Role, durability};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::session::{Multi, Progress, ReplyMode};
+use super::session::{Attempts, Multi, ReplyMode};
 use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, shards, wait};
 use crate::limits::QUEUED_COMMANDS_MAX;
 
-/// The outcome of dispatching a request.
-#[derive(Debug, Clone)]
-pub enum DispatchResult {
-    /// The reply has been written to the reply buffer. It may be sent once batch number `wait` is
-    /// committed, or at once if `wait` is 0.
-    Replied { wait: u64 },
-    /// Not executed: only the primary can run the command.
-    NeedsPrimary,
-    /// Not executed: the command should run at the primary, but can run here if that is
-    /// unreachable.
-    WantsPrimary,
-    /// The command has blocked. Its reply will arrive in the reply slot.
-    Blocked(Blocked),
-    /// Not executed, because of CLIENT PAUSE, DEBUG SLEEP, a search that must wait, values that are
-    /// on disk, or a temporary lack of memory. The connection retries the command at `until`, or
-    /// earlier if it is woken.
-    Held { until: Instant },
-    /// Not executed: this standby first needs a read index from the primary.
-    NeedsReadIndex,
-    /// Rolled back: the command has a slow script, and must restart on the worker thread.
-    Long,
-}
-
-/// The connection's handle on a blocked command.
-#[derive(Debug, Clone)]
-pub struct Blocked {
-    /// The slot in which the reply arrives.
-    pub parcel: Arc<ReplySlot>,
-    pub command: CommandId,
-    /// 0 means no timeout.
-    pub timeout_ms: u64,
-}
-
-/// The execution context of connection and server commands.
+/// The context of one call of a connection or server command. The handler returns its outcome in
+/// the fields after `session`.
 pub struct Exec<'a> {
     pub server: &'a Server,
     pub core: &'a mut EngineState,
     pub session: &'a mut Session,
     /// The number of the batch that must commit before the reply is sent, or 0 for none.
     pub wait: u64,
+    /// See [`Exec::require_commit`].
+    pub requires_commit: bool,
+    pub abort: Option<Abort>,
     /// A handler sets this instead of writing a reply, if a background task will deliver the reply
     /// to this slot later.
-    pub parcel: Option<Arc<ReplySlot>>,
+    pub reply_slot: Option<Arc<ReplySlot>>,
     /// WAIT and WAITAOF set this instead of writing a reply, if they must block until more standbys
     /// have acknowledged the writes.
     pub acks: Option<wait::WaitTarget>,
@@ -103,7 +76,60 @@ const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// low.
 const SMALL_ENTRY_LEN: usize = 4096;
 
-impl Exec<'_> {
+impl<'a> Exec<'a> {
+    pub(crate) fn new(
+        server: &'a Server,
+        core: &'a mut EngineState,
+        session: &'a mut Session,
+    ) -> Self {
+        Exec {
+            server,
+            core,
+            session,
+            wait: 0,
+            requires_commit: false,
+            abort: None,
+            reply_slot: None,
+            acks: None,
+        }
+    }
+
+    /// Runs a command of this transaction or script, and adds its outcome to this call's.
+    pub(crate) fn execute_nested(
+        &mut self,
+        spec: &'static Spec,
+        args: Args<'_>,
+        out: &mut ReplyBuffer,
+    ) {
+        match execute(self.server, self.core, self.session, spec, args, out) {
+            DispatchResult::Replied {
+                wait,
+                requires_commit,
+                is_out_of_memory,
+            } => {
+                self.wait = self.wait.max(wait);
+                self.requires_commit |= requires_commit;
+                if is_out_of_memory {
+                    self.abort = Some(Abort::OutOfMemory);
+                }
+            }
+            DispatchResult::NeedsWorker => self.abort = Some(Abort::SlowScript),
+            DispatchResult::Postponed {
+                cause: Delay::Search,
+                ..
+            } => self.abort = Some(Abort::IndexNotReady),
+            // A nested command is not routed, and waits for nothing else.
+            _ => {}
+        }
+    }
+
+    /// Makes the reply, and that of the transaction or script around the command, wait for its
+    /// commit even with `async` durability.
+    pub(crate) fn require_commit(&mut self) {
+        self.requires_commit = true;
+        durability::propose_without_delay(self.core);
+    }
+
     /// Changes a system table, and makes the reply wait for the commit.
     pub(crate) fn mutate_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.server.disk.for_commands() == Space::Full {
@@ -121,7 +147,7 @@ impl Exec<'_> {
         let mut ctx = self.core.ctx(0);
         ctx.mutate(mutation)?;
         self.wait = self.wait.max(ctx.wait);
-        durability::require_commit(self.core);
+        self.require_commit();
         Ok(())
     }
 
@@ -142,7 +168,7 @@ pub fn run(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    run_after(
+    run_in_turn(
         &mut LastCommand::default(),
         server,
         core,
@@ -153,7 +179,7 @@ pub fn run(
 }
 
 /// Like [`run`], for the requests that a session runs without releasing the engine's lock.
-pub(crate) fn run_after(
+pub(crate) fn run_in_turn(
     last: &mut LastCommand,
     server: &Server,
     core: &mut EngineState,
@@ -163,31 +189,31 @@ pub(crate) fn run_after(
 ) -> DispatchResult {
     let from = out.len();
     let errors = out.error_count();
-    let names_changed = session.names_changed;
+    let subscriptions_version = session.subscriptions.version;
     let mut result = check_and_execute(last, server, core, session, args, out);
     debug_assert!(
-        is_accepted(&result) || out.len() == from,
+        result.is_accepted() || out.len() == from,
         "a request that will be retried leaves no reply"
     );
 
-    if session.names_changed != names_changed && session.last_command == "exec" {
+    if session.subscriptions.version != subscriptions_version && session.last_command == "exec" {
         // Rolling back a transaction discards its events, but not its subscription changes.
         server.hub.repeat_marker(core);
     }
-    search::conclude(core, session, &mut result);
-    update_progress(session, &result);
+    search::leave_queue(core, session, &result);
+    update_attempts(session, &result);
     update_caching(session, args, &result);
 
-    if let DispatchResult::Replied { wait } = &mut result {
+    if let DispatchResult::Replied { wait, .. } = &mut result {
         // Every reply depends on the ACL rules, so it waits for uncommitted changes to them.
         *wait = (*wait).max(core.gate.system());
-        session.memory.args = 0;
+        session.buffers.args = 0;
 
         let errors = out.error_count() - errors;
         count_errors(server, session, errors);
         apply_reply_mode(session, out, from, errors > 0);
     }
-    if !session.told_ahead.is_empty() {
+    if !session.tracking.evicted_keys.is_empty() {
         report_evictions(core, session, out, from, &mut result);
     }
     result
@@ -202,8 +228,8 @@ fn report_evictions(
     from: usize,
     result: &mut DispatchResult,
 ) {
-    let keys = std::mem::take(&mut session.told_ahead);
-    if let DispatchResult::Replied { wait } = result {
+    let keys = std::mem::take(&mut session.tracking.evicted_keys);
+    if let DispatchResult::Replied { wait, .. } = result {
         prepend_invalidations(out, from, &keys);
         // An eviction must not be revealed before it is committed.
         *wait = (*wait).max(core.last_uncommitted_batch().unwrap_or(0));
@@ -215,32 +241,26 @@ fn report_evictions(
     }
 }
 
-/// Whether a request was answered or has blocked, and so is not retried.
-fn is_accepted(result: &DispatchResult) -> bool {
-    matches!(
-        result,
-        DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
-    )
-}
-
-/// Resets the count of the request's commands that have run, unless the request will run again.
+/// Prepares the next attempt of a request that stays at this node, or else the next request.
 #[inline]
-fn update_progress(session: &mut Session, result: &DispatchResult) {
+fn update_attempts(session: &mut Session, result: &DispatchResult) {
     match result {
-        DispatchResult::Long => {
-            session.progress.restart();
-            session.errors_counted = 0;
+        DispatchResult::Postponed { cause, .. } => session.attempts.has_awaited_io |= cause.is_io(),
+        DispatchResult::NeedsWorker | DispatchResult::NeedsReadIndex => {}
+        _ => {
+            session.attempts = Attempts::default();
+            return;
         }
-        DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
-        _ => session.progress = Progress::default(),
     }
+    session.attempts.commands.restart();
+    session.execution.errors_counted = 0;
 }
 
 /// Ends the effect of CLIENT CACHING, which applies to the next command, even a rejected one, or to
 /// a whole transaction.
 #[inline]
 fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult) {
-    if session.tracking.caching && is_accepted(result) {
+    if session.tracking.caching && result.is_accepted() {
         let spec = table::resolve(args);
         let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
         session.tracking.caching = session.multi.is_some() || is_client_command;
@@ -250,7 +270,7 @@ fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult
 /// Counts the `errors` in a reply, except those that a script has counted already.
 #[inline]
 fn count_errors(server: &Server, session: &mut Session, errors: u64) {
-    let uncounted = errors.saturating_sub(std::mem::take(&mut session.errors_counted));
+    let uncounted = errors.saturating_sub(std::mem::take(&mut session.execution.errors_counted));
     if uncounted > 0 {
         server.counters.errors.fetch_add(uncounted, Relaxed);
     }
@@ -293,7 +313,11 @@ const NO_REPLICAS: CommandError =
     CommandError::new("NOREPLICAS Not enough good replicas to write.");
 /// The error for a data command from a replica or a monitor.
 const STREAM_ONLY: CommandError = CommandError::new("ERR Replica can't interact with the keyspace");
-const REPLIED: DispatchResult = DispatchResult::Replied { wait: 0 };
+const REPLIED: DispatchResult = DispatchResult::Replied {
+    wait: 0,
+    requires_commit: false,
+    is_out_of_memory: false,
+};
 
 /// Discards the reply that starts at offset `from`, if CLIENT REPLY says so.
 pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize) {
@@ -368,11 +392,14 @@ fn check_and_execute(
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
     let repeated = last.take_if_repeated(args);
-    if shards::is_request(session, args) {
-        return internal::run(server, core, session, args, out);
-    }
-
-    let spec = match repeated.map_or_else(|| table::resolve(args), Ok) {
+    let is_internal = shards::is_request(session, args);
+    let known = if is_internal {
+        // The statistics and the slow log attribute internal requests to DEBUG.
+        Some(table::by_full_name(b"debug").expect("the command is declared"))
+    } else {
+        repeated
+    };
+    let spec = match known.map_or_else(|| table::resolve(args), Ok) {
         Ok(spec) => spec,
         Err(unknown) => return refuse_unknown(server, session, out, unknown, args),
     };
@@ -386,8 +413,9 @@ fn check_and_execute(
         proto: out.proto(),
     };
     let verdict = match repeated {
-        Some(_) => request.check_repeated(),
-        None => request.check(),
+        _ if is_internal => request.check_internal(),
+        Some(_) => request.check::<true>(),
+        None => request.check::<false>(),
     };
 
     match verdict {
@@ -396,9 +424,10 @@ fn check_and_execute(
             execute(server, core, session, spec, args, out)
         }
         Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
+        Err(Stop::Refuse(error)) if is_internal => refuse(server, session, None, out, &error),
         Err(Stop::Refuse(error)) => refuse(server, session, Some(spec), out, &error),
         Err(Stop::Retry(result)) => {
-            if matches!(result, DispatchResult::NeedsPrimary) {
+            if matches!(result, DispatchResult::NeedsOtherShards) {
                 last.keep(repeated);
             }
             result
@@ -442,49 +471,99 @@ fn refuse_with(error: Option<CommandError>) -> Result<(), Stop> {
 }
 
 #[inline]
-fn postpone_until(time: Option<Instant>) -> Result<(), Stop> {
-    time.map_or(Ok(()), |until| {
-        Err(Stop::Retry(DispatchResult::Held { until }))
+fn postpone(cause: Delay, until: Option<Instant>) -> Result<(), Stop> {
+    until.map_or(Ok(()), |until| {
+        Err(Stop::Retry(DispatchResult::Postponed { until, cause }))
     })
 }
 
 impl Request<'_> {
-    /// Runs the checks. Their order decides which error a client sees, so it follows Redis's. A
-    /// check that depends on the arguments or the data also belongs in `check_repeated`.
+    /// Runs the checks. Their order decides which error a client sees, so it follows Redis's.
+    ///
+    /// If the request `REPEATS` the previous command (see `repeat`), the checks that depend on
+    /// neither the arguments nor the data are skipped.
     #[inline]
-    fn check(&mut self) -> Result<Action, Stop> {
+    fn check<const REPEATS: bool>(&mut self) -> Result<Action, Stop> {
+        let Request {
+            server, spec, args, ..
+        } = *self;
         self.check_arity()?;
-        self.check_command_allowed()?;
+        if !REPEATS {
+            self.check_command_allowed()?;
+        }
 
         // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
         // rules.
-        let is_primary = self.core.is_primary();
+        let is_primary = REPEATS || self.core.is_primary();
         if is_primary {
             self.check_acl()?;
+        } else {
+            self.check_loaded()?;
         }
-        self.check_loaded()?;
-        self.check_slots()?;
+        self.check_slot_is_served()?;
         if !is_primary {
             self.route_at_standby()?;
             self.check_acl()?;
         }
 
-        let flags = effective_flags(self.server, self.core, self.session, self.spec, self.args);
-        let queues =
-            self.session.multi.is_some() && !self.spec.has_property(Properties::NEVER_QUEUED);
-        postpone_until(self.server.live.sleep_deadline())?;
-        self.check_memory(flags, queues)?;
-        self.check_writable(flags)?;
-        self.check_subscriber()?;
-        self.check_stream_client(flags)?;
-        // This check is last, so that a rejected command does not wait for the pause to end.
-        postpone_until(paused_until(self.core, flags))?;
-
+        let flags = if REPEATS {
+            spec.flags
+        } else {
+            effective_flags(server, self.core, self.session, spec, args)
+        };
+        let queues = !REPEATS
+            && self.session.multi.is_some()
+            && !spec.has_property(Properties::NEVER_QUEUED);
+        self.check_admission::<REPEATS>(flags, queues)?;
         if queues {
             return Ok(Action::Queue(flags));
         }
-        self.check_ready(flags)?;
+
+        if !REPEATS {
+            let sleep_end =
+                commands::debug::start_or_continue_sleep(server, self.session, spec, args);
+            postpone(Delay::DebugSleep, sleep_end)?;
+            self.await_indexes(flags)?;
+        }
+        self.await_cold_values(flags)?;
         Ok(Action::Execute)
+    }
+
+    /// Checks a request of another shard or of a controller, which `shards::requests` answers. It
+    /// is not a command, so no client, script or ACL rule can name it.
+    #[cold]
+    fn check_internal(&mut self) -> Result<Action, Stop> {
+        let flags = shards::flags_of(self.session, self.args, self.spec.flags)?;
+        if self.session.multi.is_some() {
+            return Err(NOT_IN_MULTI.into());
+        }
+
+        self.check_admission::<false>(flags, false)?;
+        self.await_cold_values(flags)?;
+        Ok(Action::Execute)
+    }
+
+    /// Checks that the state of the node and of the connection admits a request with these flags.
+    #[inline]
+    fn check_admission<const REPEATS: bool>(
+        &mut self,
+        flags: Flags,
+        queues: bool,
+    ) -> Result<(), Stop> {
+        if !REPEATS {
+            postpone(Delay::DebugSleep, self.server.live.sleep_deadline())?;
+        }
+        if !REPEATS || !flags.intersects(Flags::READONLY) {
+            self.check_memory(flags, queues)?;
+        }
+        if !REPEATS {
+            self.check_writable(flags)?;
+            self.check_subscriber()?;
+            self.check_stream_client(flags)?;
+            // This check is last, so that a rejected command does not wait for the pause to end.
+            postpone(Delay::ClientPause, paused_until(self.core, flags))?;
+        }
+        Ok(())
     }
 
     #[inline]
@@ -498,7 +577,7 @@ impl Request<'_> {
     /// Refuses a command that needs a login, may not be part of a transaction, or is restricted.
     #[inline]
     fn check_command_allowed(&mut self) -> Result<(), Stop> {
-        let needs_auth = !self.session.authenticated && !self.core.users.open();
+        let needs_auth = !self.session.login.authenticated && !self.core.users.open();
         if needs_auth && !self.spec.has(Flags::NO_AUTH) {
             return Err(NO_AUTH.into());
         }
@@ -536,18 +615,19 @@ impl Request<'_> {
             && (grows || self.spec.has(Flags::NO_MANDATORY_KEYS))
             && shards::free_hidden_keys(self.server, self.core)
         {
-            return postpone_until(Some(Instant::now() + MEMORY_RETRY_INTERVAL));
+            return postpone(Delay::Memory, Some(Instant::now() + MEMORY_RETRY_INTERVAL));
         }
         if is_primary && fits && pressure::is_exhausted() {
             if grows && pressure::may_recover() {
-                return postpone_until(Some(Instant::now() + MEMORY_RETRY_INTERVAL));
+                return postpone(Delay::Memory, Some(Instant::now() + MEMORY_RETRY_INTERVAL));
             }
             fits = false;
         }
-        self.session.full = !fits;
+        self.session.execution.is_memory_full = !fits;
 
         if self.session.tracking.on && self.proto == Proto::Resp3 {
-            self.session.told_ahead = self.core.tracking.take_own(self.session.client.id);
+            self.session.tracking.evicted_keys =
+                self.core.tracking.take_own(self.session.client.id);
         }
         if !fits && grows {
             return Err(CommandError::OOM.into());
@@ -574,7 +654,7 @@ impl Request<'_> {
     /// Refuses ordinary commands from a RESP2 client that has subscriptions.
     #[inline]
     fn check_subscriber(&self) -> Result<(), Stop> {
-        if self.session.subscriptions() > 0
+        if self.session.subscriptions.count() > 0
             && self.proto == Proto::Resp2
             && !self.spec.changes_subscriptions()
             && !self.spec.has_property(Properties::WHILE_SUBSCRIBED)
@@ -594,21 +674,12 @@ impl Request<'_> {
         let data_flags = Flags::READONLY
             .union(Flags::WRITE)
             .union(Flags::MAY_REPLICATE);
-        if (self.session.replica || self.session.monitor) && flags.intersects(data_flags) {
+        if (self.session.replication.is_replica || self.session.monitor)
+            && flags.intersects(data_flags)
+        {
             return Err(STREAM_ONLY.into());
         }
         Ok(())
-    }
-
-    /// Postpones DEBUG SLEEP until its time has passed, and a request that waits for an index or
-    /// for values from disk.
-    #[inline]
-    fn check_ready(&mut self, flags: Flags) -> Result<(), Stop> {
-        let Request { spec, args, .. } = *self;
-        let sleep_end = commands::debug::falls_asleep(self.server, self.session, spec, args);
-        postpone_until(sleep_end)?;
-        postpone_until(search::retry_at(self.core, self.session, flags, args)?)?;
-        self.check_values(flags)
     }
 }
 
@@ -706,7 +777,7 @@ pub fn check_restricted(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Option<CommandError> {
-    if session.operator || !is_restricted(server, spec) {
+    if session.login.is_admin || !is_restricted(server, spec) {
         return None;
     }
     session.last_command = spec.full_name;

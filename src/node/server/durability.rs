@@ -85,8 +85,10 @@ impl Client {
 impl Session {
     /// Like [`Client::is_async`], without a lock or a lookup of the user.
     pub(crate) fn is_async(&mut self, core: &EngineState) -> bool {
-        let user = self.identity.current(&core.users);
-        !self.replica && !self.copy_alone && self.client.is_async_as(user, core)
+        let user = self.login.identity.current(&core.users);
+        !self.replication.is_replica
+            && !self.replication.rdb_only
+            && self.client.is_async_as(user, core)
     }
 }
 

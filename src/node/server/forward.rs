@@ -262,15 +262,15 @@ const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
 impl Preamble {
     /// Captures a session's state.
-    pub fn of(session: &Session, proto: Proto) -> Preamble {
+    pub(crate) fn capture(session: &Session, proto: Proto) -> Preamble {
         let about = session.client.about.lock();
         let names = |set: &BTreeSet<Bytes>| set.iter().cloned().collect();
         Preamble {
             id: session.client.id,
             addr: session.client.addr.clone(),
             laddr: session.client.laddr.clone(),
-            authenticated: session.authenticated,
-            user: session.identity.user().to_vec(),
+            authenticated: session.login.authenticated,
+            user: session.login.identity.user().to_vec(),
             db: session.db,
             resp3: proto == Proto::Resp3,
             readonly: session.readonly,
@@ -280,7 +280,7 @@ impl Preamble {
             no_touch: session.no_touch,
             watching: !session.watch.keys.is_empty() || session.watch.dirty(),
             multi: session.multi.is_some(),
-            tracking: session.tracked.clone(),
+            tracking: session.tracking.options.clone(),
             framed: true,
             takes_back: true,
             silent: session.reply == ReplyMode::Off,
@@ -288,9 +288,9 @@ impl Preamble {
             caching: session.tracking.caching,
             no_evict: about.no_evict,
             names: [
-                names(&session.channels),
-                names(&session.patterns),
-                names(&session.shards),
+                names(&session.subscriptions.channels),
+                names(&session.subscriptions.patterns),
+                names(&session.subscriptions.shard_channels),
             ],
         }
     }
@@ -299,8 +299,8 @@ impl Preamble {
     /// compared.
     fn matches_session(&self, session: &Session, proto: Proto) -> bool {
         let about = session.client.about.lock();
-        self.authenticated == session.authenticated
-            && self.user[..] == session.identity.user()[..]
+        self.authenticated == session.login.authenticated
+            && self.user[..] == session.login.identity.user()[..]
             && self.db == session.db
             && self.resp3 == (proto == Proto::Resp3)
             && self.readonly == session.readonly
@@ -314,7 +314,7 @@ impl Preamble {
             && self.skips == (session.reply == ReplyMode::Skip)
             && self.caching == session.tracking.caching
             && self.no_evict == about.no_evict
-            && self.tracking == session.tracked
+            && self.tracking == session.tracking.options
     }
 
     /// Encodes the preamble as length-prefixed JSON.
@@ -335,12 +335,12 @@ pub(crate) fn routed_opening(
     let preamble = Preamble {
         addr: client.addr.clone(),
         laddr: client.laddr.clone(),
-        authenticated: session.authenticated,
-        user: session.identity.user().to_vec(),
+        authenticated: session.login.authenticated,
+        user: session.login.identity.user().to_vec(),
         resp3: proto == Proto::Resp3,
         name: client.about.lock().name.clone(),
         no_touch: session.no_touch,
-        tracking: session.tracked.clone(),
+        tracking: session.tracking.options.clone(),
         ..Preamble::default()
     };
     let capabilities = Capabilities {
@@ -410,9 +410,9 @@ pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::So
     };
     client.about.lock().name = "operator".into();
     let mut session = Session::new(client);
-    session.authenticated = true;
-    session.operator = true;
-    if let Some(stream) = Conn::new(stream, server.clone(), session)
+    session.login.authenticated = true;
+    session.login.is_admin = true;
+    if let Some(stream) = Conn::open(stream, server.clone(), session)
         .run_until_link()
         .await
     {
@@ -495,11 +495,11 @@ async fn serve_session(
     let takes_back = preamble.takes_back;
     session.restore(&server, preamble).await;
     if framed {
-        Conn::<Framed>::relayed(stream, server, session, takes_back)
+        Conn::<Framed>::forwarded(stream, server, session, takes_back)
             .run()
             .await;
     } else {
-        Conn::new(stream, server, session).run().await
+        Conn::open(stream, server, session).run().await
     }
 }
 
@@ -516,7 +516,7 @@ impl Session {
             about.no_evict = preamble.no_evict;
         }
 
-        self.authenticated = preamble.authenticated;
+        self.login.authenticated = preamble.authenticated;
         self.set_user(preamble.user.into());
         self.db = preamble.db;
         self.readonly = preamble.readonly;
@@ -547,7 +547,7 @@ impl Session {
 
         // A subscriber of the invalidation channel may have missed messages while its session moved
         // between nodes, so invalidate all keys.
-        if self.channels.contains(invalidation::CHANNEL) {
+        if self.subscriptions.channels.contains(invalidation::CHANNEL) {
             let proto = if self.client.resp3() {
                 Proto::Resp3
             } else {
@@ -588,20 +588,20 @@ impl Session {
     /// lost access to a subscribed channel. Only the primary checks, because a standby's users may
     /// be out of date.
     pub(crate) fn disconnect_if_revoked(&self, server: &Server) {
-        if self.operator || !server.engine.leading() {
+        if self.login.is_admin || !server.engine.leading() {
             return;
         }
 
         let users = server.users.load();
-        let user = users.get(self.identity.user());
+        let user = users.get(self.login.identity.user());
         let allows_all = |names: &BTreeSet<Bytes>, is_pattern: bool| {
             let mut names = names.iter();
             names.all(|name| user.is_some_and(|u| u.allows_channel(name, is_pattern)))
         };
         if user.is_none()
-            || !allows_all(&self.channels, false)
-            || !allows_all(&self.shards, false)
-            || !allows_all(&self.patterns, true)
+            || !allows_all(&self.subscriptions.channels, false)
+            || !allows_all(&self.subscriptions.shard_channels, false)
+            || !allows_all(&self.subscriptions.patterns, true)
         {
             self.client.kill();
         }

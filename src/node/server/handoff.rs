@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use pontoon_net::fd_passing;
 
-use super::listener::{Job, Pool};
+use super::listener::{Job, Pool, assign};
 
 /// Represents a client connection that a gateway has passed to this node. Dropping it tells the
 /// gateway that the connection has closed.
@@ -64,7 +64,7 @@ async fn serve_gateway(mut gateway: UnixStream, pool: Pool) {
 
                 match to_tcp_stream(socket) {
                     Ok((tcp, addr)) => {
-                        pool.assign(Job::Client(tcp, addr, (permit, Some(gateway_permit))));
+                        assign(&pool, Job::Client(tcp, addr, (permit, Some(gateway_permit))));
                     }
                     Err(e) => tracing::debug!(error = %e, "client closed during socket handoff"),
                 }

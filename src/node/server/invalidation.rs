@@ -12,7 +12,6 @@ use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::clients::Client;
 use super::clients::footprint::indexed_bytes;
-use super::session::TrackingFlags;
 use super::{Server, Session};
 
 /// The channel on which RESP2 clients receive invalidations.
@@ -125,20 +124,22 @@ impl Session {
         about.redirect_broken = false;
         drop(about);
 
-        self.tracking = TrackingFlags {
-            on: options.is_some(),
-            redirects: options.as_ref().is_some_and(|o| o.redirect != 0),
-            caching: options.is_some() && self.tracking.caching,
-        };
+        self.tracking.on = options.is_some();
+        self.tracking.redirects = options.as_ref().is_some_and(|o| o.redirect != 0);
+        self.tracking.caching &= options.is_some();
         match options {
             Some(options) => core.tracking.enable(id, options),
             None => core.tracking.disable(id),
         }
         // Read the options back from the engine, which has merged them with the prefixes from the
         // client's earlier CLIENT TRACKING commands.
-        self.tracked = core.tracking.options(id).cloned();
+        self.tracking.options = core.tracking.options(id).cloned();
 
-        let prefixes = self.tracked.iter().flat_map(|options| &options.prefixes);
+        let prefixes = self
+            .tracking
+            .options
+            .iter()
+            .flat_map(|options| &options.prefixes);
         self.client.footprint.prefixes.set(indexed_bytes(prefixes));
     }
 }

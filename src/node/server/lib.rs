@@ -25,7 +25,6 @@ pub mod dispatch;
 pub mod durability;
 pub mod endpoints;
 mod engine_events;
-pub mod ext;
 pub mod forward;
 pub mod handoff;
 pub mod invalidation;

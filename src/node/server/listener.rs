@@ -128,12 +128,6 @@ impl Pool {
         }
     }
 
-    /// Assigns new connections to only the first `threads` threads while the cluster has other data
-    /// nodes, because replication then needs the remaining cores.
-    pub(crate) fn limit_while_replicated(&mut self, threads: usize) {
-        self.replicated_threads = threads.clamp(1, self.threads.len());
-    }
-
     /// Creates a pool for simulations, which runs on the caller's `LocalSet` instead of threads and
     /// does not use TLS.
     pub fn local(server: Arc<Server>) -> Pool {
@@ -158,21 +152,6 @@ impl Pool {
         self.sockets.clone().acquire_owned().await.ok()
     }
 
-    /// Assigns a connection to the thread that has the fewest. Among equals that is the first, so a
-    /// lone client shares its thread with the proposer.
-    pub(crate) fn assign(&self, job: Job) {
-        let is_replicated = self.view.borrow().members.len() > 1;
-        let threads = if is_replicated {
-            &self.threads[..self.replicated_threads]
-        } else {
-            &self.threads[..]
-        };
-
-        if let Some(thread) = threads.iter().min_by_key(|t| Arc::strong_count(&t.load)) {
-            let _ = thread.jobs.send((job, Some(thread.load.clone())));
-        }
-    }
-
     /// Runs a task on the first thread, between its clients' requests.
     pub fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         let _ = self.threads[0].jobs.send((Job::Task(Box::pin(task)), None));
@@ -182,17 +161,35 @@ impl Pool {
     pub async fn accept(self, listener: TcpListener, plain: bool) {
         while let Some(permit) = self.acquire_permit().await {
             match listener.accept().await {
-                Ok((tcp, addr)) => self.assign(if plain {
-                    Job::Plain(tcp, addr, permit)
-                } else {
-                    Job::Client(tcp, addr, (permit, None))
-                }),
+                Ok((tcp, addr)) if plain => assign(&self, Job::Plain(tcp, addr, permit)),
+                Ok((tcp, addr)) => assign(&self, Job::Client(tcp, addr, (permit, None))),
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot accept a client");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
         }
+    }
+}
+
+/// Assigns new connections to only the first `threads` threads while the cluster has other data
+/// nodes, because replication then needs the remaining cores.
+pub fn limit_while_replicated(pool: &mut Pool, threads: usize) {
+    pool.replicated_threads = threads.clamp(1, pool.threads.len());
+}
+
+/// Assigns a connection to the thread that has the fewest. Among equals that is the first, so a
+/// lone client shares its thread with the proposer.
+pub fn assign(pool: &Pool, job: Job) {
+    let is_replicated = pool.view.borrow().members.len() > 1;
+    let threads = if is_replicated {
+        &pool.threads[..pool.replicated_threads]
+    } else {
+        &pool.threads[..]
+    };
+
+    if let Some(thread) = threads.iter().min_by_key(|t| Arc::strong_count(&t.load)) {
+        let _ = thread.jobs.send((job, Some(thread.load.clone())));
     }
 }
 
@@ -388,7 +385,7 @@ async fn serve_tls(
             let endpoints = server.live.endpoints();
             origin.tls_version = session.protocol_version();
             origin.is_replica_endpoint = endpoints.is_replica(port, session.server_name());
-            origin.is_diverted = diversion::is_port(&server, port);
+            origin.is_diverted = diversion::is_diverted_port(&server, port);
             admit(stream, origin, server).await;
         }
         Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
@@ -454,8 +451,8 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     // that before setting `authenticated`, so that `users_changed` sees the record if the service's
     // users arrive between these two lines.
     server.set_early_login(&session.client, is_open() && server.engine.era() == 0);
-    session.authenticated = is_open();
-    Conn::new(stream, server, session).run().await;
+    session.login.authenticated = is_open();
+    Conn::open(stream, server, session).run().await;
 }
 
 #[cfg(test)]
@@ -496,8 +493,8 @@ mod tests {
         let (senders, mut queues): (Vec<_>, Vec<_>) =
             (0..2).map(|_| mpsc::unbounded_channel()).unzip();
         let mut pool = Pool::of(senders.into_iter().map(Worker::new).collect(), &node.server);
-        pool.limit_while_replicated(1);
-        let assign = |count| (0..count).for_each(|_| pool.assign(Job::Task(Box::pin(async {}))));
+        limit_while_replicated(&mut pool, 1);
+        let assign = |count| (0..count).for_each(|_| assign(&pool, Job::Task(Box::pin(async {}))));
 
         assign(3);
         assert_eq!((queues[0].len(), queues[1].len()), (2, 1));

@@ -143,7 +143,7 @@ impl PendingReplies {
         self.spans.extend(routed);
     }
 
-    /// Whether all replies before the oldest routed one are ready.
+    /// Whether the next reply that the client must get is one that another shard will send.
     pub(crate) fn awaits_routed(&self) -> bool {
         self.spans.front().is_some_and(|span| span.is_routed)
     }

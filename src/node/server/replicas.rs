@@ -232,8 +232,8 @@ impl Replicas {
         };
 
         let client = &session.client;
-        let port = session.listening_port;
-        let replica = self.insert(core, client, port, !session.copy_alone);
+        let port = session.replication.listening_port;
+        let replica = self.insert(core, client, port, !session.replication.rdb_only);
         let timeout = core.settings.shown.get("repl-timeout");
         let timeout = timeout.and_then(|text| text.parse().ok());
         let reply = Arc::<ReplySlot>::default();

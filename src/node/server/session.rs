@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::tracking::Options;
-use pontoon_engine::tiering::Readiness;
 
 use super::authorize::Identity;
 use super::clients::Client;
@@ -30,7 +29,7 @@ pub enum ReplyMode {
 }
 
 /// A transaction that MULTI has opened and that has not been executed or discarded yet.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Multi {
     /// The queued commands, each as its list of arguments.
     pub queue: Vec<Vec<Bytes>>,
@@ -44,7 +43,7 @@ pub struct Multi {
 }
 
 /// The keys that a session watches.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Watch {
     /// Set when a watched key changes.
     pub dirty: Arc<AtomicBool>,
@@ -64,136 +63,184 @@ impl Watch {
     }
 }
 
-/// The CLIENT TRACKING flags that every command checks. The rest of the tracking state is in the
-/// engine.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct TrackingFlags {
+/// One client's session.
+pub struct Session {
+    pub client: Arc<Client>,
+    pub login: Login,
+
+    // The state that the client's commands set.
+    pub db: u32,
+    /// READONLY was sent: a standby may answer reads.
+    pub readonly: bool,
+    pub no_touch: bool,
+    pub reply: ReplyMode,
+    pub multi: Option<Multi>,
+    pub watch: Watch,
+    pub subscriptions: Subscriptions,
+    pub tracking: Tracking,
+    pub replication: Replication,
+    /// The client is running MONITOR.
+    pub monitor: bool,
+    /// The connection closes once all replies have been sent.
+    pub closing: bool,
+
+    // The state of the current request.
+    pub standby: Standby,
+    pub execution: Execution,
+    pub attempts: Attempts,
+    pub timing: Timing,
+
+    // The details that CLIENT LIST shows.
+    /// The full name of the last command.
+    pub last_command: &'static str,
+    pub buffers: BufferSizes,
+}
+
+/// The session's user, and whether the client has authenticated as that user.
+#[derive(Default)]
+pub struct Login {
+    pub identity: Identity,
+    pub authenticated: bool,
+    /// When the login timeout started, while the client still has to authenticate.
+    pub pending_since: Option<Instant>,
+    /// A certificate has authenticated the session, so ACLs and restrictions do not apply to it.
+    pub is_admin: bool,
+}
+
+/// The names that a session subscribes to. Change them through [`Session::subscriptions_mut`].
+#[derive(Default)]
+pub struct Subscriptions {
+    pub channels: BTreeSet<Bytes>,
+    pub patterns: BTreeSet<Bytes>,
+    pub shard_channels: BTreeSet<Bytes>,
+    /// Incremented on every mutable access, to detect changes cheaply.
+    pub version: u64,
+}
+
+impl Subscriptions {
+    pub fn count(&self) -> usize {
+        self.channels.len() + self.patterns.len() + self.shard_channels.len()
+    }
+}
+
+/// The session's part of CLIENT TRACKING. The tracked keys are in the engine.
+#[derive(Default)]
+pub struct Tracking {
     pub on: bool,
     /// Invalidations are redirected to another client.
     pub redirects: bool,
     /// CLIENT CACHING was given for the next command.
     pub caching: bool,
+    /// A copy of the client's options in the engine.
+    pub options: Option<Options>,
+    /// The tracked keys that were evicted just before the current command. Their invalidations are
+    /// sent ahead of its reply.
+    pub evicted_keys: Vec<Bytes>,
 }
 
-/// Counts the commands that a request's script or transaction has run. If the request restarts on
-/// the worker thread, the repeated commands must not be counted or sent to monitors again.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Progress {
-    done: u64,
-    /// The number of commands that ran before the restart.
-    done_before: u64,
-    pub(crate) search: SearchProgress,
-    /// On a tiered service, whether the request's values were in memory when it was last tried.
-    pub(crate) values: Option<Readiness>,
-    /// Since when the request has waited for its slot.
-    pub(crate) slot_wait: Option<Instant>,
-    /// The request was postponed for an exchange with other shards.
-    pub(crate) awaits_shards: bool,
-    pub(crate) has_fetched_scripts: bool,
-}
-
-impl Progress {
-    /// Whether the next command runs for the first time, rather than being repeated after a
-    /// restart.
-    pub fn is_new(self) -> bool {
-        self.done >= self.done_before
-    }
-
-    /// Counts one command.
-    pub(crate) fn count_command(&mut self) {
-        self.done += 1;
-    }
-
-    /// Prepares for a restart of the request.
-    pub(crate) fn restart(&mut self) {
-        *self = Progress {
-            done: 0,
-            done_before: self.done_before.max(self.done),
-            ..*self
-        };
-    }
-}
-
-/// One client's session.
-pub struct Session {
-    pub client: Arc<Client>,
-    pub db: u32,
-    pub authenticated: bool,
-    /// Since when the client has been unauthenticated, for the login timeout.
-    pub stranger_since: Option<Instant>,
-    /// An admin session, authenticated by certificate. ACLs and restrictions do not apply to it.
-    pub operator: bool,
-    /// The session's user.
-    pub identity: Identity,
-    /// READONLY was sent: a standby may answer reads.
-    pub readonly: bool,
-    /// The primary is unreachable, so this standby runs the next command itself if it can.
-    pub alone: bool,
-    /// The log index that this node must have applied for the current read to be linearizable, if
-    /// known.
-    pub read_index: Option<u64>,
-    pub no_touch: bool,
-    pub reply: ReplyMode,
-    pub multi: Option<Multi>,
-    pub watch: Watch,
-    pub channels: BTreeSet<Bytes>,
-    pub patterns: BTreeSet<Bytes>,
-    pub shards: BTreeSet<Bytes>,
-    /// Incremented on every mutable access to the subscriptions, to detect changes cheaply.
-    pub names_changed: u64,
-    /// The connection closes once all replies have been sent.
-    pub closing: bool,
-    /// Set while EXEC or a script runs, and always for the source of REPLICAOF. Commands never
-    /// block while it is set.
-    pub in_exec: bool,
-    pub tracking: TrackingFlags,
-    /// Keys in the client's cache (CLIENT TRACKING) that were evicted just before the current
-    /// command. Their invalidations are sent ahead of that command's reply.
-    pub told_ahead: Vec<Bytes>,
-    /// A copy of the client's tracking options in the engine.
-    pub tracked: Option<Options>,
-    /// Set while a script or function runs.
-    pub in_script: bool,
-    /// The deadline for the current request's scripts on the worker or REPLICAOF thread. It is
-    /// `None` on a connection's thread, where scripts are limited to `SCRIPT_INLINE_MAX`.
-    pub patient: Option<Instant>,
-    /// The number of errors in the current command's reply that a script has already added to the
-    /// statistics.
-    pub errors_counted: u64,
-    /// The command's script is too slow for the connection's thread, so the command must restart on
-    /// the worker thread. Also set for a transaction or script that must wait for a search index.
-    pub overran: bool,
-    pub progress: Progress,
-    /// Memory was still full after eviction when the request started.
-    pub full: bool,
-    /// The last command, by its full name.
-    pub last_command: &'static str,
+/// The session's role in replication with a Redis server, and its REPLCONF options.
+#[derive(Default)]
+pub struct Replication {
     /// The client is a Redis replica of this service.
-    pub replica: bool,
+    pub is_replica: bool,
     /// The session runs the commands of the REPLICAOF source.
-    pub source: bool,
-    /// The port that a replica announced with REPLCONF listening-port.
+    pub is_source: bool,
     pub listening_port: u16,
-    /// Set by REPLCONF rdb-filter-only, which asks for an RDB file without keys. The value says
-    /// whether the file includes the function libraries.
-    pub only: Option<bool>,
-    /// Set by REPLCONF rdb-only: the client wants an RDB file without the replication stream.
-    pub copy_alone: bool,
-    /// The client is running MONITOR.
-    pub monitor: bool,
-    /// The start and end of the session's current DEBUG SLEEP.
-    pub asleep: Option<(Instant, Instant)>,
+    /// The client wants an RDB file without the replication stream.
+    pub rdb_only: bool,
+    /// Set if the client wants an RDB file without keys. The value says whether the file includes
+    /// the function libraries.
+    pub rdb_filter: Option<bool>,
+}
+
+/// What a standby has learned from the primary for the current request.
+#[derive(Default)]
+pub struct Standby {
+    /// If set, this node runs the request itself if it can.
+    pub is_primary_unreachable: bool,
+    /// The log index that this node must have applied for the read to be linearizable.
+    pub read_index: Option<u64>,
+}
+
+/// The conditions under which the current command runs.
+#[derive(Default)]
+pub struct Execution {
+    /// The command is part of a transaction, a script or the stream of the REPLICAOF source. Such a
+    /// command never blocks.
+    pub is_nested: bool,
+    /// A script or function has called the command.
+    pub in_script: bool,
+    /// The deadline for the request's scripts on the worker or REPLICAOF thread. It is `None` on a
+    /// connection's thread, where scripts are limited to `SCRIPT_INLINE_MAX`.
+    pub script_deadline: Option<Instant>,
+    /// Memory was still full after eviction when the request started.
+    pub is_memory_full: bool,
+    /// The number of errors in the reply that a script has already added to the statistics.
+    pub errors_counted: u64,
+}
+
+/// What a request keeps from one attempt to the next. It is reset once the request is answered, has
+/// blocked, or is sent to another node.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Attempts {
+    pub(crate) commands: CommandCount,
+    pub(crate) search: SearchProgress,
+    /// When the request first had to wait for its slot.
+    pub(crate) slot_wait_start: Option<Instant>,
+    /// The other shards have been asked for the scripts that the request names.
+    pub(crate) has_fetched_scripts: bool,
+    /// The request has waited for the disk or for other shards. Redis would have answered at once,
+    /// so the request runs even if the client has closed its sending side meanwhile.
+    pub(crate) has_awaited_io: bool,
+}
+
+/// Counts the commands that a script or transaction has run. If it restarts, the repeated commands
+/// must not be added to the statistics or sent to monitors again.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct CommandCount {
+    current: u64,
+    /// The highest count of an earlier attempt.
+    earlier: u64,
+}
+
+impl CommandCount {
+    /// Whether the next command runs for the first time.
+    pub(crate) fn is_next_new(self) -> bool {
+        self.current >= self.earlier
+    }
+
+    pub(crate) fn increment(&mut self) {
+        self.current += 1;
+    }
+
+    pub(crate) fn restart(&mut self) {
+        self.earlier = self.earlier.max(self.current);
+        self.current = 0;
+    }
+}
+
+/// The timestamps from which the durations of commands are computed.
+#[derive(Default)]
+pub struct Timing {
     /// When the last command finished.
-    pub ended: Option<Instant>,
+    pub last_end: Option<Instant>,
     /// The start time for the next command in a pipeline, which is the end of the previous one.
-    pub begins: Option<Instant>,
-    /// The buffer sizes for CLIENT LIST.
-    pub memory: Memory,
+    pub next_start: Option<Instant>,
+    /// The start and end of the session's own DEBUG SLEEP.
+    pub sleep: Option<(Instant, Instant)>,
+}
+
+impl Timing {
+    /// Takes `next_start`, and reads the clock only if there is none.
+    #[inline]
+    pub(crate) fn take_now(&mut self) -> Instant {
+        self.next_start.take().unwrap_or_else(Instant::now)
+    }
 }
 
 /// A connection's buffer sizes in bytes; see the fields of [`crate::clients::ClientInfo`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Memory {
+pub struct BufferSizes {
     pub input: usize,
     pub input_free: usize,
     pub args: usize,
@@ -205,78 +252,53 @@ impl Session {
     pub fn new(client: Arc<Client>) -> Session {
         Session {
             client,
+            login: Login::default(),
             db: 0,
-            authenticated: false,
-            stranger_since: None,
-            operator: false,
-            identity: Identity::default(),
             readonly: false,
-            alone: false,
-            read_index: None,
             no_touch: false,
             reply: ReplyMode::On,
             multi: None,
             watch: Watch::default(),
-            channels: BTreeSet::new(),
-            patterns: BTreeSet::new(),
-            shards: BTreeSet::new(),
-            names_changed: 0,
-            closing: false,
-            in_exec: false,
-            tracking: TrackingFlags::default(),
-            told_ahead: Vec::new(),
-            tracked: None,
-            in_script: false,
-            patient: None,
-            errors_counted: 0,
-            overran: false,
-            progress: Progress::default(),
-            full: false,
-            last_command: "NULL",
-            replica: false,
-            source: false,
-            listening_port: 0,
-            only: None,
-            copy_alone: false,
+            subscriptions: Subscriptions::default(),
+            tracking: Tracking::default(),
+            replication: Replication::default(),
             monitor: false,
-            asleep: None,
-            ended: None,
-            begins: None,
-            memory: Memory::default(),
+            closing: false,
+            standby: Standby::default(),
+            execution: Execution::default(),
+            attempts: Attempts::default(),
+            timing: Timing::default(),
+            last_command: "NULL",
+            buffers: BufferSizes::default(),
         }
-    }
-
-    /// Returns the total number of channel, pattern and shard channel subscriptions.
-    pub fn subscriptions(&self) -> usize {
-        self.channels.len() + self.patterns.len() + self.shards.len()
     }
 
     /// Whether the current command belongs in the statistics. A command that a restarted script or
     /// transaction repeats has been counted already.
     pub(crate) fn should_count(&self) -> bool {
-        !self.in_exec || self.progress.is_new()
+        !self.execution.is_nested || self.attempts.commands.is_next_new()
     }
 
     /// Whether the session must be served by the primary, because it has subscriptions or uses
     /// CLIENT TRACKING REDIRECT.
     pub(crate) fn needs_primary(&self) -> bool {
-        self.subscriptions() > 0 || self.tracking.redirects
+        self.subscriptions.count() > 0 || self.tracking.redirects
     }
 
     /// Whether the session cannot move to another primary: it is a monitor, a replica or an admin
     /// session, or has a pending CLIENT REPLY SKIP.
     pub(crate) fn is_pinned(&self) -> bool {
         let skips = matches!(self.reply, ReplyMode::Skip | ReplyMode::SkipNext);
-        self.monitor || self.replica || self.operator || skips
+        self.monitor || self.replication.is_replica || self.login.is_admin || skips
     }
 
     /// Returns the subscriptions of one kind.
     pub(crate) fn subscriptions_mut(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
-        self.names_changed += 1;
+        self.subscriptions.version += 1;
         match kind {
-            Kind::Channel => &mut self.channels,
-            Kind::Pattern => &mut self.patterns,
-            Kind::Shard => &mut self.shards,
+            Kind::Channel => &mut self.subscriptions.channels,
+            Kind::Pattern => &mut self.subscriptions.patterns,
+            Kind::Shard => &mut self.subscriptions.shard_channels,
         }
     }
 
@@ -326,22 +348,22 @@ impl Session {
         let age = now.saturating_duration_since(self.client.since);
         about.last_ms = age.as_millis() as u64;
 
-        about.subscriptions = self.channels.len();
-        about.patterns = self.patterns.len();
-        about.shard_subscriptions = self.shards.len();
+        about.subscriptions = self.subscriptions.channels.len();
+        about.patterns = self.subscriptions.patterns.len();
+        about.shard_subscriptions = self.subscriptions.shard_channels.len();
         about.multi = self.multi.as_ref().map_or(-1, |m| m.queue.len() as i64);
         about.multi_bytes = self.multi.as_ref().map_or(0, |m| m.bytes);
         about.dirty = self.watch.dirty();
         about.closing = self.closing;
         about.monitor = self.monitor;
-        about.replica = self.replica;
+        about.replica = self.replication.is_replica;
         about.readonly = self.readonly;
         about.no_touch = self.no_touch;
 
-        about.args_bytes = self.memory.args;
-        about.input = self.memory.input;
-        about.input_free = self.memory.input_free;
-        about.output = self.memory.output;
-        about.room = self.memory.room;
+        about.args_bytes = self.buffers.args;
+        about.input = self.buffers.input;
+        about.input_free = self.buffers.input_free;
+        about.output = self.buffers.output;
+        about.room = self.buffers.room;
     }
 }

@@ -172,7 +172,7 @@ pub(crate) fn has_slots(server: &Server, core: &EngineState) -> bool {
 /// Whether a session gets the protocol of Redis Cluster, and so sees each shard by itself.
 #[inline]
 pub(crate) fn speaks_cluster(server: &Server, session: &Session) -> bool {
-    let has_asked = || session.operator || session.client.capa_shards.load(Relaxed);
+    let has_asked = || session.login.is_admin || session.client.capa_shards.load(Relaxed);
     server.live.redirects() || server.live.shards().is_some() && has_asked()
 }
 

@@ -40,20 +40,22 @@ pub struct Freshness {
 
 impl Default for Freshness {
     fn default() -> Self {
-        Freshness::with_clock(Clock::system())
+        Freshness::from(Clock::system())
     }
 }
 
-impl Freshness {
+impl From<Clock> for Freshness {
     /// Creates a tracker that measures time with `clock`. The data's age is unknown at first.
-    pub(crate) fn with_clock(clock: Clock) -> Freshness {
+    fn from(clock: Clock) -> Freshness {
         Freshness {
             clock,
             last: Mutex::default(),
             renewal: Notify::new(),
         }
     }
+}
 
+impl Freshness {
     /// Returns the timestamp for a read index request that is about to be sent.
     pub fn now(&self) -> RequestTime {
         RequestTime {
@@ -157,7 +159,7 @@ mod tests {
     #[test]
     fn the_age_counts_from_the_request_and_includes_a_suspend() {
         let time = Manual::new(10_000, 0);
-        let freshness = Freshness::with_clock(Clock::new(time.clone()));
+        let freshness = Freshness::from(Clock::new(time.clone()));
         assert_eq!(freshness.age_ms(10), u64::MAX, "nothing is known");
 
         let long_ago = freshness.now();

@@ -146,7 +146,7 @@ impl Shell {
             .expect("room for a client");
 
         let mut session = Session::new(client);
-        session.authenticated = server.engine.lock().users.open();
+        session.login.authenticated = server.engine.lock().users.open();
         Shell {
             server: server.clone(),
             session,
@@ -168,10 +168,10 @@ impl Shell {
             core.tick();
             let mut result =
                 dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-            if let DispatchResult::Long = result {
-                self.session.patient = Some(Instant::now() + self.script_timeout);
+            if let DispatchResult::NeedsWorker = result {
+                self.session.execution.script_deadline = Some(Instant::now() + self.script_timeout);
                 result = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-                self.session.patient = None;
+                self.session.execution.script_deadline = None;
             }
             (result, core.era())
         };
@@ -179,7 +179,7 @@ impl Shell {
         self.proto = out.proto();
 
         match result {
-            DispatchResult::Replied { wait } => {
+            DispatchResult::Replied { wait, .. } => {
                 self.commit();
                 let outcome = self.server.engine.outcome(era, wait);
                 assert_eq!(
@@ -189,13 +189,15 @@ impl Shell {
                 );
             }
             DispatchResult::NeedsPrimary => return "(needs the primary)".into(),
-            DispatchResult::WantsPrimary => return "(wants the primary)".into(),
-            DispatchResult::Held { .. } => return "(held)".into(),
+            DispatchResult::PrefersPrimary => return "(wants the primary)".into(),
+            DispatchResult::Postponed { .. } => return "(held)".into(),
             DispatchResult::Blocked(blocked) => {
                 self.waiting = Some(blocked);
                 return "(blocked)".into();
             }
-            DispatchResult::Long => unreachable!("a command cannot restart twice"),
+            DispatchResult::NeedsWorker => unreachable!("a command cannot restart twice"),
+            DispatchResult::NeedsOtherShards => return "(needs other shards)".into(),
+            DispatchResult::Misrouted => return "(misrouted)".into(),
             DispatchResult::NeedsReadIndex => return "(needs a read index)".into(),
         }
         Self::render(out.as_slice())
@@ -203,20 +205,20 @@ impl Shell {
 
     /// Runs a command with the script time limit of a connection's thread, and returns whether it
     /// must restart on the worker thread.
-    pub(crate) fn is_long(&mut self, name: &str) -> bool {
+    pub(crate) fn needs_worker(&mut self, name: &str) -> bool {
         let mut out = ReplyBuffer::new(self.proto);
         let mut core = self.server.engine.lock();
         core.tick();
         let args = [name.as_bytes()];
         let result = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-        matches!(result, DispatchResult::Long)
+        matches!(result, DispatchResult::NeedsWorker)
     }
 
     /// Returns the blocked command's reply, which must be committed, or `(waits)` if there is none
     /// yet.
     pub(crate) fn served(&mut self) -> String {
         let waiting = self.waiting.as_ref().expect("a command that waits");
-        let Some(delivery) = waiting.parcel.take(Waker::noop()) else {
+        let Some(delivery) = waiting.reply_slot.take(Waker::noop()) else {
             return "(waits)".into();
         };
 
@@ -234,7 +236,10 @@ impl Shell {
     /// time `left`. Returns `None` if it got a reply instead.
     pub(crate) fn unserved(&mut self, left: Option<Duration>) -> Option<String> {
         let waiting = self.waiting.take().expect("a command that waits");
-        let delivery = waiting.parcel.take(Waker::noop()).expect("its wait ended");
+        let delivery = waiting
+            .reply_slot
+            .take(Waker::noop())
+            .expect("its wait ended");
         let request = delivery.unserved?.request(left);
         Some(Self::render(&request).replace(['[', ']', '"', ','], ""))
     }

@@ -146,6 +146,13 @@ pub fn awaited_index(acks: &Acks) -> u64 {
     acks.waiting.lock().iter().map(index).max().unwrap_or(0)
 }
 
+/// Resolves when at least one client is waiting.
+pub async fn first_waiter(acks: &Acks) {
+    while acks.waiting.lock().is_empty() {
+        acks.waiter_added.notified().await;
+    }
+}
+
 /// Resolves when another client has started to wait.
 pub async fn waiter_added(acks: &Acks) {
     acks.waiter_added.notified().await;
@@ -160,13 +167,6 @@ impl Acks {
             wait_target,
         });
         self.waiter_added.notify_one();
-    }
-
-    /// Resolves when at least one client is waiting.
-    pub(crate) async fn wait_for_clients(&self) {
-        while self.waiting.lock().is_empty() {
-            self.waiter_added.notified().await;
-        }
     }
 }
 

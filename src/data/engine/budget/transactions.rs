@@ -82,15 +82,16 @@ impl Meter {
         Meter(allocated.wrapping_add((rows.weight() - rows.len()) as u64))
     }
 
-    /// Charges the request for the command `spec`, which started at `savepoint`. If the memory
-    /// budget is used up, sets `EngineState::out_of_memory`, so that the whole request is undone.
+    /// Charges the request for the command `spec`, which started at `savepoint`. Returns false if
+    /// the memory budget is used up, in which case the whole request must be undone.
     #[inline]
-    pub fn charge(self, state: &mut EngineState, spec: &Spec, savepoint: &Savepoint) {
+    #[must_use]
+    pub fn charge(self, state: &mut EngineState, spec: &Spec, savepoint: &Savepoint) -> bool {
         // A reply checks the budget by itself, and a script's commands were charged one by one.
         let is_unchanged = state.pending.mutations.len() == savepoint.mutations
             && state.pending.events.len() == savepoint.events;
         if is_unchanged || spec.has(Flags::NO_MANDATORY_KEYS) {
-            return;
+            return true;
         }
 
         let growth = Meter::start(state).0.wrapping_sub(self.0).cast_signed();
@@ -103,9 +104,7 @@ impl Meter {
 
         let left = allowance.checked_sub(growth);
         *allowance = left.unwrap_or(STEP);
-        if left.is_none() && !has_room(state, spec) {
-            state.out_of_memory = true;
-        }
+        left.is_some() || has_room(state, spec)
     }
 }
 

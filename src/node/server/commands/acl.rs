@@ -42,7 +42,7 @@ fn load(_: &mut Exec<'_>, _: Args<'_>, _: &mut ReplyBuffer) -> Result<(), Comman
 }
 
 fn whoami(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.bulk(exec.session.identity.user());
+    out.bulk(exec.session.login.identity.user());
     Ok(())
 }
 
@@ -216,7 +216,7 @@ fn deluser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
         // Disconnect the user's clients now. If a user of the same name were created before the
         // user table is next refreshed, the deletion would go unnoticed.
-        if exec.session.identity.user() == name {
+        if exec.session.login.identity.user() == name {
             // Close only after this command's reply has been sent.
             exec.session.closing = true;
             exec.session.client.about.lock().closing = true;

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
-use pontoon_engine::durability::require_commit;
 use pontoon_keyspace::mutation::version;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
@@ -398,7 +397,7 @@ fn durability(
     // its transaction ran in synchronous mode.
     if !was_async || !exec.session.is_async(exec.core) {
         exec.wait = exec.wait.max(exec.core.gate.all());
-        require_commit(exec.core);
+        exec.require_commit();
     }
     out.ok();
     Ok(())

@@ -97,7 +97,9 @@ pub(crate) fn log_if_large(
     let replies = &server.stats.large_replies;
     // Check a cheap upper bound first, so that the exact length is computed only for large
     // requests. Commands that a script calls are not logged as requests.
-    if requests.is_large(args_len + (args.len() + 1) * FRAMING_LEN_MAX) && !session.in_script {
+    if requests.is_large(args_len + (args.len() + 1) * FRAMING_LEN_MAX)
+        && !session.execution.in_script
+    {
         requests.add_if_large(session, spec, args, request_len(args));
     }
     if replies.is_large(reply_len) {
@@ -128,7 +130,7 @@ pub(crate) fn record(
     let hidden = monitor::redacted(spec.full_name, args);
     let shown = hidden.as_deref().unwrap_or(args);
     // As in Redis, commands that a script calls have no client address.
-    let (addr, name) = if session.in_script {
+    let (addr, name) = if session.execution.in_script {
         ("", String::new())
     } else {
         let name = session.client.about.lock().name.clone();

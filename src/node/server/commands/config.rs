@@ -127,8 +127,9 @@ pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
 }
 
 /// Returns the current value of the named parameter, or an empty string if it does not exist.
-pub fn shown(exec: &Exec<'_>, name: &str) -> String {
-    table::by_name(name.as_bytes()).map_or_else(String::new, |p| value(exec, p))
+pub fn shown(server: &Server, core: &EngineState, name: &str) -> String {
+    let reader = ReadContext { core, server };
+    table::by_name(name.as_bytes()).map_or_else(String::new, |p| read_parameter(&reader, p))
 }
 
 fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -275,7 +276,7 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     adopt_changes(exec.core);
     // Apply a lower maxmemory at once, except in a transaction, whose keys must not be evicted
     // midway.
-    if !exec.session.in_exec {
+    if !exec.session.execution.is_nested {
         exec.core.make_room();
     }
     out.ok();

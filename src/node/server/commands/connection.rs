@@ -145,7 +145,7 @@ fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     if let Some((user, password)) = credentials {
         login(exec, args, user, password)?;
     }
-    if !exec.session.authenticated && !exec.core.users.open() {
+    if !exec.session.login.authenticated && !exec.core.users.open() {
         return Err(CommandError::new(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
@@ -167,7 +167,7 @@ fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     out.bulk(b"server");
     out.bulk(b"redis");
     out.bulk(b"version");
-    out.bulk(super::config::shown(exec, "reported-version").as_bytes());
+    out.bulk(super::config::shown(exec.server, exec.core, "reported-version").as_bytes());
     out.bulk(b"proto");
     out.int(if out.is_resp3() { 3 } else { 2 });
     out.bulk(b"id");
@@ -197,7 +197,7 @@ fn ping(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     if args.len() > 2 {
         return Err(CommandError::arity("ping"));
     }
-    if exec.session.subscriptions() > 0 && !out.is_resp3() {
+    if exec.session.subscriptions.count() > 0 && !out.is_resp3() {
         out.array(2);
         out.bulk(b"pong");
         out.bulk(args.get(1).copied().unwrap_or_default());
@@ -242,7 +242,7 @@ fn quit(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
 }
 
 fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if exec.session.replica {
+    if exec.session.replication.is_replica {
         return Err(CommandError::new(
             "ERR can only reset normal client connections",
         ));
@@ -257,7 +257,7 @@ fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 
     exec.core.refresh_users();
     exec.session.set_user(Bytes::from_static(b"default"));
-    exec.session.authenticated = exec.core.users.open();
+    exec.session.login.authenticated = exec.core.users.open();
 
     out.set_proto(Proto::Resp2);
     out.simple("RESET");

@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
+use pontoon_engine::EngineState;
 use pontoon_engine::clock;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::ctx::DataAccess;
@@ -18,7 +19,6 @@ use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::{EngineState, durability};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
@@ -45,7 +45,7 @@ fn parse_sleep(arg: &[u8]) -> Duration {
 /// Starts or continues a DEBUG SLEEP, which stalls all clients while Raft and the log keep running.
 /// Returns the time at which the sleep ends, or `None` if the command is not DEBUG SLEEP or the
 /// sleep is over. The DEBUG handler runs only after the sleep.
-pub fn falls_asleep(
+pub fn start_or_continue_sleep(
     server: &Server,
     session: &mut Session,
     spec: &Spec,
@@ -56,14 +56,14 @@ pub fn falls_asleep(
     }
 
     let now = Instant::now();
-    match session.asleep {
+    match session.timing.sleep {
         Some((_, until)) => (until > now).then_some(until),
         None => {
             let until = now + parse_sleep(args[2]);
             if until == now {
                 return None;
             }
-            session.asleep = Some((now, until));
+            session.timing.sleep = Some((now, until));
             server.live.sleep_until(until);
             Some(until)
         }
@@ -94,7 +94,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         ("help", 2) => help(out),
         ("sleep", 3) => {
             // EXEC must not be interrupted, so it sleeps briefly while holding the engine lock.
-            if exec.session.in_exec {
+            if exec.session.execution.is_nested {
                 std::thread::sleep(parse_sleep(args[2]).min(DEBUG_SLEEP_LOCKED_MAX));
             }
             out.ok();
@@ -111,8 +111,8 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             exec.core.settings.active_expire = parse_flag(args[2]);
             out.ok();
         }
-        ("rules", 2) if exec.session.operator => return rules(exec, out),
-        ("correct-clock", 2) if exec.session.operator => return correct_clock(exec, out),
+        ("rules", 2) if exec.session.login.is_admin => return rules(exec, out),
+        ("correct-clock", 2) if exec.session.login.is_admin => return correct_clock(exec, out),
         ("digest", 2) => {
             let digest = exec.core.ks.digest_without_version();
             out.simple(&format!("{digest:040x}"));
@@ -204,7 +204,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 /// milliseconds. Like every reply, this one waits for the commit of the changed system table.
 fn correct_clock(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // The clock keeps a copy of the offset, which a transaction's rollback would not restore.
-    if exec.session.in_exec || exec.session.in_script {
+    if exec.session.execution.is_nested || exec.session.execution.in_script {
         return Err(CommandError::new(
             "ERR DEBUG CORRECT-CLOCK cannot run in a transaction or script",
         ));
@@ -216,7 +216,7 @@ fn correct_clock(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), Comma
     let step_ms = clock::correct(exec.core)?;
     if step_ms != 0 {
         tracing::warn!(step_ms, "correcting cluster time");
-        durability::require_commit(exec.core);
+        exec.require_commit();
         // Redis replicas hold absolute expiry times, which they now have to copy again.
         exec.server.replicas.end();
         crate::replicaof::after_correction(&mut exec.core.ctx(0), step_ms)?;

@@ -112,7 +112,8 @@ fn store_libraries(
     // Libraries cannot be evicted, so refuse to store more if too little memory would remain to run
     // their functions.
     let held = bytes + exec.server.scripts.memory.load(Relaxed);
-    if held > script_share() && !exec.session.source && !memory::fits(script_share()) {
+    if held > script_share() && !exec.session.replication.is_source && !memory::fits(script_share())
+    {
         return Err(CommandError::NO_MEMORY);
     }
 

@@ -19,7 +19,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 ];
 
 fn doctor(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let memory = Memory::now(exec);
+    let memory = Memory::measure(exec.server, exec.core);
     let max = exec.core.settings.maxmemory;
     let mut text = format!(
         "The data set uses {} and the process uses {}.\n",
@@ -52,7 +52,7 @@ enum Value {
 
 fn stats(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     use Value::*;
-    let memory = Memory::now(exec);
+    let memory = Memory::measure(exec.server, exec.core);
     let keys = exec.core.ks.len() as u64;
     let clients: usize = exec
         .server
@@ -165,7 +165,7 @@ fn malloc_stats(
     _: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let memory = Memory::now(exec);
+    let memory = Memory::measure(exec.server, exec.core);
     let text = format!(
         "jemalloc, bytes\nallocated: {}\nactive: {}\nresident: {}\nmapped: {}\nmetadata: {}\nretained: {}\n",
         memory.allocated,

@@ -259,7 +259,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         out.simple("NOKEY");
         return Ok(());
     }
-    if exec.session.in_exec {
+    if exec.session.execution.is_nested {
         return Err(NOT_IN_MULTI);
     }
 
@@ -285,7 +285,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
     let reply_slot = Arc::<ReplySlot>::default();
     let mut reply = ReplyBuffer::new(out.proto());
-    exec.parcel = Some(reply_slot.clone());
+    exec.reply_slot = Some(reply_slot.clone());
     let args = blocking::own(args);
 
     tokio::spawn(async move {

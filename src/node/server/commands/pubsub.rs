@@ -10,7 +10,7 @@ use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 
-use crate::dispatch::{Exec, Handler};
+use crate::dispatch::{Abort, Exec, Handler};
 use crate::pubsub::Kind;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -58,8 +58,10 @@ fn publish(
 ) -> Result<(), CommandError> {
     // The message is copied now and again for its subscribers. For a request of its own, the
     // connection has already reserved that memory.
-    if exec.session.in_exec && !memory::fits_scratch(2 * (args[1].len() + args[2].len())) {
-        exec.core.out_of_memory = true;
+    if exec.session.execution.is_nested
+        && !memory::fits_scratch(2 * (args[1].len() + args[2].len()))
+    {
+        exec.abort = Some(Abort::OutOfMemory);
         return Err(CommandError::NO_MEMORY);
     }
 
@@ -86,9 +88,10 @@ fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
 /// Returns the number of subscriptions to report in a subscribe or unsubscribe confirmation. Shard
 /// channels are counted separately from channels and patterns.
 fn subscription_count(exec: &Exec<'_>, kind: Kind) -> i64 {
+    let names = &exec.session.subscriptions;
     match kind {
-        Kind::Shard => exec.session.shards.len() as i64,
-        _ => (exec.session.channels.len() + exec.session.patterns.len()) as i64,
+        Kind::Shard => names.shard_channels.len() as i64,
+        _ => (names.channels.len() + names.patterns.len()) as i64,
     }
 }
 
@@ -98,7 +101,7 @@ fn subscribe(
     out: &mut ReplyBuffer,
     kind: Kind,
 ) -> Result<(), CommandError> {
-    if kind == Kind::Shard && exec.session.in_exec {
+    if kind == Kind::Shard && exec.session.execution.is_nested {
         return Err(CommandError::new(
             "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
         ));
@@ -170,7 +173,7 @@ fn unsubscribe(
 /// Ends all subscriptions of a session, for RESET and QUIT. The client still gets the messages that
 /// were published before.
 pub(super) fn end_subscriptions(exec: &mut Exec<'_>) {
-    if exec.session.subscriptions() == 0 {
+    if exec.session.subscriptions.count() == 0 {
         return;
     }
 

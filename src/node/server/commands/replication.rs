@@ -33,7 +33,7 @@ fn sync(
     is_psync: bool,
 ) -> Result<(), CommandError> {
     // As in Redis, a client that is already a replica or a monitor gets no reply.
-    if exec.session.replica || exec.session.monitor {
+    if exec.session.replication.is_replica || exec.session.monitor {
         return Ok(());
     }
 
@@ -59,15 +59,15 @@ fn sync(
     check_slots(exec)?;
 
     let replicas = &exec.server.replicas;
-    if exec.session.only.is_none() {
-        exec.parcel = replicas.start_full_sync(exec.core, exec.session, is_psync)?;
+    if exec.session.replication.rdb_filter.is_none() {
+        exec.reply_slot = replicas.start_full_sync(exec.core, exec.session, is_psync)?;
     }
-    if exec.parcel.is_some() {
-        exec.session.replica = true;
+    if exec.reply_slot.is_some() {
+        exec.session.replication.is_replica = true;
     } else {
         copy_from_memory(exec, out, is_psync)?;
     }
-    exec.session.closing |= exec.session.copy_alone;
+    exec.session.closing |= exec.session.replication.rdb_only;
 
     let counters = &exec.server.counters;
     counters.full_syncs.fetch_add(1, Relaxed);
@@ -82,7 +82,7 @@ fn check_slots(exec: &Exec<'_>) -> Result<(), CommandError> {
     let own = Ownership::of(&exec.core.ks.system);
     let shards = exec.server.live.shards();
     let has_shards = shards.is_some_and(|shards| own.is_some() || shards.needs_map());
-    let wants_keys = exec.session.only.is_none();
+    let wants_keys = exec.session.replication.rdb_filter.is_none();
     if has_shards && wants_keys && !crate::shards::speaks_cluster(exec.server, exec.session) {
         return Err(CommandError::new(
             "ERR this service has shards, and a copy would hold only one of them; run `pontoon \
@@ -106,23 +106,25 @@ fn copy_from_memory(
     out: &mut ReplyBuffer,
     is_psync: bool,
 ) -> Result<(), CommandError> {
-    if exec.session.only.is_none() && tiering::data_bytes(exec.core) > REPLICA_DATA_MAX {
+    if exec.session.replication.rdb_filter.is_none()
+        && tiering::data_bytes(exec.core) > REPLICA_DATA_MAX
+    {
         return Err(CommandError::new(
             "ERR the data set is too large for a full sync, which blocks the service; use pontoon export",
         ));
     }
 
     let client = &exec.session.client;
-    let port = exec.session.listening_port;
+    let port = exec.session.replication.listening_port;
     let announced = *client.announced.lock();
-    let data = replicas::copy_for(exec.core, exec.session.only, announced);
+    let data = replicas::copy_for(exec.core, exec.session.replication.rdb_filter, announced);
     let data = data.map_err(|error| replicas::copy_failed(&error))?;
 
-    if !exec.session.copy_alone {
+    if !exec.session.replication.rdb_only {
         if !exec.server.replicas.add(exec.core, client, port) {
             return Err(replicas::TOO_MANY);
         }
-        exec.session.replica = true;
+        exec.session.replication.is_replica = true;
     }
 
     // The copy may include uncommitted writes, so the reply waits for their commit.
@@ -165,10 +167,10 @@ fn replconf(
         match pair[0] {
             word if args::is(word, "listening-port") => {
                 let port = args::int_between(pair[1], 0, i64::from(u16::MAX))?;
-                exec.session.listening_port = port as u16;
+                exec.session.replication.listening_port = port as u16;
             }
             word if args::is(word, "ack") => {
-                if exec.session.replica {
+                if exec.session.replication.is_replica {
                     let offset = number::parse_u64(pair[1]).unwrap_or(0);
                     exec.server
                         .replicas
@@ -188,10 +190,10 @@ fn replconf(
                         quoted(part)
                     )));
                 }
-                exec.session.only = Some(!parts.is_empty());
+                exec.session.replication.rdb_filter = Some(!parts.is_empty());
             }
             word if args::is(word, "rdb-only") => {
-                exec.session.copy_alone = args::int_between(pair[1], 0, 1)? == 1;
+                exec.session.replication.rdb_only = args::int_between(pair[1], 0, 1)? == 1;
             }
             word if args::is(word, "capa") => {
                 let mut announced = exec.session.client.announced.lock();
@@ -249,7 +251,7 @@ fn replicaof(
         return Ok(());
     }
 
-    if exec.session.replica {
+    if exec.session.replication.is_replica {
         return Err(CommandError::new(
             "ERR Command is not valid when client is a replica.",
         ));

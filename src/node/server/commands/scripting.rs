@@ -280,9 +280,9 @@ fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 
 /// Returns, in this order: the number of stored scripts, their total bytes, the Lua VM's memory in
 /// bytes, the number of libraries and the number of functions.
-pub fn stats(exec: &Exec<'_>) -> [u64; 5] {
-    let (count, bytes) = exec.core.ks.system.table(Table::Scripts).size();
-    let scripts = &exec.server.scripts;
+pub fn stats(server: &Server, core: &EngineState) -> [u64; 5] {
+    let (count, bytes) = core.ks.system.table(Table::Scripts).size();
+    let scripts = &server.scripts;
     let [memory, libraries, functions] =
         [&scripts.memory, &scripts.libraries, &scripts.functions].map(|n| n.load(Relaxed) as u64);
     [count as u64, bytes as u64, memory, libraries, functions]

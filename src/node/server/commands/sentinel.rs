@@ -60,7 +60,7 @@ fn primary(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 fn primaries(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     refuse_probe(exec)?;
     let address = service_address(exec)?;
-    let name = config::shown(exec, "sentinel-name");
+    let name = config::shown(exec.server, exec.core, "sentinel-name");
     out.array(1);
     write_primary(exec, name.as_bytes(), &address, out);
     Ok(())
@@ -73,7 +73,7 @@ fn refuse_probe(exec: &mut Exec<'_>) -> Result<(), CommandError> {
     if about.lib_name.contains(STACK_EXCHANGE) || about.name.contains(STACK_EXCHANGE) {
         return Err(NO_SENTINEL);
     }
-    if !about.lib_name.is_empty() || exec.session.operator {
+    if !about.lib_name.is_empty() || exec.session.login.is_admin {
         return Ok(());
     }
 
@@ -81,6 +81,7 @@ fn refuse_probe(exec: &mut Exec<'_>) -> Result<(), CommandError> {
     let spec = table::resolve(info).map_err(|_| NEEDS_INFO)?;
     let allowed = exec
         .session
+        .login
         .identity
         .authorize(&exec.core.users, spec, info);
     allowed.map_err(|_| NEEDS_INFO)

@@ -6,7 +6,6 @@ use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::MODULES;
 use pontoon_engine::command::{Args, CommandError, args};
-use pontoon_engine::durability;
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
@@ -34,7 +33,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("bgrewriteaof", |exec, _, out| {
         // There is nothing to rewrite, because the log is truncated automatically. The reply is
         // that of Redis, which only schedules the rewrite inside a transaction.
-        out.simple(if exec.session.in_exec {
+        out.simple(if exec.session.execution.is_nested {
             "Background append only file rewriting scheduled"
         } else {
             "Background append only file rewriting started"
@@ -59,7 +58,7 @@ fn save(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     exec.wait = exec
         .wait
         .max(exec.core.last_uncommitted_batch().unwrap_or(0));
-    durability::require_commit(exec.core);
+    exec.require_commit();
     exec.core.record_save();
     out.ok();
     Ok(())
@@ -75,7 +74,7 @@ fn bgsave(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 
     exec.core.record_save();
     // In a transaction, Redis only schedules the save.
-    out.simple(if exec.session.in_exec {
+    out.simple(if exec.session.execution.is_nested {
         "Background saving scheduled"
     } else {
         "Background saving started"
@@ -117,7 +116,7 @@ fn module_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 
 fn time(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // Time is frozen inside a transaction or script.
-    let is_frozen = exec.session.in_exec || exec.session.in_script;
+    let is_frozen = exec.session.execution.is_nested || exec.session.execution.in_script;
     let us = if is_frozen {
         clock::cluster_ms(exec.core) * 1000
     } else {
@@ -228,7 +227,7 @@ fn wait_for_standbys(
     timeout_ms: u64,
     aof: bool,
 ) {
-    durability::require_commit(exec.core);
+    exec.require_commit();
 
     let era = exec.core.era();
     let applied = exec.core.applied.0;
@@ -242,7 +241,7 @@ fn wait_for_standbys(
         _ => (Target::Batch { era, batch }, 0),
     };
     // No standby can have a script's writes before the script ends.
-    let acknowledged = if exec.session.in_script {
+    let acknowledged = if exec.session.execution.in_script {
         0
     } else {
         acknowledged
@@ -254,7 +253,7 @@ fn wait_for_standbys(
         aof,
         timeout_ms,
     };
-    if acknowledged >= wait_target.standbys || exec.session.in_exec {
+    if acknowledged >= wait_target.standbys || exec.session.execution.is_nested {
         exec.wait = exec.wait.max(batch);
         wait_target.write(out, acknowledged);
     } else {
@@ -290,13 +289,13 @@ fn lastsave(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 }
 
 fn monitor(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if exec.session.in_exec {
+    if exec.session.execution.is_nested {
         return Err(CommandError::new(
             "ERR MONITOR isn't allowed for DENY BLOCKING client",
         ));
     }
     // As in Redis, a client that is already a monitor or a replica gets no reply.
-    if exec.session.monitor || exec.session.replica {
+    if exec.session.monitor || exec.session.replication.is_replica {
         return Ok(());
     }
 

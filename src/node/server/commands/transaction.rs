@@ -15,7 +15,7 @@ use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
 use crate::authorize;
-use crate::dispatch::{self, DispatchResult, Exec, Handler};
+use crate::dispatch::{self, Abort, Exec, Handler};
 use crate::session::Watch;
 use crate::shards;
 
@@ -71,24 +71,18 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         .iter()
         .map(|(db, key)| exec.core.watches.counts_expired(*db, key, &watch.dirty))
         .collect();
-    let Exec {
-        server,
-        core,
-        session,
-        wait,
-        ..
-    } = exec;
 
-    let db = session.db;
-    session.in_exec = true;
+    let server = exec.server;
+    let db = exec.session.db;
+    exec.session.execution.is_nested = true;
     out.array(multi.queue.len());
-    let savepoint = core.savepoint();
-    let mut must_restart = false;
+    let savepoint = exec.core.savepoint();
 
     for command in &multi.queue {
         let args: SmallVec<[&[u8]; 16]> = command.iter().map(|a| &a[..]).collect();
         let spec = table::resolve(&args).ok();
         let Some(spec) = spec else { continue };
+        let Exec { core, session, .. } = &mut *exec;
 
         // The command may have become restricted since it was queued.
         if let Some(error) = dispatch::check_restricted(server, core, session, spec, &args) {
@@ -110,31 +104,25 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         }
 
         let command_start = core.savepoint();
-        match dispatch::execute(server, core, session, spec, &args, out) {
-            DispatchResult::Replied { wait: batch } => *wait = (*wait).max(batch),
-            DispatchResult::Long => {
-                must_restart = true;
-                break;
-            }
-            _ => {}
-        }
-        if core.out_of_memory {
-            // The caller undoes the transaction and replaces its reply.
+        exec.execute_nested(spec, &args, out);
+        if exec.abort.is_some() {
+            // The caller undoes the transaction and discards its reply.
             break;
         }
-        transactions::free_temporaries(core, &command_start, &savepoint);
+        transactions::free_temporaries(exec.core, &command_start, &savepoint);
         #[cfg(feature = "planted-bugs")]
-        core.tear();
+        exec.core.tear();
     }
 
-    session.in_exec = false;
+    let must_restart = matches!(exec.abort, Some(Abort::SlowScript | Abort::IndexNotReady));
+    let Exec { core, session, .. } = exec;
+    session.execution.is_nested = false;
     // Time is frozen during a transaction. Update it before blocked clients are served.
     core.tick();
 
     if must_restart {
-        // The transaction has a slow script, so it will be rolled back and restarted on the worker
-        // thread. Its own writes may have marked its watched keys as changed. Register the watches
-        // afresh, so that only other clients' writes can abort the second attempt.
+        // The transaction's own writes may have marked its watched keys as changed. Register the
+        // watches afresh, so that only other clients' writes can abort the next attempt.
         session.db = db;
         watch.dirty = Arc::default();
         for ((db, key), had_expired) in watch.keys.iter().zip(had_expired) {

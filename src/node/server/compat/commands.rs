@@ -14,10 +14,11 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::compat::table::{CommandId, SPECS, Spec, current, runs_as, view};
 use pontoon_resp::ReplyBuffer;
 
+use super::session::Session;
 use crate::authorize::{self, Identity};
-use crate::dispatch::{self, Handler};
+use crate::dispatch::{self, DispatchResult as Current};
 use crate::runtime_config::Restricted;
-use crate::{CommandCounters, Server, Session, Stats, commands, replicaof, scripts};
+use crate::{CommandCounters, Server, Stats, commands, replicaof, scripts};
 
 /// The outcome of dispatching a request.
 #[derive(Debug, Clone)]
@@ -39,20 +40,21 @@ pub struct Blocked {
     pub timeout_ms: u64,
 }
 
-fn to_released(result: dispatch::DispatchResult) -> DispatchResult {
-    use dispatch::DispatchResult as Current;
+fn to_released(result: Current) -> DispatchResult {
     match result {
-        Current::Replied { wait } => DispatchResult::Replied { wait },
-        Current::NeedsPrimary => DispatchResult::NeedsPrimary,
-        Current::WantsPrimary => DispatchResult::WantsPrimary,
+        Current::Replied { wait, .. } => DispatchResult::Replied { wait },
+        Current::NeedsPrimary | Current::NeedsOtherShards | Current::Misrouted => {
+            DispatchResult::NeedsPrimary
+        }
+        Current::PrefersPrimary => DispatchResult::WantsPrimary,
         Current::Blocked(blocked) => DispatchResult::Blocked(Blocked {
-            parcel: blocked.parcel,
+            parcel: blocked.reply_slot,
             command: view(blocked.command.spec()).id,
             timeout_ms: blocked.timeout_ms,
         }),
-        Current::Held { until } => DispatchResult::Held { until },
+        Current::Postponed { until, .. } => DispatchResult::Held { until },
         Current::NeedsReadIndex => DispatchResult::NeedsReadIndex,
-        Current::Long => DispatchResult::Long,
+        Current::NeedsWorker => DispatchResult::Long,
     }
 }
 
@@ -63,7 +65,7 @@ pub fn run(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    to_released(dispatch::run(server, core, session, args, out))
+    to_released(session.update(|session| dispatch::run(server, core, session, args, out)))
 }
 
 pub fn execute(
@@ -74,7 +76,19 @@ pub fn execute(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    let result = dispatch::execute(server, core, session, current(spec), args, out);
+    let spec = current(spec);
+    let result =
+        session.update(|session| dispatch::execute(server, core, session, spec, args, out));
+    match result {
+        Current::Replied {
+            is_out_of_memory, ..
+        } => core.out_of_memory |= is_out_of_memory,
+        Current::NeedsWorker | Current::Postponed { .. } if session.in_exec => {
+            session.overran = true;
+            return DispatchResult::Long;
+        }
+        _ => {}
+    }
     to_released(result)
 }
 
@@ -85,7 +99,8 @@ pub fn refuse(
     out: &mut ReplyBuffer,
     error: &CommandError,
 ) -> DispatchResult {
-    let result = dispatch::refuse(server, session, spec.map(current), out, error);
+    let result =
+        session.update(|session| dispatch::refuse(server, session, spec.map(current), out, error));
     to_released(result)
 }
 
@@ -96,6 +111,7 @@ pub fn served(
     command: CommandId,
     delivery: &BlockedReply,
 ) {
+    let session = &session.to_current();
     dispatch::count_unblocked(server, core, session, current(command.spec()).id, delivery);
 }
 
@@ -106,7 +122,7 @@ pub fn restricted(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Option<CommandError> {
-    dispatch::check_restricted(server, core, session, current(spec), args)
+    session.update(|session| dispatch::check_restricted(server, core, session, current(spec), args))
 }
 
 pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
@@ -120,7 +136,7 @@ pub fn check(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<(), Denied> {
-    authorize::check(server, core, session, current(spec), args)
+    session.update(|session| authorize::check(server, core, session, current(spec), args))
 }
 
 pub fn note_denied(
@@ -131,11 +147,12 @@ pub fn note_denied(
     args: Args<'_>,
     denied: Denied,
 ) {
+    let session = &session.to_current();
     authorize::log_denied_command(server, core, session, current(spec), args, denied);
 }
 
 pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
-    authorize::denial_error(denied, session, current(spec))
+    authorize::denial_error(denied, &session.to_current(), current(spec))
 }
 
 pub fn falls_asleep(
@@ -144,7 +161,9 @@ pub fn falls_asleep(
     spec: &Spec,
     args: Args<'_>,
 ) -> Option<Instant> {
-    commands::debug::falls_asleep(server, session, current(spec), args)
+    session.update(|session| {
+        commands::debug::start_or_continue_sleep(server, session, current(spec), args)
+    })
 }
 
 pub fn flags_of(server: &Server, core: &EngineState, spec: &Spec, args: Args<'_>) -> Flags {
@@ -159,11 +178,6 @@ pub fn refusal(
     missing_flags: Flags,
 ) -> Option<CommandError> {
     replicaof::refusal(server, core, current(spec), flags, missing_flags)
-}
-
-/// Returns the handler of a connection or server command.
-pub fn handler(id: CommandId) -> Option<Handler> {
-    commands::handler_of(runs_as(id))
 }
 
 /// Whether the command with this lowercase name has [`Properties::HANDSHAKE`].

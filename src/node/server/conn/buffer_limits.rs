@@ -61,17 +61,23 @@ impl<S> Conn<S> {
     /// authenticated or needs no password.
     pub(super) fn login_deadline(&mut self) -> Option<Instant> {
         if !self.needs_auth() {
-            self.session.stranger_since = None;
+            self.session.login.pending_since = None;
             return None;
         }
-        let since = self.session.stranger_since.get_or_insert_with(Instant::now);
+        let since = self
+            .session
+            .login
+            .pending_since
+            .get_or_insert_with(Instant::now);
         Some(*since + LOGIN_TIMEOUT)
     }
 
     /// Whether the client still has to authenticate. While the slow-script worker owns its session,
     /// `self.session` is an unauthenticated placeholder, which does not count.
     fn needs_auth(&self) -> bool {
-        !self.session.authenticated && self.worker_job.is_none() && !self.server.users.load().open()
+        !self.session.login.authenticated
+            && self.worker_job.is_none()
+            && !self.server.users.load().open()
     }
 }
 
@@ -91,9 +97,9 @@ mod tests {
                 let server = server(|o| o.password = password.into());
                 let client = server.clients.add("test".into(), "test".into(), -1, 10);
                 let mut session = Session::new(client.unwrap());
-                session.stranger_since = Instant::now().checked_sub(LOGIN_TIMEOUT);
+                session.login.pending_since = Instant::now().checked_sub(LOGIN_TIMEOUT);
                 let (mut near, far) = tokio::io::duplex(1 << 10);
-                tokio::task::spawn_local(Conn::new(far, server, session).run());
+                tokio::task::spawn_local(Conn::open(far, server, session).run());
 
                 near.write_all(request.as_bytes()).await.unwrap();
                 let mut reply = [0; 16];

@@ -55,7 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         match busy::starts_at(&self.server) {
             Some(at) if at <= Instant::now() => {}
             until => {
-                self.paused_until = until;
+                self.retry_at = until;
                 return false;
             }
         }
@@ -67,7 +67,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         while ran < COMMANDS_PER_TURN_MAX && !self.session.closing {
             let next = self
                 .parser
-                .next(&self.input[consumed..], self.session.authenticated);
+                .next(&self.input[consumed..], self.session.login.authenticated);
             let request = match next {
                 Ok(Some(request)) => request,
                 Ok(None) => break,

@@ -15,7 +15,6 @@ use pontoon_engine::ext::EngineExt;
 use super::intake::{Admission, Backlog};
 use super::{Conn, Event, Need};
 use crate::Server;
-use crate::dispatch::tiering;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::shards::router::Router;
 
@@ -65,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let lacks_memory = pressure::is_paused(cx.waker());
         let mut progress = !lacks_memory && self.push_messages(cx);
         progress |= self.collect_finished_requests(cx);
-        if !self.session.shards.is_empty() {
+        if !self.session.subscriptions.shard_channels.is_empty() {
             progress |= self.end_moved_subscriptions(cx);
         }
         progress |= self.send_committed_replies(cx)?;
@@ -170,12 +169,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Closes the connection once a client that has quit or left has nothing more to receive.
     fn check_finished(&self) -> Step {
         let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
-        let is_running = self.worker_job.is_some()
-            || tiering::is_waiting(&self.session)
-            || self.session.progress.awaits_shards;
+        let is_running = self.worker_job.is_some() || self.session.attempts.has_awaited_io;
         let has_left = self.eof && !is_running && !has_backlog;
         // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
-        let is_copying = self.session.copy_alone && self.blocked.is_some();
+        let is_copying = self.session.replication.rdb_only && self.blocked.is_some();
         let has_quit = self.session.closing && !is_copying;
 
         let is_blocked =
@@ -243,7 +240,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// anything, including EOF.
     fn read_input(&mut self, cx: &mut Context<'_>, backpressure: Backpressure) -> Step<bool> {
         let is_waiting =
-            self.paused_until.is_some() || self.input_unexamined || self.has_running_request();
+            self.retry_at.is_some() || self.input_unexamined || self.has_running_request();
         let backlog = if is_waiting || backpressure.is_held {
             Backlog::Command
         } else if backpressure.has_unread_replies {
@@ -278,7 +275,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.received(len);
         if backpressure.is_active() {
             self.has_backlog = true;
-            self.session.memory.input = self.input.len();
+            self.session.buffers.input = self.input.len();
             self.session.publish_info();
         }
         Continue(true)

@@ -5,8 +5,8 @@
 //!
 //! 1. **Read.** `Conn::read_input` (`event_loop`) appends the socket's bytes to the input buffer.
 //! 2. **Parse.** `Conn::parse_requests` splits them into requests, before the lock is taken.
-//! 3. **Check.** `dispatch::run` applies authentication, ACLs and limits. At a standby, it may
-//!    instead send the session to the primary (`forwarding`).
+//! 3. **Check.** `dispatch::run_in_turn` applies authentication, ACLs and limits. It may instead
+//!    postpone the request, or leave it to the primary (`forwarding`) or other shards (`routing`).
 //! 4. **Execute.** `dispatch::execute` calls the command's handler, which changes the data in
 //!    memory, adds mutations to the engine's pending batch, and writes the reply.
 //! 5. **Hold.** `Conn::queue_reply` marks the reply with the last uncommitted batch that the
@@ -35,16 +35,16 @@ use pontoon_common::memory::{Credit, pressure};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, blocking, table};
-use pontoon_engine::durability::take_barrier;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::indexes;
 use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::tiering::Readiness;
 use pontoon_resp::ProtocolError;
 
-use super::prefetch::Prefetcher;
+use super::pipeline::Pipeline;
 use super::routing;
 use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
-use crate::dispatch::{self, Blocked, DispatchResult, LastCommand, Tally};
+use crate::dispatch::{self, Blocked, Delay, DispatchResult, LastCommand, Tally};
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::worker;
 use crate::{Server, Session};
@@ -63,6 +63,8 @@ struct Turn<'a> {
     consumed: usize,
     /// The arguments and the length of a request that must restart on the slow-script worker.
     slow_request: Option<(Vec<Bytes>, usize)>,
+    /// Why the request that ended the turn is postponed.
+    delay: Option<Delay>,
     /// Lets the commands use the memory that was reserved for a large request.
     credit: Option<Credit>,
     tally: Tally<'a>,
@@ -76,7 +78,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return true;
         }
 
-        let mut requests = Prefetcher::default();
+        let mut requests = Pipeline::default();
         requests.is_routing = self.router.is_some();
         self.parse_requests(&mut requests);
 
@@ -105,21 +107,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Parses the first requests in the input buffer, which needs no lock.
-    fn parse_requests(&mut self, requests: &mut Prefetcher) {
+    fn parse_requests(&mut self, requests: &mut Pipeline) {
         let live = &self.server.live;
         self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
         self.parser.request_len_max = live.request_len_max.load(Relaxed);
         self.record_input_size();
-        self.session.memory.output = 0;
-        self.paused_until = None;
+        self.session.buffers.output = 0;
+        self.retry_at = None;
 
-        if self.session.authenticated {
+        if self.session.login.authenticated {
             requests.parse(&mut self.parser, &self.input);
         }
     }
 
     /// Leaves the requests in the input buffer for a later turn.
-    fn postpone_requests(&mut self, requests: &Prefetcher) {
+    fn postpone_requests(&mut self, requests: &Pipeline) {
         requests.finish(&mut self.parser, 0);
         self.input_unexamined = true;
     }
@@ -134,8 +136,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         core.tick();
 
         // Discard the previous command's timestamps: it may have run long ago on the worker thread.
-        self.session.begins = None;
-        self.session.ended = None;
+        self.session.timing.next_start = None;
+        self.session.timing.last_end = None;
 
         Turn {
             credit: self.intake.credit(),
@@ -147,6 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             ran: 0,
             consumed: 0,
             slow_request: None,
+            delay: None,
         }
     }
 
@@ -155,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn run_requests(
         &mut self,
         core: &mut EngineState,
-        requests: &mut Prefetcher,
+        requests: &mut Pipeline,
         turn: &mut Turn<'_>,
     ) {
         while self.may_run_request(turn)
@@ -164,7 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         {
             turn.consumed += requests.len();
             turn.ran += 1;
-            self.session.begins = self.session.ended.take();
+            self.session.timing.next_start = self.session.timing.last_end.take();
             if self.must_release_lock(core) {
                 break;
             }
@@ -189,11 +192,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn next_request(
         &mut self,
         core: &mut EngineState,
-        requests: &mut Prefetcher,
+        requests: &mut Pipeline,
         turn: &mut Turn<'_>,
     ) -> bool {
         let buffer = (&self.input[..], turn.consumed);
-        let authenticated = self.session.authenticated || core.users.open();
+        let authenticated = self.session.login.authenticated || core.users.open();
         let keys = (&mut core.ks, self.session.db);
         match requests.step(&mut self.parser, buffer, authenticated, keys) {
             Ok(is_complete) => is_complete,
@@ -222,11 +225,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn run_request(
         &mut self,
         core: &mut EngineState,
-        requests: &Prefetcher,
+        requests: &Pipeline,
         turn: &mut Turn<'_>,
     ) -> ControlFlow<()> {
         debug_assert!(self.pushing.is_empty(), "no pushed message is half written");
-        let names_changed = self.session.names_changed;
+        let subscriptions_version = self.session.subscriptions.version;
         let result = {
             // Fill the vector in place, because `collect` would copy its whole inline array.
             let mut args = SmallVec::<[&[u8]; 16]>::new();
@@ -250,54 +253,70 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
 
             let (covered_len, index) = self.read_index;
-            self.session.read_index = (turn.consumed < covered_len).then_some(index);
+            self.session.standby.read_index = (turn.consumed < covered_len).then_some(index);
             let out = &mut self.replies.out;
             let last = &mut turn.last_command;
             let result =
-                dispatch::run_after(last, &self.server, core, &mut self.session, &args, out);
-            if matches!(result, DispatchResult::Long) {
+                dispatch::run_in_turn(last, &self.server, core, &mut self.session, &args, out);
+            if matches!(result, DispatchResult::NeedsWorker) {
                 turn.slow_request = Some((blocking::own(&args), requests.len()));
-            } else if matches!(result, DispatchResult::NeedsPrimary)
-                && routing::route(
+            } else if matches!(result, DispatchResult::NeedsOtherShards) {
+                routing::route(
                     &mut self.router,
                     &self.server,
                     core,
                     &mut self.session,
                     &mut self.replies,
                     &args,
-                )
-            {
-                return Continue(());
+                );
             }
             result
         };
 
         match result {
-            DispatchResult::Replied { wait } => {
-                self.queue_reply(core, wait, self.session.names_changed != names_changed);
+            DispatchResult::Replied {
+                wait,
+                requires_commit,
+                ..
+            } => {
+                let changed_subscriptions =
+                    self.session.subscriptions.version != subscriptions_version;
+                self.queue_reply(core, wait, requires_commit, changed_subscriptions);
                 return Continue(());
             }
             DispatchResult::Blocked(blocked) => {
-                self.block_client(core, blocked);
+                self.block_client(blocked);
                 return Continue(());
             }
-            DispatchResult::NeedsPrimary => self.need = Some(Need::Primary),
-            DispatchResult::WantsPrimary => self.need = Some(Need::PrimaryOrHere),
-            DispatchResult::NeedsReadIndex => self.need = Some(Need::ReadIndex),
-            DispatchResult::Held { until } => {
-                self.paused_until = Some(until);
-                let later = requests.following(&self.input[turn.consumed..]);
-                dispatch::tiering::read_ahead(core, &mut self.session, later);
+            DispatchResult::NeedsOtherShards => return Continue(()),
+            // A routed session is never forwarded. `Conn::serve` ends it instead.
+            DispatchResult::NeedsPrimary | DispatchResult::Misrouted => {
+                self.need = Some(Need::Primary)
             }
-            DispatchResult::Long => {}
+            DispatchResult::PrefersPrimary => self.need = Some(Need::PrimaryOrHere),
+            DispatchResult::NeedsReadIndex => self.need = Some(Need::ReadIndex),
+            DispatchResult::Postponed { until, cause } => {
+                self.retry_at = Some(until);
+                turn.delay = Some(cause);
+                if matches!(cause, Delay::Tiering(Readiness::Started)) {
+                    let later = requests.following(&self.input[turn.consumed..]);
+                    dispatch::tiering::read_ahead(core, &self.session, later);
+                }
+            }
+            DispatchResult::NeedsWorker => {}
         }
         Break(())
     }
 
     /// Holds the reply that was just written until `batch` commits; 0 means no batch.
     #[inline]
-    fn queue_reply(&mut self, core: &mut EngineState, batch: u64, changed_subscriptions: bool) {
-        let requires_commit = take_barrier(core);
+    fn queue_reply(
+        &mut self,
+        core: &EngineState,
+        batch: u64,
+        requires_commit: bool,
+        changed_subscriptions: bool,
+    ) {
         if changed_subscriptions || self.replies.is_withholding() {
             self.replies.withhold(core.era(), batch);
         } else {
@@ -307,14 +326,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Stops running requests until the blocked command has a reply or times out.
-    fn block_client(&mut self, core: &mut EngineState, blocked: Blocked) {
-        if take_barrier(core) {
+    fn block_client(&mut self, blocked: Blocked) {
+        if blocked.requires_commit {
             self.early.hold_later_replies(&mut self.replies);
         }
 
         let timeout = (blocked.timeout_ms > 0).then(|| Duration::from_millis(blocked.timeout_ms));
         self.blocked = Some(BlockedRequest {
-            reply_slot: blocked.parcel,
+            reply_slot: blocked.reply_slot,
             command: blocked.command,
             deadline: timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout))),
         });
@@ -370,7 +389,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Updates the rates and the peak memory that INFO reports. Returns the current time.
     fn sample_statistics(&mut self, core: &EngineState) -> Instant {
         // Reuse the last command's end time, which saves reading the clock.
-        let now = self.session.begins.take().unwrap_or_else(Instant::now);
+        let now = self.session.timing.take_now();
         let totals = self.server.counters.throughput_totals();
         self.server.stats.sample(now, totals, || core.memory());
         now
@@ -387,19 +406,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         drop((turn.credit, turn.tally));
         pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
 
-        // Internal waits do not count as blocked, or an XREAD would seem to have resolved its `$`.
-        let is_paused = self.paused_until.is_some()
-            && self.session.asleep.is_none()
-            && !self.session.progress.awaits_shards
-            && self.session.progress.slot_wait.is_none()
-            && !dispatch::tiering::is_waiting(&self.session);
+        let is_paused =
+            turn.delay.is_some_and(Delay::counts_as_blocked) && self.session.timing.sleep.is_none();
         self.count_blocked(is_paused || self.blocked.is_some());
         self.consume(turn.consumed);
         shrink_if_empty(&mut self.input);
 
         self.record_input_size();
-        self.session.memory.output = self.replies.len();
-        self.session.memory.room = self.replies.retained_capacity();
+        self.session.buffers.output = self.replies.len();
+        self.session.buffers.room = self.replies.retained_capacity();
         self.session.publish_info_at(now);
 
         if turn.ran > 0 && self.need.is_none() && self.standby_can_take_over() {
@@ -413,8 +428,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     fn record_input_size(&mut self) {
-        self.session.memory.input = self.input.len();
-        self.session.memory.input_free = self.input.capacity() - self.input.len();
+        self.session.buffers.input = self.input.len();
+        self.session.buffers.input_free = self.input.capacity() - self.input.len();
     }
 
     /// Passes the session and its next request, of `len` bytes, to the slow-script worker.

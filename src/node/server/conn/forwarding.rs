@@ -90,7 +90,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.has_lost_primary()
             && self.state_sender.is_none()
             && self.need.is_none()
-            && session.authenticated
+            && session.login.authenticated
             && !(session.readonly || session.closing || session.is_pinned())
             && !(is_waiting || is_sending || self.eof)
     }
@@ -134,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             Primary::None => match need {
                 Need::Primary if self.has_lost_primary() => return self.input.is_empty(),
                 Need::Primary => self.refuse_next(NO_PRIMARY),
-                Need::PrimaryOrHere => self.session.alone = true,
+                Need::PrimaryOrHere => self.session.standby.is_primary_unreachable = true,
                 _ => {}
             },
         }
@@ -160,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// client is disconnected after a failover, so that its driver knows that it may have missed
     /// messages.
     fn has_missed_messages(&self) -> bool {
-        self.session.subscriptions() > 0 && self.server.live.closes_subscribers()
+        self.session.subscriptions.count() > 0 && self.server.live.closes_subscribers()
     }
 
     /// Whether the session can be returned to the node that forwards it here. It must be a
@@ -237,7 +237,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Forwards the session to the primary until the connection closes, or the primary is lost or
     /// returns the session. Returns whether the session continues on this node.
     async fn forward_session(&mut self, node: u64, stream: Stream) -> bool {
-        let preamble = forward::Preamble::of(&self.session, self.replies.out.proto());
+        let preamble = forward::Preamble::capture(&self.session, self.replies.out.proto());
         if self.session.tracking.on {
             self.session
                 .track(&mut *self.server.engine.locked().await, None);

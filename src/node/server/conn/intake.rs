@@ -203,7 +203,7 @@ impl<S> Conn<S> {
 
     /// Returns the request at the start of the buffer, if it is incomplete.
     fn partial_request(&mut self) -> Option<Partial> {
-        let authenticated = self.session.authenticated || self.server.users.load().open();
+        let authenticated = self.session.login.authenticated || self.server.users.load().open();
         if let Ok(None) = self.parser.next(&self.input, authenticated) {
             return self.parser.partial();
         }

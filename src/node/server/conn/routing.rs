@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::{ReplyBuffer, slot};
 
@@ -21,8 +20,7 @@ use crate::pubsub::Kind;
 use crate::shards::router::{Declined, Router, UNSERVED};
 use crate::{Server, Session, shards};
 
-/// Sends a request that dispatch has left to other shards. Returns false if it needs the primary of
-/// this shard instead, or if this session is itself routed.
+/// Sends a request that dispatch has left to other shards.
 #[cold]
 pub(super) fn route(
     router: &mut Option<Box<Router>>,
@@ -31,19 +29,14 @@ pub(super) fn route(
     session: &mut Session,
     replies: &mut PendingReplies,
     args: Args<'_>,
-) -> bool {
-    let shards = server.live.shards.get();
-    let Some((shards, own)) = shards.zip(Ownership::of(&core.ks.system)) else {
-        return false;
-    };
-    if !core.is_primary() || session.client.is_routed() {
-        return false;
-    }
-
-    let router = router.get_or_insert_with(|| Box::new(Router::new(server, shards, &own.map)));
+) {
+    let router = router.get_or_insert_with(|| {
+        let shards = server.live.shards.get().zip(Ownership::of(&core.ks.system));
+        let (shards, own) = shards.expect("dispatch has used the slot map");
+        Box::new(Router::new(server, shards, &own.map))
+    });
     router.route(core, session, replies.out.proto(), args);
     replies.mark_routed();
-    true
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
@@ -137,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.replies.mark(0, 0);
         self.parser.restart();
         self.consume(self.input.len());
-        self.paused_until = None;
+        self.retry_at = None;
         true
     }
 
@@ -164,7 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
         let moved = self
             .session
-            .shards
+            .subscriptions
+            .shard_channels
             .iter()
             .filter(|channel| !own.owns(slot::of(channel)));
         let moved: Vec<_> = moved.cloned().collect();
@@ -179,7 +173,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             message.push(3);
             message.bulk(b"sunsubscribe");
             message.bulk(channel);
-            message.len_int(self.session.shards.len());
+            message.len_int(self.session.subscriptions.shard_channels.len());
             self.session.client.send(message.take().freeze());
         }
         self.session.publish_info();

@@ -47,7 +47,7 @@ impl<S> Conn<S> {
     /// for a reply's commit or for room in the log to run its next request.
     fn waits_for_log(&self) -> bool {
         let is_blocked =
-            self.blocked.is_some() || self.worker_job.is_some() || self.paused_until.is_some();
+            self.blocked.is_some() || self.worker_job.is_some() || self.retry_at.is_some();
         let has_request = !self.input.is_empty() && !is_blocked;
         let is_waiting = has_request || !self.replies.is_empty();
         is_waiting && self.replies.ready.is_empty() && self.server.engine.leading()

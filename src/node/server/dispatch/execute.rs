@@ -24,7 +24,7 @@ use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes, tiering};
 use pontoon_resp::ReplyBuffer;
 
-use super::{Blocked, DispatchResult, Exec, search, slots, tally};
+use super::{Abort, Blocked, Delay, DispatchResult, Exec, search, slots, tally};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, shards, wait};
@@ -49,8 +49,8 @@ pub fn execute(
     let meter = call.is_nested.then(|| Meter::start(core));
 
     let mut outcome = call.run_within_budget(core, session, out);
-    let exceeded = call.take_exceeded_limits(core, out, &outcome);
-    if let Some(retry) = call.roll_back_for_retry(core, session, out, &exceeded) {
+    let exceeded = call.exceeded_limits(out, &outcome);
+    if let Some(retry) = call.roll_back_for_retry(core, session, out, &exceeded, outcome.abort) {
         return retry;
     }
     call.reply_if_failed(core, session, out, exceeded, &mut outcome);
@@ -65,26 +65,40 @@ pub fn execute(
             &out.as_slice()[call.reply_at..],
         );
     }
-    if let Some(meter) = meter {
-        meter.charge(core, spec, &call.savepoint);
-    }
+    // A transaction or script fails as a whole if one of its writes does not fit in memory.
+    let is_out_of_memory = meter.is_some_and(|meter| {
+        !meter.charge(core, spec, &call.savepoint)
+            || outcome.abort == Some(Abort::OutOfMemory)
+            || spec.has(Flags::WRITE) && outcome.result == Err(CommandError::NO_MEMORY)
+    });
 
     let failed = outcome.result.is_err();
+    let requires_commit = outcome.requires_commit;
     let mut wait = outcome.wait;
     let is_repeated =
         matches!(outcome.pending.as_deref(), Some(Pending::Index)) && out.len() == call.reply_at;
     let blocked = outcome
         .pending
         .and_then(|pending| reply_later(server, core, session, spec, args, out, (*pending, wait)));
-    if !session.in_exec {
+    if !session.execution.is_nested {
         wait = wait.max(call.publish_effects(core));
     }
     if is_repeated {
-        return search::held();
+        return search::postponed();
     }
 
     call.record_statistics(core, session, out, failed, blocked.is_some());
-    blocked.map_or(DispatchResult::Replied { wait }, DispatchResult::Blocked)
+    match blocked {
+        Some(blocked) => DispatchResult::Blocked(Blocked {
+            requires_commit,
+            ..blocked
+        }),
+        None => DispatchResult::Replied {
+            wait,
+            requires_commit,
+            is_out_of_memory,
+        },
+    }
 }
 
 /// One execution of a command, with the state from before it that a rollback restores.
@@ -108,8 +122,6 @@ struct Call<'a> {
 
 /// The limits that a command ran into.
 struct ExceededLimits {
-    /// A mutation needs a newer cluster version.
-    cluster_version: bool,
     /// A write did not fit in memory.
     memory: bool,
     /// The error for a reply that is too large or did not fit in memory.
@@ -127,19 +139,19 @@ impl<'a> Call<'a> {
         out: &ReplyBuffer,
     ) -> Call<'a> {
         // Update the last command that CLIENT LIST shows, except for commands inside a transaction
-        // or script. The REPLICAOF source's session always has `in_exec` set, but is updated too.
-        if !session.in_exec || session.source {
+        // or script. The REPLICAOF source's session is always nested, but is updated too.
+        if !session.execution.is_nested || session.replication.is_source {
             session.last_command = spec.full_name;
         }
         let args_len = args.iter().map(|a| a.len()).sum();
-        session.memory.args = args_len;
+        session.buffers.args = args_len;
 
         Call {
             server,
             spec,
             args,
             args_len,
-            is_nested: session.in_exec,
+            is_nested: session.execution.is_nested,
             started: start_time(session, spec),
             db: session.db,
             reply_at: out.len(),
@@ -165,12 +177,13 @@ impl<'a> Call<'a> {
         let mut run = |core: &mut EngineState| {
             call_handler(self.server, core, session, self.spec, self.args, out)
         };
-        let outcome = if self.is_nested {
+        let mut outcome = if self.is_nested {
             run(core)
         } else {
             transactions::begin(core);
             core.within_budget(run)
         };
+        outcome.needs_newer_cluster = core.take_version_refused();
 
         if exempt.is_some() && memory::crosses_step(self.reply_at, out.len()) {
             session.client.footprint.spare();
@@ -178,26 +191,11 @@ impl<'a> Call<'a> {
         outcome
     }
 
-    /// Reads and clears the flags with which the engine and the reply buffer report a limit.
     #[inline]
-    fn take_exceeded_limits(
-        &self,
-        core: &mut EngineState,
-        out: &mut ReplyBuffer,
-        outcome: &HandlerOutcome,
-    ) -> ExceededLimits {
-        // A transaction or script is refused as a whole if one of its writes does not fit in
-        // memory.
-        let mut memory = outcome.result == Err(CommandError::NO_MEMORY);
-        if self.is_nested {
-            core.out_of_memory |= memory && self.spec.has(Flags::WRITE);
-        } else {
-            memory |= std::mem::take(&mut core.out_of_memory);
-        }
-
+    fn exceeded_limits(&self, out: &mut ReplyBuffer, outcome: &HandlerOutcome) -> ExceededLimits {
+        let is_aborted = !self.is_nested && outcome.abort == Some(Abort::OutOfMemory);
         ExceededLimits {
-            cluster_version: core.take_version_refused(),
-            memory,
+            memory: is_aborted || outcome.result == Err(CommandError::NO_MEMORY),
             reply: CommandError::of_overflow(out),
         }
     }
@@ -208,21 +206,23 @@ impl<'a> Call<'a> {
     fn roll_back_for_retry(
         &self,
         core: &mut EngineState,
-        session: &mut Session,
+        session: &Session,
         out: &mut ReplyBuffer,
         exceeded: &ExceededLimits,
+        abort: Option<Abort>,
     ) -> Option<DispatchResult> {
-        let retry = if std::mem::take(&mut session.overran) {
-            // Keep the flag set inside EXEC, so that the whole transaction restarts on the worker
-            // thread.
-            session.overran = session.in_exec;
+        let retry = if abort == Some(Abort::SlowScript) {
+            core.rollback(self.savepoint);
+            DispatchResult::NeedsWorker
+        } else if abort == Some(Abort::IndexNotReady) {
             // A rollback invalidates every client's cache, so a search avoids a needless one.
-            let has_effects =
-                core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint);
-            if has_effects || !session.progress.search.must_restart() {
+            if core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint) {
                 core.rollback(self.savepoint);
             }
-            DispatchResult::Long
+            if !self.is_nested {
+                search::wake_if_ready(core, session);
+            }
+            search::postponed()
         } else if exceeded.reply == Some(CommandError::NO_MEMORY_FOR_REPLY)
             && !self.is_nested
             && self.spec.has(Flags::READONLY)
@@ -233,8 +233,10 @@ impl<'a> Call<'a> {
             if core.bytes_since(&self.savepoint) > 0 {
                 core.rollback(self.savepoint);
             }
-            let until = Instant::now() + REPLY_RETRY_INTERVAL;
-            DispatchResult::Held { until }
+            DispatchResult::Postponed {
+                until: Instant::now() + REPLY_RETRY_INTERVAL,
+                cause: Delay::Memory,
+            }
         } else {
             return None;
         };
@@ -267,7 +269,7 @@ impl<'a> Call<'a> {
             return;
         };
 
-        if limit_error.is_some() || exceeded.cluster_version {
+        if limit_error.is_some() || outcome.needs_newer_cluster {
             core.rollback(self.savepoint);
             outcome.wait = 0;
         }
@@ -305,7 +307,7 @@ impl<'a> Call<'a> {
             server, spec, args, ..
         } = *self;
         let ended = Instant::now();
-        session.ended = Some(ended);
+        session.timing.last_end = Some(ended);
 
         // A blocked command is counted when it gets its reply.
         if session.should_count() && !is_blocked {
@@ -319,17 +321,17 @@ impl<'a> Call<'a> {
         if session.should_count() && server.monitors.is_active() {
             feed_monitors(server, session, spec, args);
         }
-        session.progress.count_command();
+        session.attempts.commands.increment();
     }
 }
 
 /// Returns the time from which a command's duration is measured.
 #[inline]
 fn start_time(session: &mut Session, spec: &Spec) -> Instant {
-    match session.asleep.take() {
+    match session.timing.sleep.take() {
         Some((sleep_start, _)) if spec.full_name == "debug" => sleep_start,
         // In a pipeline, one request's end is the next one's start, which saves reading the clock.
-        _ => session.begins.take().unwrap_or_else(Instant::now),
+        _ => session.timing.take_now(),
     }
 }
 
@@ -338,6 +340,10 @@ struct HandlerOutcome {
     /// The number of the batch that must commit before the reply is sent, or 0 for none.
     wait: u64,
     result: Result<(), CommandError>,
+    requires_commit: bool,
+    /// One of the mutations was refused, because it needs a newer cluster version.
+    needs_newer_cluster: bool,
+    abort: Option<Abort>,
     /// Set if the command must wait before it can reply. It is boxed because it is large and rare,
     /// and this struct is moved for every command.
     pending: Option<Box<Pending>>,
@@ -358,7 +364,17 @@ impl HandlerOutcome {
         HandlerOutcome {
             wait,
             result,
+            requires_commit: false,
+            needs_newer_cluster: false,
+            abort: None,
             pending: None,
+        }
+    }
+
+    fn aborted(abort: Abort, result: Result<(), CommandError>) -> HandlerOutcome {
+        HandlerOutcome {
+            abort: Some(abort),
+            ..HandlerOutcome::new(0, result)
         }
     }
 }
@@ -372,16 +388,15 @@ fn call_handler(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> HandlerOutcome {
-    if let Some(error) = slots::check_reach(server, core, session, spec, args) {
+    if let Some(error) = slots::check_cluster_mode(server, core, session, spec, args) {
         return HandlerOutcome::new(0, Err(error));
     }
 
-    // Any other command has waited for its values.
-    if session.in_exec
+    // A nested command cannot be postponed, so it reads its cold values now.
+    if session.execution.is_nested
         && let Err(error) = tiering::load_values(core, session.db, spec, args)
     {
-        core.out_of_memory = true;
-        return HandlerOutcome::new(0, Err(error));
+        return HandlerOutcome::aborted(Abort::OutOfMemory, Err(error));
     }
 
     if let Some(handler) = command::handler_of(spec) {
@@ -391,7 +406,10 @@ fn call_handler(
 
         let wait = ctx.wait;
         let pending = ctx.block.map(|block| Box::new(Pending::Keys(block)));
-        if pending.is_some() && !session.in_exec && !memory::fits_scratch(indexed_bytes(args)) {
+        if pending.is_some()
+            && !session.execution.is_nested
+            && !memory::fits_scratch(indexed_bytes(args))
+        {
             return HandlerOutcome::new(wait, Err(CommandError::NO_MEMORY));
         }
         let result = result.and_then(|()| indexes::update_within_budget(core));
@@ -409,9 +427,8 @@ fn call_handler(
             core.record_save();
         }
         return HandlerOutcome {
-            wait,
-            result,
             pending,
+            ..HandlerOutcome::new(wait, result)
         };
     }
 
@@ -419,6 +436,9 @@ fn call_handler(
         let pending = match search::execute(server, core, session, spec, args, out) {
             search::Outcome::Done { wait, result } => return HandlerOutcome::new(wait, result),
             search::Outcome::Running(reply_slot) => Pending::Task(reply_slot),
+            search::Outcome::Again if session.execution.is_nested => {
+                return HandlerOutcome::aborted(Abort::IndexNotReady, Ok(()));
+            }
             search::Outcome::Again => Pending::Index,
         };
         return HandlerOutcome {
@@ -431,14 +451,7 @@ fn call_handler(
         // Publish this thread's pending counts first, because the command may read or reset the
         // statistics.
         tally::publish(server);
-        let mut exec = Exec {
-            server,
-            core,
-            session,
-            wait: 0,
-            parcel: None,
-            acks: None,
-        };
+        let mut exec = Exec::new(server, core, session);
 
         let handler = if shards::is_request(exec.session, args) {
             shards::serve
@@ -448,7 +461,11 @@ fn call_handler(
         let result = handler(&mut exec, args, out);
         let standbys = exec.acks.map(Pending::Standbys);
         return HandlerOutcome {
-            pending: standbys.or(exec.parcel.map(Pending::Task)).map(Box::new),
+            requires_commit: exec.requires_commit,
+            abort: exec.abort,
+            pending: standbys
+                .or(exec.reply_slot.map(Pending::Task))
+                .map(Box::new),
             ..HandlerOutcome::new(exec.wait, result)
         };
     }
@@ -463,9 +480,9 @@ pub(super) fn identify(ctx: &mut Ctx<'_>, session: &Session) {
     ctx.db = session.db;
     ctx.client = session.client.id;
     ctx.no_touch = session.no_touch;
-    ctx.user = session.identity.rules();
-    ctx.script = session.in_script;
-    ctx.source = session.source;
+    ctx.user = session.login.identity.rules();
+    ctx.script = session.execution.in_script;
+    ctx.source = session.replication.is_source;
 }
 
 /// Tracks the keys that a command has read, for client-side caching.
@@ -489,21 +506,22 @@ fn reply_later(
 ) -> Option<Blocked> {
     match pending {
         // Commands never block inside a transaction.
-        Pending::Keys(block) if session.in_exec => {
+        Pending::Keys(block) if session.execution.is_nested => {
             block.write_empty(out);
             None
         }
         Pending::Keys(block) => Some(block_client(core, session, spec, args, out, (block, wait))),
         Pending::Standbys(wait_target) => {
             let blocked = block_client(core, session, spec, args, out, (wait_target.block(), 0));
-            let reply_slot = blocked.parcel.clone();
+            let reply_slot = blocked.reply_slot.clone();
             server.acks.add(session.client.id, reply_slot, wait_target);
             Some(blocked)
         }
         Pending::Task(reply_slot) => Some(Blocked {
-            parcel: reply_slot,
+            reply_slot,
             command: spec.id,
             timeout_ms: 0,
+            requires_commit: false,
         }),
         Pending::Index => None,
     }
@@ -520,9 +538,10 @@ fn block_client(
     (mut block, wait): (Block, u64),
 ) -> Blocked {
     let blocked = Blocked {
-        parcel: Arc::default(),
+        reply_slot: Arc::default(),
         command: spec.id,
         timeout_ms: block.timeout_ms,
+        requires_commit: false,
     };
 
     session.client.footprint.blocked.set(indexed_bytes(args));
@@ -535,10 +554,10 @@ fn block_client(
         proto: out.proto(),
         no_touch: session.no_touch,
         caching: session.tracking.caching,
-        user: session.identity.user().clone(),
+        user: session.login.identity.user().clone(),
         block,
         gone: session.client.killed.clone(),
-        parcel: blocked.parcel.clone(),
+        parcel: blocked.reply_slot.clone(),
     };
     blocking::add(&mut core.blocking, waiter);
     blocked
@@ -612,7 +631,7 @@ fn feed_monitors(server: &Server, session: &Session, spec: &Spec, args: Args<'_>
 
     let hidden = monitor::redacted(spec.full_name, args);
     let shown = hidden.as_deref().unwrap_or(args);
-    let origin = if session.in_script {
+    let origin = if session.execution.in_script {
         "lua"
     } else {
         &session.client.addr

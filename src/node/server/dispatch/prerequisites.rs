@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::EngineStateExt;
 
-use super::{DispatchResult, Request, Stop};
+use super::{Delay, DispatchResult, Request, Stop, postpone};
 use crate::shards::{self, Shards, scripts};
 
 /// A waiting request is woken when it can run, so this is only a safeguard.
@@ -29,12 +29,9 @@ impl Request<'_> {
             return verdict;
         };
 
-        let is_router = self.core.is_primary() && !self.session.client.is_routed();
         match verdict {
             Ok(()) => self.prepare_to_run(shards)?,
-            Err(Stop::Retry(DispatchResult::NeedsPrimary)) if is_router => {
-                self.prepare_to_route(shards)?;
-            }
+            Err(Stop::Retry(DispatchResult::NeedsOtherShards)) => self.prepare_to_route(shards)?,
             Err(_) => {}
         }
         verdict
@@ -42,7 +39,7 @@ impl Request<'_> {
 
     fn prepare_to_run(&mut self, shards: &Arc<Shards>) -> Result<(), Stop> {
         self.await_task()?;
-        if self.session.progress.has_fetched_scripts {
+        if self.session.attempts.has_fetched_scripts {
             // A lone EVALSHA gets NOSCRIPT instead, upon which drivers send the script.
             let is_unreachable = self.session.client.has_unreachable_script.load(Relaxed);
             if is_unreachable && self.session.multi.is_some() {
@@ -60,7 +57,7 @@ impl Request<'_> {
         }
 
         let fetch = shards.clone().fetch_scripts(self.core.era(), missing);
-        self.session.progress.has_fetched_scripts = true;
+        self.session.attempts.has_fetched_scripts = true;
         let client = self.session.client.clone();
         self.session.client.start_shard_task(async move {
             let is_complete = fetch.await;
@@ -82,13 +79,9 @@ impl Request<'_> {
         Ok(())
     }
 
-    fn await_task(&mut self) -> Result<(), Stop> {
-        if !self.session.client.has_shard_task() {
-            return Ok(());
-        }
-
-        self.session.progress.awaits_shards = true;
-        let until = Instant::now() + RETRY_INTERVAL;
-        Err(Stop::Retry(DispatchResult::Held { until }))
+    fn await_task(&self) -> Result<(), Stop> {
+        let is_running = self.session.client.has_shard_task();
+        let until = is_running.then(|| Instant::now() + RETRY_INTERVAL);
+        postpone(Delay::ShardExchange, until)
     }
 }

@@ -5,12 +5,12 @@
 //! a plain data command. Such a command changes neither the session, nor the users, the settings or
 //! the node's role. A check that does not depend on the arguments or the data would pass again.
 
-use pontoon_engine::command::table::{Flags, Spec};
+use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{self, Args};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::indexes;
 
-use super::{Action, Request, Stop};
+use super::Request;
 
 /// The command of the previous request, if that passed all checks and may be repeated.
 #[derive(Default)]
@@ -42,21 +42,6 @@ impl LastCommand {
             && !request.session.tracking.on
             && !indexes::has_large_backlog(request.core);
         self.0 = (is_plain && is_simple).then_some(spec);
-    }
-}
-
-impl Request<'_> {
-    /// Runs those of the checks of [`Request::check`] whose outcome can differ from last time.
-    #[inline]
-    pub(super) fn check_repeated(&mut self) -> Result<Action, Stop> {
-        self.check_arity()?;
-        self.check_acl()?;
-        self.check_slots()?;
-        if !self.spec.has(Flags::READONLY) {
-            self.check_memory(self.spec.flags, false)?;
-        }
-        self.check_values(self.spec.flags)?;
-        Ok(Action::Execute)
     }
 }
 

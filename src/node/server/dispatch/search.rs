@@ -16,8 +16,8 @@ use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::indexes::{self, Caller, Query, RETRY_INTERVAL, Step};
 use pontoon_resp::ReplyBuffer;
 
-use super::DispatchResult;
 use super::execute::identify;
+use super::{Delay, DispatchResult, Request, Stop, postpone};
 use crate::{Server, Session};
 
 /// How long a request waits for an index to be built, and how long for other queries.
@@ -38,51 +38,42 @@ const WAITED_TOO_LONG: CommandError = CommandError::new(
     "TRYAGAIN the search waited for a minute: send fewer at once, or make them more selective",
 );
 
-/// What has happened to a request so far. It is reset once the request is accepted.
+/// The outcome of the earlier attempts of a search.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SearchProgress {
     pub(crate) waiting_since: Option<Instant>,
     is_slow: bool,
     is_continued: bool,
-    /// The transaction or script must be rolled back, and then wait.
-    must_restart: bool,
 }
 
 impl SearchProgress {
     pub(crate) fn is_waiting(self) -> bool {
         self.waiting_since.is_some()
     }
-
-    pub(crate) fn must_restart(self) -> bool {
-        self.must_restart
-    }
 }
 
-/// Returns when to try a request again, or `None` if it can run now.
-///
-/// # Errors
-/// Fails once the request has waited for too long.
-#[inline]
-pub(super) fn retry_at(
-    core: &mut EngineState,
-    session: &Session,
-    flags: Flags,
-    args: Args<'_>,
-) -> Result<Option<Instant>, CommandError> {
-    if let Some(since) = session.progress.search.waiting_since {
-        let client = session.client.id;
-        let must_wait = indexes::must_wait(core, client);
-        if must_wait || session.progress.search.is_slow {
-            check_wait(core, client, since.elapsed())?;
+impl Request<'_> {
+    /// Postpones a search whose turn has not come, and a write while indexing is far behind. A
+    /// search that has waited for too long is refused.
+    #[inline]
+    pub(super) fn await_indexes(&mut self, flags: Flags) -> Result<(), Stop> {
+        let progress = &self.session.attempts.search;
+        if let Some(since) = progress.waiting_since {
+            let client = self.session.client.id;
+            let must_wait = indexes::must_wait(self.core, client);
+            if must_wait || progress.is_slow {
+                check_wait(self.core, client, since.elapsed())?;
+            }
+            if must_wait {
+                return Err(Stop::Retry(postponed()));
+            }
         }
-        if must_wait {
-            return Ok(Some(Instant::now() + RETRY_INTERVAL));
-        }
-    }
 
-    let is_delayed =
-        indexes::has_large_backlog(core) && must_delay_write(core, session, flags, args);
-    Ok(is_delayed.then(|| Instant::now() + WRITE_RETRY_INTERVAL))
+        let is_delayed = indexes::has_large_backlog(self.core)
+            && must_delay_write(self.core, self.session, flags, self.args);
+        let until = is_delayed.then(|| Instant::now() + WRITE_RETRY_INTERVAL);
+        postpone(Delay::IndexBacklog, until)
+    }
 }
 
 #[cold]
@@ -114,7 +105,7 @@ pub(super) enum Outcome {
     },
     /// The reply will arrive in this slot.
     Running(Arc<ReplySlot>),
-    /// The command is called again later. Any changes that it has made stand.
+    /// The command is called again later. Unless it is nested, the changes that it has made stand.
     Again,
 }
 
@@ -131,27 +122,24 @@ pub(super) fn execute(
         client: session.client.id,
         identify: &|ctx| identify(ctx, session),
         waker: &|| session.client.waker(),
-        is_atomic: session.in_exec,
-        is_slow: session.progress.search.is_slow,
-        is_continued: session.progress.search.is_continued,
+        is_atomic: session.execution.is_nested,
+        is_slow: session.attempts.search.is_slow,
+        is_continued: session.attempts.search.is_continued,
     };
     let step = indexes::execute(core, &caller, spec, args, out);
 
-    let progress = &mut session.progress.search;
+    let progress = &mut session.attempts.search;
     match step {
         Step::Done { wait, result } => return Outcome::Done { wait, result },
         Step::Started(query) => return Outcome::Running(spawn(server, core, *query)),
         // Replication stops at this error, and retries the command later.
-        Step::Wait if session.source => {
+        Step::Wait if session.replication.is_source => {
             return Outcome::Done {
                 wait: 0,
                 result: Err(NOT_READY),
             };
         }
-        Step::Wait => {
-            progress.must_restart = session.in_exec;
-            session.overran = session.in_exec;
-        }
+        Step::Wait => {}
         Step::Slow => progress.is_slow = true,
         Step::Unfinished => {
             progress.is_continued = true;
@@ -160,10 +148,17 @@ pub(super) fn execute(
     }
 
     progress.waiting_since.get_or_insert_with(Instant::now);
-    if !session.in_exec && !progress.is_slow && !indexes::must_wait(core, session.client.id) {
-        session.client.wake();
+    if !session.execution.is_nested && !progress.is_slow {
+        wake_if_ready(core, session);
     }
     Outcome::Again
+}
+
+/// Makes the client try again at once, if its search has nothing to wait for.
+pub(super) fn wake_if_ready(core: &mut EngineState, session: &Session) {
+    if !indexes::must_wait(core, session.client.id) {
+        session.client.wake();
+    }
 }
 
 fn spawn(server: &Server, core: &mut EngineState, mut query: Query) -> Arc<ReplySlot> {
@@ -188,29 +183,22 @@ fn spawn(server: &Server, core: &mut EngineState, mut query: Query) -> Arc<Reply
 }
 
 /// The result for a request that has a place in the queue.
-pub(super) fn held() -> DispatchResult {
-    DispatchResult::Held {
+pub(super) fn postponed() -> DispatchResult {
+    DispatchResult::Postponed {
         until: Instant::now() + RETRY_INTERVAL,
+        cause: Delay::Search,
     }
 }
 
-/// Ends an attempt of a request that has waited, now or earlier.
+/// Gives up a request's place in the queue, unless the request will try again.
 #[inline]
-pub(super) fn conclude(core: &mut EngineState, session: &mut Session, result: &mut DispatchResult) {
-    let progress = &mut session.progress.search;
-    if progress.waiting_since.is_none() {
-        return;
-    }
-
-    let client = session.client.id;
-    if std::mem::take(&mut progress.must_restart) {
-        session.progress.restart();
-        session.errors_counted = 0;
-        *result = held();
-        if !indexes::must_wait(core, client) {
-            session.client.wake();
-        }
-    } else if !matches!(result, DispatchResult::Held { .. } | DispatchResult::Long) {
-        indexes::stop_waiting(core, client);
+pub(super) fn leave_queue(core: &mut EngineState, session: &Session, result: &DispatchResult) {
+    if session.attempts.search.is_waiting()
+        && !matches!(
+            result,
+            DispatchResult::Postponed { .. } | DispatchResult::NeedsWorker
+        )
+    {
+        indexes::stop_waiting(core, session.client.id);
     }
 }

@@ -25,7 +25,7 @@ use pontoon_engine::{EngineState, indexes};
 use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
-use super::{DispatchResult, Request, Stop};
+use super::{Delay, DispatchResult, Request, Stop, postpone};
 use crate::shards::{self, Shards, diversion, survey};
 use crate::{Server, Session};
 
@@ -34,8 +34,6 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a plain client's flush waits for a move, before it makes that start again.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
-/// The request is left to the router or, in a routed session, to the shard that has sent it.
-const ELSEWHERE: Stop = Stop::Retry(DispatchResult::NeedsPrimary);
 
 pub const CROSS_SLOT: CommandError =
     CommandError::new("CROSSSLOT Keys in request don't hash to the same slot");
@@ -66,6 +64,17 @@ pub(crate) enum Reach {
     Several,
     /// All slots, by a command that the router sends to every shard.
     All,
+}
+
+/// Who has sent a request to this shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    /// A client that takes the service for a single server.
+    PlainClient,
+    /// A client that chooses the shard itself.
+    ClusterClient,
+    /// The router of a plain client.
+    Router,
 }
 
 /// Returns the slot that all `slots` are equal to, if there is any.
@@ -139,7 +148,7 @@ impl Request<'_> {
     /// Stops a request whose keys are in several slots, in a slot of another shard, or in one that
     /// is being handed over.
     #[inline]
-    pub(super) fn check_slots(&mut self) -> Result<(), Stop> {
+    pub(super) fn check_slot_is_served(&mut self) -> Result<(), Stop> {
         let live = &self.server.live;
         let own = Ownership::of(&self.core.ks.system);
         if self.session.client.is_diverted.load(Relaxed) {
@@ -170,7 +179,7 @@ impl Request<'_> {
 
     #[cold]
     fn count_in_survey(&self, survey: &survey::State) {
-        if self.session.operator || !self.core.is_primary() {
+        if self.session.login.is_admin || !self.core.is_primary() {
             return;
         }
 
@@ -206,12 +215,10 @@ impl Request<'_> {
 
         // The runtime's clock is the one that the simulation controls.
         let now = Instant::now().into_std();
-        if now - *self.session.progress.slot_wait.get_or_insert(now) > WAIT_MAX {
+        if now - *self.session.attempts.slot_wait_start.get_or_insert(now) > WAIT_MAX {
             return Err(error.into());
         }
-        Err(Stop::Retry(DispatchResult::Held {
-            until: now + RETRY_INTERVAL,
-        }))
+        postpone(Delay::Slot, Some(now + RETRY_INTERVAL))
     }
 
     /// Handles a request at a node that has no confirmed map.
@@ -234,70 +241,109 @@ impl Request<'_> {
         }
     }
 
+    /// Checks a request against this shard's slot map.
     #[inline]
     fn check_ownership(&self, own: &Arc<Ownership>) -> Result<(), Obstacle> {
-        let Request {
-            server, spec, args, ..
-        } = *self;
-        let session = &*self.session;
-        let Some(shards) = server
-            .live
-            .shards
-            .get()
-            .filter(|shards| shards.is_confirmed(own))
-        else {
+        let shards = self.server.live.shards.get();
+        let Some(shards) = shards.filter(|shards| shards.is_confirmed(own)) else {
             return self.await_map();
         };
         // A standby's map may be outdated, so the primary decides about a forwarded request.
-        if !self.core.is_primary() && !session.readonly {
+        if !self.core.is_primary() && !self.session.readonly {
             return Ok(());
         }
-        if session.db != 0 && self.reads_or_writes() {
+        if self.session.db != 0 && self.reads_or_writes() {
             return Err(OTHER_DATABASE.into());
         }
 
-        let routed_by = session.client.routed_by.load(Relaxed);
-        let is_plain = routed_by == 0 && !shards::speaks_cluster(server, session);
-        if routed_by != 0 && !fault_injection::is("router-ignores-map-version") {
-            // All parts of a request must run under one map, so that they cover each slot once.
-            match routed_by.cmp(&own.map.version) {
-                std::cmp::Ordering::Less => return Err(ELSEWHERE.into()),
-                std::cmp::Ordering::Equal => {}
-                std::cmp::Ordering::Greater => return Err(Obstacle::Wait(MOVING)),
+        let sender = self.check_sender(own)?;
+        let reach = match sender {
+            Sender::ClusterClient => self.reach_of_cluster_client()?,
+            Sender::PlainClient | Sender::Router => {
+                reach_of_plain(self.session, self.spec, self.args)?
             }
-        }
-
-        let reach = match &session.multi {
-            _ if is_plain || routed_by != 0 => reach_of_plain(session, spec, args)?,
-            // EXEC reports the error of a queue with several slots itself.
-            Some(multi) if spec.control == Control::Exec => of_queue(&multi.queue)
-                .ok()
-                .flatten()
-                .map_or(Reach::None, Reach::One),
-            _ => single(of_keys(spec, args))?.map_or(Reach::None, Reach::One),
         };
-        if is_plain && own.map.moving.is_some() && self.is_flush() {
+
+        if sender == Sender::PlainClient && own.map.moving.is_some() && self.is_flush() {
             self.let_move_finish()?;
         }
         if own.is_moving() || shards.moves.slows_writes() {
             self.await_handover(shards, own, reach)?;
         }
+        Ok(self.check_destination(shards, own, sender, reach)?)
+    }
 
-        let is_queued = session.multi.is_some() && spec.control != Control::Exec;
-        match reach {
-            Reach::None => Ok(()),
-            Reach::One(slot) if own.owns(slot) || is_plain && is_queued => Ok(()),
-            Reach::One(slot) if !is_plain && routed_by == 0 => {
-                Err(shards.moved(slot, own.map.owner(slot)).into())
+    /// Returns the request's sender. A router must have the same map as this shard, so that the
+    /// parts of its request cover each slot once.
+    #[inline]
+    fn check_sender(&self, own: &Ownership) -> Result<Sender, Obstacle> {
+        match self.session.client.routed_by.load(Relaxed) {
+            0 if shards::speaks_cluster(self.server, self.session) => Ok(Sender::ClusterClient),
+            0 => Ok(Sender::PlainClient),
+            _ if fault_injection::is("router-ignores-map-version") => Ok(Sender::Router),
+            version if version < own.map.version => {
+                Err(Stop::Retry(DispatchResult::Misrouted).into())
             }
-            Reach::Several if of_keys(spec, args).all(|slot| own.owns(slot)) => Ok(()),
-            Reach::All if !is_plain => Ok(()),
-            _ => {
-                self.check_subscriber()?;
-                self.check_stream_client(spec.flags)?;
-                Err(ELSEWHERE.into())
-            }
+            version if version > own.map.version => Err(Obstacle::Wait(MOVING)),
+            _ => Ok(Sender::Router),
         }
+    }
+
+    #[inline]
+    fn reach_of_cluster_client(&self) -> Result<Reach, CommandError> {
+        let slot = match &self.session.multi {
+            // EXEC reports the error of a queue with several slots itself.
+            Some(multi) if self.spec.control == Control::Exec => {
+                of_queue(&multi.queue).ok().flatten()
+            }
+            _ => single(of_keys(self.spec, self.args))?,
+        };
+        Ok(slot.map_or(Reach::None, Reach::One))
+    }
+
+    /// Succeeds if the request is for this shard.
+    ///
+    /// | The request needs | Plain client | Cluster client | Router |
+    /// | --- | --- | --- | --- |
+    /// | No slot of another shard | Runs | Runs | Runs |
+    /// | A slot of another shard | Routed | `MOVED` | Misrouted |
+    /// | The same, after MULTI | Queued; EXEC is routed | `MOVED` | Misrouted |
+    /// | All slots | Routed | Runs for this shard | Runs for this shard |
+    #[inline]
+    fn check_destination(
+        &self,
+        shards: &Shards,
+        own: &Ownership,
+        sender: Sender,
+        reach: Reach,
+    ) -> Result<(), Stop> {
+        let Request { spec, args, .. } = *self;
+        let is_local = match reach {
+            Reach::None => true,
+            Reach::One(slot) => own.owns(slot),
+            Reach::Several => of_keys(spec, args).all(|slot| own.owns(slot)),
+            Reach::All => sender != Sender::PlainClient,
+        };
+        if is_local {
+            return Ok(());
+        }
+
+        let is_queued = self.session.multi.is_some() && spec.control != Control::Exec;
+        let result = match (sender, reach) {
+            (Sender::ClusterClient, Reach::One(slot)) => {
+                return Err(shards.moved(slot, own.map.owner(slot)).into());
+            }
+            (Sender::PlainClient, _) if is_queued => return Ok(()),
+            (Sender::Router, _) => DispatchResult::Misrouted,
+            // Only a primary routes requests.
+            _ if !self.core.is_primary() => DispatchResult::NeedsPrimary,
+            _ => DispatchResult::NeedsOtherShards,
+        };
+
+        // The shard that runs the request does not know these states of the connection.
+        self.check_subscriber()?;
+        self.check_stream_client(spec.flags)?;
+        Err(Stop::Retry(result))
     }
 
     fn is_flush(&self) -> bool {
@@ -308,7 +354,7 @@ impl Request<'_> {
     /// few keys, so the next attempt needs no longer than this wait.
     #[cold]
     fn let_move_finish(&self) -> Result<(), Obstacle> {
-        match self.session.progress.slot_wait {
+        match self.session.attempts.slot_wait_start {
             Some(since) if Instant::now().into_std() - since > FLUSH_WAIT_MAX => Ok(()),
             _ => Err(Obstacle::Wait(MOVING)),
         }
@@ -371,7 +417,7 @@ impl<T: Into<Stop>> From<T> for Obstacle {
 /// Returns an error for a command that would reach beyond database 0, or beyond this shard. It also
 /// applies inside transactions and scripts.
 #[inline]
-pub(super) fn check_reach(
+pub(super) fn check_cluster_mode(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -379,7 +425,7 @@ pub(super) fn check_reach(
     args: Args<'_>,
 ) -> Option<CommandError> {
     // The replication source may use any database.
-    if !shards::has_slots(server, core) || session.source {
+    if !shards::has_slots(server, core) || session.replication.is_source {
         return None;
     }
     refusal(spec, args, Ownership::of(&core.ks.system).is_some())

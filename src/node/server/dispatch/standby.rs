@@ -41,9 +41,9 @@ impl Request<'_> {
 
     /// Routes a command that needs no data, such as PING or AUTH.
     fn route_local_command(&mut self) -> Result<(), Stop> {
-        let primary_unreachable = std::mem::take(&mut self.session.alone);
+        let primary_unreachable = std::mem::take(&mut self.session.standby.is_primary_unreachable);
         if !primary_unreachable && should_forward(self.server, self.session, self.spec) {
-            return Err(Stop::Retry(DispatchResult::WantsPrimary));
+            return Err(Stop::Retry(DispatchResult::PrefersPrimary));
         }
 
         // Before rejecting a login, catch up with the primary: a new user or password may not have
@@ -94,7 +94,7 @@ impl Request<'_> {
     /// Succeeds if the request has a read index that is applied. An index that was applied once is
     /// compared again, because the data may since have been reloaded from an earlier point.
     fn require_read_index(&self) -> Result<(), Stop> {
-        match self.session.read_index {
+        match self.session.standby.read_index {
             Some(index) if index <= self.core.applied.0 => Ok(()),
             _ => Err(Stop::Retry(DispatchResult::NeedsReadIndex)),
         }
@@ -132,7 +132,7 @@ fn is_plain_read(spec: &Spec) -> bool {
 /// and admin sessions, in redirect mode, for handshake commands such as AUTH, and while no other
 /// node is known to be the primary.
 fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
-    let stays_here = session.readonly || session.operator || server.live.standbys_redirect();
+    let stays_here = session.readonly || session.login.is_admin || server.live.standbys_redirect();
     let view = server.view.borrow();
     let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
     !stays_here && has_other_primary && !spec.has_property(Properties::HANDSHAKE)

@@ -12,7 +12,7 @@ use pontoon_engine::command::table::{self, Control, Flags};
 use pontoon_engine::tiering::{self, NamedKey, Readiness, named_keys};
 use pontoon_resp::number::parse_u64;
 
-use super::{Request, Stop, postpone_until};
+use super::{Delay, Request, Stop, postpone};
 use crate::session::Multi;
 use crate::{Session, shards};
 
@@ -29,24 +29,27 @@ impl Request<'_> {
     /// Postpones a request that may add data for a while, if disk space `is_low`.
     #[inline]
     pub(super) fn await_disk_space(&mut self, is_low: bool, flags: Flags) -> Result<(), Stop> {
-        if !tiering::awaits_disk_space(self.core, is_low) || self.session.patient.is_some() {
+        if !tiering::awaits_disk_space(self.core, is_low)
+            || self.session.execution.script_deadline.is_some()
+        {
             return Ok(());
         }
 
         // A script's flags need not say whether it adds data.
         let is_script = flags.intersects(Flags::NO_MANDATORY_KEYS);
         if flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE) {
-            self.session.progress.values = Some(Readiness::Busy);
-            return postpone_until(Some(after(DISK_RETRY_INTERVAL)));
+            return postpone(Delay::DiskSpace, Some(after(DISK_RETRY_INTERVAL)));
         }
         Ok(())
     }
 
     /// Postpones a request whose values are on disk, and a write while memory is overfull.
     #[inline]
-    pub(super) fn check_values(&mut self, flags: Flags) -> Result<(), Stop> {
+    pub(super) fn await_cold_values(&mut self, flags: Flags) -> Result<(), Stop> {
         // A slow script has had its values read once already, and would lose its thread by waiting.
-        if !tiering::may_have_cold_keys(self.core) || self.session.patient.is_some() {
+        if !tiering::may_have_cold_keys(self.core)
+            || self.session.execution.script_deadline.is_some()
+        {
             return Ok(());
         }
 
@@ -65,12 +68,12 @@ impl Request<'_> {
         drop(keys);
 
         let readiness = readiness?;
-        self.session.progress.values = Some(readiness);
-        postpone_until(match readiness {
+        let until = match readiness {
             Readiness::Ready => None,
             Readiness::Started | Readiness::Reading => Some(after(READ_RETRY_INTERVAL)),
             Readiness::Busy => Some(after(BUSY_RETRY_INTERVAL)),
-        })
+        };
+        postpone(Delay::Tiering(readiness), until)
     }
 }
 
@@ -96,26 +99,13 @@ fn queued_keys(multi: &Multi, mut db: u32) -> NamedKeys<'_> {
     keys
 }
 
-/// Whether the session's current request waits for values or for memory.
-pub(crate) fn is_waiting(session: &Session) -> bool {
-    session
-        .progress
-        .values
-        .is_some_and(|readiness| readiness != Readiness::Ready)
-}
-
-/// If the current request has just started to read values, also reads those of the `later` requests
-/// of its pipeline, so that they wait for the disk together.
+/// Reads the values of the `later` requests of a pipeline whose current request has just started to
+/// read its own, so that they wait for the disk together.
 pub(crate) fn read_ahead<'a, A: AsRef<[&'a [u8]]>>(
     core: &mut EngineState,
-    session: &mut Session,
+    session: &Session,
     later: impl Iterator<Item = A>,
 ) {
-    if session.progress.values != Some(Readiness::Started) {
-        return;
-    }
-    session.progress.values = Some(Readiness::Reading);
-
     let mut keys = Vec::new();
     for request in later {
         let args: Args<'_> = request.as_ref();

@@ -83,9 +83,8 @@ pub struct StateSender {
     out: Arc<Mutex<BytesMut>>,
     /// The last reported state.
     last: Option<SessionState>,
-    /// The value of the subscription change counter, [`Session::names_changed`], at the last
-    /// report.
-    names_changed: u64,
+    /// The version of the session's subscriptions at the last report.
+    subscriptions_version: u64,
     /// The forwarding node can take back a blocked request.
     pub takes_back: bool,
 }
@@ -103,7 +102,7 @@ impl StateSender {
         force: bool,
     ) -> bool {
         let unchanged = self.last.as_mut().filter(|last| {
-            self.names_changed == session.names_changed
+            self.subscriptions_version == session.subscriptions.version
                 && last.stays == session.is_pinned()
                 && last.session.matches_session(session, proto)
                 && last.capabilities == Capabilities::of(&session.client)
@@ -121,12 +120,12 @@ impl StateSender {
             return true;
         }
 
-        self.names_changed = session.names_changed;
+        self.subscriptions_version = session.subscriptions.version;
         let mut state = SessionState {
             consumed,
             blocked,
             stays: session.is_pinned(),
-            session: Preamble::of(session, proto),
+            session: Preamble::capture(session, proto),
             capabilities: Capabilities::of(&session.client),
         };
 

@@ -17,7 +17,7 @@ use crate::clients::Clients;
 fn session() -> Session {
     let client = Clients::new(1).add("a:1".into(), "b:2".into(), -1, 10);
     let mut session = Session::new(client.unwrap());
-    session.authenticated = true;
+    session.login.authenticated = true;
     session
 }
 

@@ -363,7 +363,7 @@ impl Follower {
 
         let start = core.savepoint();
         transactions::begin(&mut core);
-        self.session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
+        self.session.execution.script_deadline = Some(Instant::now() + SCRIPT_RUN_MAX);
         // The number of completed steps, and the savepoint at the start of the current transaction.
         let mut count = 0;
         let mut unit_start = start;
@@ -441,10 +441,15 @@ impl Follower {
             Some(spec) => {
                 let server = &self.access.server;
                 let session = &mut self.session;
-                core.within_budget(|core| {
+                let result = core.within_budget(|core| {
                     dispatch::execute(server, core, session, spec, &args, &mut out)
                 });
-                ensure!(!std::mem::take(&mut core.out_of_memory), NO_MEMORY);
+                if let dispatch::DispatchResult::Replied {
+                    is_out_of_memory, ..
+                } = result
+                {
+                    ensure!(!is_out_of_memory, NO_MEMORY);
+                }
 
                 let error = out.as_slice().strip_prefix(b"-");
                 error.map(|error| String::from_utf8_lossy(error).trim().to_string())
@@ -506,12 +511,12 @@ fn new_session(access: &EngineAccess) -> Session {
     let client = access.server.clients.add_source(format!("{host}:{port}"));
     client.about.lock().source = true;
     let mut session = Session::new(client);
-    session.authenticated = true;
-    session.operator = true;
-    session.source = true;
-    // With `in_exec`, commands never block, and `apply_batch` decides which commands form one
+    session.login.authenticated = true;
+    session.login.is_admin = true;
+    session.replication.is_source = true;
+    // Nested commands never block, and `apply_batch` decides which commands form one
     // transaction for this service's own replicas.
-    session.in_exec = true;
+    session.execution.is_nested = true;
     session
 }
 

@@ -106,7 +106,7 @@ fn execute(server: &Server, session: &mut Session, line: &str) -> Option<Arc<Rep
     let reply = out.as_slice();
     assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
     match result {
-        DispatchResult::Blocked(blocked) => Some(blocked.parcel),
+        DispatchResult::Blocked(blocked) => Some(blocked.reply_slot),
         _ => None,
     }
 }

@@ -52,7 +52,7 @@ pub fn answer(
     // Let dispatch reply NOAUTH to a client that must still log in. An unauthenticated client that
     // needs no password must get BUSY below instead, because dispatch would run its command against
     // the empty `core`.
-    if !session.authenticated && !core.users.open() && !spec.has(Flags::NO_AUTH) {
+    if !session.login.authenticated && !core.users.open() && !spec.has(Flags::NO_AUTH) {
         dispatch::run(server, core, session, args, out);
         return true;
     }
@@ -75,7 +75,7 @@ pub fn answer(
         // RESET must wait: it turns tracking off, which needs the real engine and not the stand-in.
         return false;
     }
-    if matches!(spec.control, Control::Reset | Control::Quit) && session.subscriptions() > 0 {
+    if matches!(spec.control, Control::Reset | Control::Quit) && session.subscriptions.count() > 0 {
         // The reply must follow the messages that the script has published so far.
         return false;
     }
@@ -138,7 +138,7 @@ mod tests {
         let mut out = ReplyBuffer::new(Proto::Resp2);
         let session = &mut early.session;
         let get: [&[u8]; 2] = [b"get", b"k"];
-        assert!(!session.authenticated);
+        assert!(!session.login.authenticated);
         assert!(answer(&server, &mut core, session, &get, &mut out));
         assert!(out.as_slice().starts_with(b"-BUSY "));
     }

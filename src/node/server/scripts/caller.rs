@@ -16,7 +16,7 @@ use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, ScriptFlags};
 
-use crate::dispatch::{self, DispatchResult, Exec, wall_us};
+use crate::dispatch::{self, Abort, Exec, wall_us};
 use crate::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX};
 use crate::shards::{self, survey};
 use crate::{authorize, replicaof};
@@ -77,10 +77,10 @@ pub fn number_of_keys(
 pub fn feed_monitors(exec: &mut Exec<'_>, command: Args<'_>) {
     let monitors = &exec.server.monitors;
     let session = &mut *exec.session;
-    if session.progress.is_new() && monitors.is_active() {
+    if session.attempts.commands.is_next_new() && monitors.is_active() {
         monitors.broadcast(wall_us(), session.db, &session.client.addr, command);
     }
-    session.progress.count_command();
+    session.attempts.commands.increment();
 }
 
 /// Runs a script within the command that called it.
@@ -97,8 +97,8 @@ pub fn run(
 
     // If the script was slow last time, send it straight to the worker thread. Starting it on this
     // thread would probably waste `SCRIPT_INLINE_MAX`.
-    if exec.session.patient.is_none() && plan.script.take_slow() {
-        exec.session.overran = true;
+    if exec.session.execution.script_deadline.is_none() && plan.script.take_slow() {
+        exec.abort = Some(Abort::SlowScript);
         return Ok(());
     }
 
@@ -108,12 +108,16 @@ pub fn run(
     let errors = out.error_count();
     let scripts = &exec.server.scripts;
 
-    let on_worker = exec.session.patient.is_some();
+    let on_worker = exec.session.execution.script_deadline.is_some();
     exec.server.engine.begin_script(on_worker);
     if on_worker {
         scripts.begin(plan.name, plan.command, plan.function);
     }
-    let until = exec.session.patient.unwrap_or(started + SCRIPT_INLINE_MAX);
+    let until = exec
+        .session
+        .execution
+        .script_deadline
+        .unwrap_or(started + SCRIPT_INLINE_MAX);
     let (ended, is_overgrown) = with_script_session(exec, |exec| {
         run_in_vm(Caller::new(exec, plan, savepoint), plan, until, out)
     });
@@ -133,7 +137,7 @@ pub fn run(
 
 /// Checks the flags that a script declares against the calling command and the node's state.
 fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
-    if !exec.session.source
+    if !exec.session.replication.is_source
         && let Some(error) = replicaof::script_refusal(exec.server, exec.core, plan.marks)
     {
         return Err(error);
@@ -150,7 +154,7 @@ fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
     }
     // Reuse the memory check from the start of the request instead of evicting keys again. Evicting
     // now could delete keys that earlier commands of the same transaction wrote.
-    if exec.session.full && !flags.runs_when_full() {
+    if exec.session.execution.is_memory_full && !flags.runs_when_full() {
         return Err(OOM_FLAG);
     }
     Ok(())
@@ -161,18 +165,18 @@ fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
 fn with_script_session<T>(exec: &mut Exec<'_>, run: impl FnOnce(&mut Exec<'_>) -> T) -> T {
     let db = exec.session.db;
     let last_command = exec.session.last_command;
-    let in_exec = exec.session.in_exec;
-    let args_bytes = exec.session.memory.args;
+    let was_nested = exec.session.execution.is_nested;
+    let args_bytes = exec.session.buffers.args;
 
-    exec.session.in_exec = true;
-    exec.session.in_script = true;
+    exec.session.execution.is_nested = true;
+    exec.session.execution.in_script = true;
     let result = run(exec);
 
-    exec.session.in_exec = in_exec;
-    exec.session.in_script = false;
+    exec.session.execution.is_nested = was_nested;
+    exec.session.execution.in_script = false;
     exec.session.db = db;
     exec.session.last_command = last_command;
-    exec.session.memory.args = args_bytes;
+    exec.session.buffers.args = args_bytes;
     result
 }
 
@@ -215,14 +219,14 @@ fn finish(
     (from, errors): (usize, u64),
 ) -> Result<(), CommandError> {
     let server = exec.server;
-    let on_worker = exec.session.patient.is_some();
+    let on_worker = exec.session.execution.script_deadline.is_some();
     match ended {
-        _ if exec.session.progress.search.must_restart() => {}
+        _ if exec.abort == Some(Abort::IndexNotReady) => {}
         Ended::OutOfTime if on_worker => {
             exec.core.rollback(savepoint);
             return Err(TOO_LONG);
         }
-        Ended::OutOfTime => exec.session.overran = true,
+        Ended::OutOfTime => exec.abort = Some(Abort::SlowScript),
         // The script was stopped because this node is losing leadership. Roll back now, or its
         // partial changes could still be proposed to Raft.
         Ended::Failed { .. } if server.engine.scripts_aborted() => {
@@ -233,19 +237,19 @@ fn finish(
             if !counted && exec.session.should_count() {
                 server.stats.count_error(&text);
             }
-            exec.session.errors_counted += u64::from(counted);
+            exec.session.execution.errors_counted += u64::from(counted);
             out.error_bytes(&text);
         }
         Ended::Replied { counted } => {
             let reply = &out.as_slice()[from..];
             if reply.first() == Some(&b'-') {
-                exec.session.errors_counted += u64::from(counted);
+                exec.session.execution.errors_counted += u64::from(counted);
                 if !counted && exec.session.should_count() {
                     server.stats.count_error(&reply[1..]);
                 }
             } else {
                 // Errors nested in a reply come from redis.pcall, which has counted them.
-                exec.session.errors_counted += out.error_count() - errors;
+                exec.session.execution.errors_counted += out.error_count() - errors;
             }
         }
     }
@@ -286,7 +290,8 @@ impl<'a, 'b> Caller<'a, 'b> {
             .map(|key| slot::of(key));
         Caller {
             read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
-            full: exec.session.full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
+            full: exec.session.execution.is_memory_full
+                && !plan.marks.is_some_and(ScriptFlags::allow_oom),
             savepoint,
             wrote: false,
             popped_bytes: 0,
@@ -299,6 +304,11 @@ impl<'a, 'b> Caller<'a, 'b> {
             },
             exec,
         }
+    }
+
+    /// Whether the script will be rolled back, and run again when a search index is ready.
+    fn awaits_index(&self) -> bool {
+        self.exec.abort == Some(Abort::IndexNotReady)
     }
 
     /// Checks a command against the restricted list and the user's ACL rules, and logs a denial.
@@ -319,7 +329,7 @@ impl<'a, 'b> Caller<'a, 'b> {
     /// Checks that the script may run a command.
     fn check_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), CommandError> {
         // The script will be undone, even if it has caught the error.
-        if self.exec.core.out_of_memory {
+        if self.exec.abort == Some(Abort::OutOfMemory) {
             return Err(CommandError::NO_MEMORY);
         }
 
@@ -339,14 +349,14 @@ impl<'a, 'b> Caller<'a, 'b> {
         }
 
         let stale = !spec.has(Flags::STALE) && replicaof::stale(server, self.exec.core);
-        if stale && !self.exec.session.source {
+        if stale && !self.exec.session.replication.is_source {
             return Err(CommandError::new(
                 "ERR Can not execute the command on a stale replica",
             ));
         }
 
         if let Err(denied) = self.check_permission(spec, args) {
-            let user = self.exec.session.identity.user();
+            let user = self.exec.session.login.identity.user();
             return Err(CommandError::text(format!(
                 "ERR ACL failure in script: {}",
                 denial_message(denied, user, spec)
@@ -359,7 +369,8 @@ impl<'a, 'b> Caller<'a, 'b> {
         }
 
         if !self.wrote {
-            let follows = self.exec.core.settings.follows && !self.exec.session.source;
+            let follows =
+                self.exec.core.settings.follows && !self.exec.session.replication.is_source;
             if follows && spec.has(Flags::WRITE) {
                 return Err(CommandError::READONLY);
             }
@@ -381,7 +392,7 @@ impl<'a, 'b> Caller<'a, 'b> {
             }
             self.wrote = true;
         }
-        if self.exec.session.source {
+        if self.exec.session.replication.is_source {
             return Ok(());
         }
         if shards::has_slots(server, self.exec.core) {
@@ -448,19 +459,12 @@ impl Host for Caller<'_, '_> {
 
         match resolved {
             Ok(spec) => {
-                let Exec {
-                    server,
-                    core,
-                    session,
-                    wait,
-                    ..
-                } = &mut *self.exec;
-                let command_start = core.savepoint();
-                let result = dispatch::execute(server, core, session, spec, args, &mut out);
-                transactions::free_temporaries(core, &command_start, &self.savepoint);
-                if let DispatchResult::Replied { wait: batch } = result {
-                    *wait = (*wait).max(batch);
-                } else if session.progress.search.must_restart() {
+                if !self.awaits_index() {
+                    let command_start = self.exec.core.savepoint();
+                    self.exec.execute_nested(spec, args, &mut out);
+                    transactions::free_temporaries(self.exec.core, &command_start, &self.savepoint);
+                }
+                if self.awaits_index() {
                     // This ends the script, unless it catches the error. It runs again later.
                     out.error(dispatch::search::NOT_READY.as_str());
                 }
@@ -476,7 +480,7 @@ impl Host for Caller<'_, '_> {
                         server.counters.calls.count_rejected(spec);
                     }
                 }
-                self.exec.session.progress.count_command();
+                self.exec.session.attempts.commands.increment();
                 out.error(error.as_str());
             }
         }
@@ -486,7 +490,7 @@ impl Host for Caller<'_, '_> {
             self.exec.session.client.footprint.spare();
         }
 
-        if out.error_count() > 0 && should_count && !self.exec.session.overran {
+        if out.error_count() > 0 && should_count && !self.awaits_index() {
             self.exec.server.counters.errors.fetch_add(1, Relaxed);
         }
         if out.len() > SMALL_REPLY_LEN || out.error_count() > 0 {
@@ -507,7 +511,11 @@ impl Host for Caller<'_, '_> {
             ..
         } = &mut *self.exec;
         core.refresh_users();
-        let allowed = session.identity.authorize(&core.users, spec, args).is_ok();
+        let allowed = session
+            .login
+            .identity
+            .authorize(&core.users, spec, args)
+            .is_ok();
         Some(allowed && !dispatch::is_restricted(server, spec))
     }
 }

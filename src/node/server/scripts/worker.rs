@@ -111,12 +111,12 @@ pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto)
     }
 
     core.tick();
-    session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
+    session.execution.script_deadline = Some(Instant::now() + SCRIPT_RUN_MAX);
     let args: SmallVec<[&[u8]; 16]> = args.iter().map(|a| &a[..]).collect();
     let mut out = ReplyBuffer::new(proto).budgeted();
     let result = dispatch::run(server, &mut core, session, &args, &mut out);
-    session.patient = None;
-    let DispatchResult::Replied { mut wait } = result else {
+    session.execution.script_deadline = None;
+    let DispatchResult::Replied { mut wait, .. } = result else {
         return None;
     };
 

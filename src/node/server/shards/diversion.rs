@@ -50,7 +50,7 @@ pub fn set_port(server: &Server, port: u16) {
 }
 
 /// Whether a client that has connected to `port` is a diverted one.
-pub(crate) fn is_port(server: &Server, port: u16) -> bool {
+pub(crate) fn is_diverted_port(server: &Server, port: u16) -> bool {
     let shards = server.live.shards.get();
     shards.is_some_and(|shards| shards.number > 0 && shards.diversion.port.load(Relaxed) == port)
 }

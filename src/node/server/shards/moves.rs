@@ -15,8 +15,8 @@
 //! If the target has no room (`room`), the change *stalls*: the source reports that, and waits for
 //! room, for another goal, or for the permission to evict.
 //!
-//! Invariant: steps 1 to 6 happen within one epoch of the source's primary. A later primary finds
-//! either the decision in its log, or a move that it must abort.
+//! Invariant: steps 1 to 6 happen while one node is the source's primary without interruption. A
+//! later primary finds either the decision in its log, or a move that it must abort.
 
 mod attempt;
 mod backlog;
@@ -63,13 +63,13 @@ pub(crate) struct State {
     pub(super) longest_freeze_ms: AtomicU64,
     /// The bytes of changes that clients may still make to the moving slots. Sending earns more.
     credit: AtomicI64,
-    /// The epoch of the last move whose keys the target has archived.
+    /// The map epoch of the last move whose keys the target has archived.
     archived: AtomicU64,
     /// The version of the last map that this primary has seen committed.
     version: AtomicU64,
     /// The number of imports that this node has started.
     imports: AtomicU64,
-    /// The epoch of the last import that this node has given up for lack of room.
+    /// The map epoch of the last import that this node has given up for lack of room.
     overfilled_by: AtomicU64,
     stall: Mutex<Option<Stall>>,
 }

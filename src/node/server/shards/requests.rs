@@ -35,12 +35,12 @@ const DELIVERY_TURN: Duration = Duration::from_micros(500);
 #[inline]
 pub(crate) fn is_request(session: &Session, args: Args<'_>) -> bool {
     session.client.is_shard.load(Relaxed)
-        || session.operator && !session.source && prefix_len(args).is_some()
+        || session.login.is_admin && !session.replication.is_source && prefix_len(args).is_some()
 }
 
 /// Decodes a request that this kind of session may send.
 pub(super) fn decode<'a>(session: &Session, args: Args<'a>) -> Result<Request<'a>, CommandError> {
-    if session.operator {
+    if session.login.is_admin {
         Request::from_admin(args).ok_or(CommandError::SYNTAX)
     } else {
         Request::from_shard(args).ok_or(NOT_FOR_SHARDS)
@@ -220,14 +220,14 @@ pub(super) fn reply_later(
     exec: &mut Exec<'_>,
     work: impl Future<Output = Result<Value, CommandError>> + Send + 'static,
 ) -> Result<(), CommandError> {
-    if exec.session.in_exec {
+    if exec.session.execution.is_nested {
         return Err(CommandError::new(
             "ERR this command affects all shards, so it cannot be part of a transaction",
         ));
     }
 
     let reply_slot = Arc::<ReplySlot>::default();
-    exec.parcel = Some(reply_slot.clone());
+    exec.reply_slot = Some(reply_slot.clone());
     tokio::spawn(async move {
         // These replies are the same in both protocol versions.
         let mut reply = ReplyBuffer::new(Proto::Resp2);

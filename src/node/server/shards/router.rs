@@ -45,7 +45,7 @@ pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::Shards;
 use crate::clients::Client;
 use crate::dispatch::slots;
-use crate::session::{Progress, ReplyMode};
+use crate::session::ReplyMode;
 use crate::{Server, Session, forward, invalidation};
 
 /// The number and the bytes of requests after which a connection waits for all their replies.
@@ -224,7 +224,6 @@ impl Router {
         self.pending.push_back(request);
 
         session.last_command = spec.full_name;
-        session.progress = Progress::default();
         session.tracking.caching = false;
         if session.reply == ReplyMode::Skip {
             session.reply = ReplyMode::On;

@@ -4,7 +4,7 @@
 //! second, and at once when the shard that received a change asks it to.
 //!
 //! Invariant: a copy never goes back in time. It is a linearizable read from shard 0, and a primary
-//! makes one copy at a time and discards one that it began in an earlier epoch.
+//! makes one copy at a time and discards one that it began before a failover or reload.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -107,7 +107,7 @@ pub fn receiver(server: &Arc<Server>, pool: Pool) -> shard_transport::Receiver {
     let server = Arc::downgrade(server);
     Arc::new(move |incoming| {
         let server = server.upgrade().ok_or(io::ErrorKind::ConnectionReset)?;
-        pool.assign(accept(server, incoming)?);
+        listener::assign(&pool, accept(server, incoming)?);
         Ok(())
     })
 }
@@ -153,9 +153,9 @@ async fn serve(server: Arc<Server>, incoming: Incoming) {
     };
     client.about.lock().name = "shard".into();
     let mut session = Session::new(client);
-    session.authenticated = true;
+    session.login.authenticated = true;
 
-    let conn = Conn::new(stream, server.clone(), session);
+    let conn = Conn::open(stream, server.clone(), session);
     if let Some(stream) = conn.run_until_link().await {
         forward::serve_channels(server, stream).await;
     }

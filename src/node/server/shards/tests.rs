@@ -157,7 +157,7 @@ fn only_admin_sessions_can_act_as_a_shard_of_release_0_4() {
     let request = "debug shard RUN config set timeout 5";
     assert!(shell.run(request).starts_with('-'));
 
-    shell.session.operator = true;
+    shell.session.login.is_admin = true;
     assert_eq!(shell.run(request), "OK");
     assert_eq!(shell.run("debug shard RUN flushall"), "-ERR syntax error");
 }

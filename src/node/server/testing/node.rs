@@ -153,14 +153,14 @@ impl TestNode {
         let clients = &self.server.clients;
         let client = clients.add("test".into(), "test".into(), -1, 10).unwrap();
         let mut session = Session::new(client);
-        session.authenticated = true;
+        session.login.authenticated = true;
         session
     }
 
     /// Returns the client's end of a connection with this session, and the task that serves it.
     pub(crate) fn connect(&self, session: Session) -> (BufReader<DuplexStream>, JoinHandle<()>) {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let conn = Conn::new(far, self.server.clone(), session);
+        let conn = Conn::open(far, self.server.clone(), session);
         (BufReader::new(near), tokio::task::spawn_local(conn.run()))
     }
 

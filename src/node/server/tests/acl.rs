@@ -293,7 +293,7 @@ fn replies_wait_for_uncommitted_acl_changes() {
     let result = crate::dispatch::run(&server, &mut core, &mut other.session, &[b"ping"], &mut out);
     let batch = core.batch();
     assert!(
-        matches!(result, crate::dispatch::DispatchResult::Replied { wait } if wait == batch && wait > 0)
+        matches!(result, crate::dispatch::DispatchResult::Replied { wait, .. } if wait == batch && wait > 0)
     );
     assert!(core.users.get(b"bob").is_some());
 
@@ -348,7 +348,10 @@ fn users_reach_other_nodes() {
         ("get x", "(needs the primary)"),
         ("auth bob wrong", "(needs a read index)"),
     ]);
-    assert_eq!(shell.session.identity.user(), &Bytes::from_static(b"bob"));
+    assert_eq!(
+        shell.session.login.identity.user(),
+        &Bytes::from_static(b"bob")
+    );
 
     apply("acl setuser bob +echo");
     shell.check(&[("echo x", "\"x\"")]);

@@ -466,7 +466,7 @@ fn a_session_accumulates_its_tracking_prefixes() {
         session.track(&mut node.engine.lock(), Some(options));
     }
     // `tracked` is the copy of the options that is sent to the next primary after a failover.
-    assert_eq!(session.tracked.unwrap().prefixes.len(), 2);
+    assert_eq!(session.tracking.options.unwrap().prefixes.len(), 2);
 }
 
 #[test]
@@ -502,7 +502,7 @@ fn input_of_an_unauthenticated_client_is_limited() {
             let (near, far) = tokio::io::duplex(1 << 16);
             let client = server.clients.add("test".into(), "test".into(), -1, 10);
             let session = Session::new(client.unwrap());
-            tokio::task::spawn_local(Conn::new(far, server.clone(), session).run());
+            tokio::task::spawn_local(Conn::open(far, server.clone(), session).run());
             let mut near = BufReader::new(near);
 
             let mut accepted = 0;
@@ -550,7 +550,7 @@ fn a_stale_timestamp_does_not_inflate_command_duration() {
         node.lead(1, 1);
         let mut session = node.session();
         // Set an old end time, such as the slow-script worker leaves in a session.
-        session.ended = Instant::now().checked_sub(Duration::from_secs(1000));
+        session.timing.last_end = Instant::now().checked_sub(Duration::from_secs(1000));
         let mut client = node.connect(session).0;
 
         // An unknown command sets no end time, so PING could pick up the stale one as its start.

@@ -81,12 +81,12 @@ fn a_search_waits_for_a_new_index_and_never_sees_a_part_of_it() {
     shell.script_timeout = Duration::from_secs(600);
     shell.check(&[(fill, "nil"), (CREATE, "OK"), (COUNT, "(held)")]);
 
-    shell.session.progress.search.waiting_since = Some(Instant::now() - Duration::from_secs(10));
+    shell.session.attempts.search.waiting_since = Some(Instant::now() - Duration::from_secs(10));
     assert!(shell.run(COUNT).starts_with("-LOADING the index"));
 
     shell.check(&[("del app:doc:1 app:doc:2", "2")]);
     let mut replies = std::iter::repeat_with(|| {
-        shell.session.progress.search.waiting_since = None;
+        shell.session.attempts.search.waiting_since = None;
         shell.run(COUNT)
     });
     assert_eq!(replies.find(|reply| reply != "(held)").unwrap(), "[29998]");

@@ -11,9 +11,9 @@ fn writer_and_replica() -> (Shell, Shell) {
     let server = server(|_| {});
     let mut writer = Shell::of(&server);
     let mut reader = Shell::of(&server);
-    assert!(!reader.session.replica);
+    assert!(!reader.session.replication.is_replica);
     reader.run("sync");
-    assert!(reader.session.replica);
+    assert!(reader.session.replication.is_replica);
     assert_eq!(writer.info("stats", "sync_full"), "1");
     (writer, reader)
 }
@@ -221,7 +221,7 @@ fn an_rdb_only_client_is_closed_after_its_copy() {
         ("replconf rdb-only 1", "OK"),
     ]);
     shell.run("sync");
-    assert!(shell.session.closing && !shell.session.replica);
+    assert!(shell.session.closing && !shell.session.replication.is_replica);
     assert!(shell.server.replicas.list().is_empty());
 }
 
@@ -242,5 +242,5 @@ fn a_copy_can_be_limited_to_functions() {
         let copy = crate::replicas::copy(&server.engine.lock(), only).expect("a copy");
         copy.windows(5).any(|part| part == b"a-key")
     };
-    assert!(has_key(None) && !has_key(shell.session.only));
+    assert!(has_key(None) && !has_key(shell.session.replication.rdb_filter));
 }

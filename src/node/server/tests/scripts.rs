@@ -349,7 +349,7 @@ fn a_restarted_transaction_keeps_its_database_and_watches() {
     ]);
 
     queue_transaction(&mut shell);
-    assert!(shell.is_long("exec"));
+    assert!(shell.needs_worker("exec"));
     other.check(&[("set k 7", "OK")]);
     shell.check(&[("exec", "nil*"), ("get k", "\"7\"")]);
 }

@@ -3,12 +3,14 @@
 
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory::{pressure, sockets};
+use pontoon_engine::EngineState;
 use pontoon_engine::command::tracking;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::system::Table;
 
 use super::{field, human};
+use crate::Server;
 use crate::clients::footprint::CONNECTION_BYTES;
 use crate::commands::scripting;
 use crate::dispatch::Exec;
@@ -38,13 +40,13 @@ pub struct Memory {
 
 impl Memory {
     /// Measures the current memory use.
-    pub fn now(exec: &Exec<'_>) -> Memory {
+    pub(crate) fn measure(server: &Server, core: &EngineState) -> Memory {
         use tikv_jemalloc_ctl::{epoch, stats};
         let _ = epoch::advance();
-        let data = exec.core.memory();
+        let data = core.memory();
         Memory {
             data,
-            peak: exec.server.stats.peak(data),
+            peak: server.stats.peak(data),
             allocated: stats::allocated::read().unwrap_or(0) as u64,
             active: stats::active::read().unwrap_or(0) as u64,
             resident: stats::resident::read().unwrap_or(0) as u64,
@@ -95,7 +97,7 @@ fn logs_and_tables(exec: &Exec<'_>) -> usize {
 
 /// Writes the `memory` section of INFO.
 pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
-    let memory = Memory::now(exec);
+    let memory = Memory::measure(exec.server, exec.core);
     let settings = &exec.core.settings;
 
     let clients = exec.server.clients.list();
@@ -131,7 +133,7 @@ pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
     field(text, "total_system_memory", memory.total);
     field(text, "total_system_memory_human", human(memory.total));
 
-    let [cached, scripts, vm, libraries, functions] = scripting::stats(exec);
+    let [cached, scripts, vm, libraries, functions] = scripting::stats(exec.server, exec.core);
     // Redis has separate Lua VMs for scripts and functions. Pontoon has one, which is reported in
     // the fields for scripts.
     for (name, value) in [

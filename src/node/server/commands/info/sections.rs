@@ -57,7 +57,7 @@ fn kernel_setting(name: &str) -> String {
 
 pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
     let uptime = exec.server.started.elapsed().as_secs();
-    let version = config::shown(exec, "reported-version");
+    let version = config::shown(exec.server, exec.core, "reported-version");
     field(text, "redis_version", version);
     field(text, "redis_git_sha1", "00000000");
     field(text, "redis_git_dirty", 0);
@@ -88,8 +88,12 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
     field(text, "server_time_usec", clock::current_us(exec.core));
     field(text, "uptime_in_seconds", uptime);
     field(text, "uptime_in_days", uptime / 86_400);
-    field(text, "hz", config::shown(exec, "hz"));
-    field(text, "configured_hz", config::shown(exec, "hz"));
+    field(text, "hz", config::shown(exec.server, exec.core, "hz"));
+    field(
+        text,
+        "configured_hz",
+        config::shown(exec.server, exec.core, "hz"),
+    );
     field(text, "lru_clock", evict::lru_clock(exec.core.now_ms()));
 
     let executable = std::env::current_exe().unwrap_or_default();
@@ -489,7 +493,7 @@ fn source(exec: &Exec<'_>, text: &mut String, host: &str, port: u16) {
     field(
         text,
         "slave_priority",
-        config::shown(exec, "replica-priority"),
+        config::shown(exec.server, exec.core, "replica-priority"),
     );
     field(text, "slave_read_only", 1);
     field(text, "replica_announced", 1);
@@ -556,7 +560,7 @@ pub(super) fn latencystats(exec: &Exec<'_>, text: &mut String) {
         return;
     }
 
-    let percentiles = config::shown(exec, "latency-tracking-info-percentiles");
+    let percentiles = config::shown(exec.server, exec.core, "latency-tracking-info-percentiles");
     for spec in table::all() {
         let Some(histogram) = exec.server.stats.histogram(spec.id) else {
             continue;

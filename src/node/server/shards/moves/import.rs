@@ -11,7 +11,7 @@ use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{EngineState, clock, durability, shard};
+use pontoon_engine::{EngineState, clock, shard};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::{Reader, get_bytes, get_u64};
@@ -91,7 +91,7 @@ pub(in crate::shards) fn begin(
     shards.moves.imports.fetch_add(1, Relaxed);
     shard::set_hidden(exec.core, Hidden::default())?;
     set_phase(shards, exec, &own, Phase::Importing)?;
-    durability::require_commit(exec.core);
+    exec.require_commit();
     reply(exec, ClockOffset::of(&exec.core.ks).0, out);
     Ok(())
 }
@@ -170,7 +170,7 @@ pub(in crate::shards) fn receive(
 
     exec.wait = exec.core.batch();
     exec.core.force_proposal();
-    durability::require_commit(exec.core);
+    exec.require_commit();
     if fault_injection::is("chunk-acknowledged-early") {
         exec.wait = 0;
         exec.core.gate.clear();

@@ -145,7 +145,8 @@ impl Plan {
             Vec::with_capacity(16 + args.iter().map(|arg| 16 + arg.len()).sum::<usize>());
         if session.tracking.caching {
             let is_opt_in = session
-                .tracked
+                .tracking
+                .options
                 .as_ref()
                 .is_some_and(|options| options.opt_in);
             put_request(

@@ -1,4 +1,4 @@
-//! Pipeline prefetch: parses several requests ahead of execution, so that their keys can be
+//! Parses several requests of a pipeline ahead of execution, so that their keys can be
 //! prefetched into the CPU cache together.
 //!
 //! The keys of a pipeline are scattered in memory, and each request would otherwise wait for its
@@ -24,7 +24,7 @@ const KEY_LEN_MAX: usize = 256;
 
 /// A group of consecutive requests that were parsed ahead.
 #[derive(Default)]
-pub(super) struct Prefetcher {
+pub(super) struct Pipeline {
     requests: SmallVec<[ParsedRequest; REQUESTS_MAX]>,
     spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
     /// One prefetch hint for each request that has a `key`.
@@ -33,7 +33,7 @@ pub(super) struct Prefetcher {
     current: usize,
     /// The buffer offset at which the last parsed request ends.
     end: usize,
-    /// The requests were parsed by [`Prefetcher::parse`], and none has run yet.
+    /// The requests were parsed by [`Pipeline::parse`], and none has run yet.
     is_fresh: bool,
     /// The client also sends requests for the keys of other shards.
     pub(super) is_routing: bool,
@@ -48,7 +48,7 @@ struct ParsedRequest {
     unquoted: Option<Box<[u8]>>,
 }
 
-impl Prefetcher {
+impl Pipeline {
     /// Parses the first requests of an authenticated client. Parsing needs nothing from the engine,
     /// so call this before taking the engine lock.
     pub(super) fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {

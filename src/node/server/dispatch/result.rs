@@ -1,0 +1,105 @@
+//! The outcomes of dispatch. Each one tells the connection what to do next with the request.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use pontoon_engine::command::blocking::ReplySlot;
+use pontoon_engine::command::table::CommandId;
+use pontoon_engine::tiering::Readiness;
+
+/// The outcome of dispatching a request. Unless it has replied or blocked, the request must be
+/// dispatched again.
+#[derive(Debug, Clone)]
+pub enum DispatchResult {
+    /// The reply has been written to the reply buffer.
+    Replied {
+        /// The number of the batch that must commit before the reply is sent, or 0 for none.
+        wait: u64,
+        /// The reply waits for that commit even with `async` durability.
+        requires_commit: bool,
+        /// The transaction or script around the command has run out of memory, and must be undone.
+        is_out_of_memory: bool,
+    },
+    /// The command has blocked. Its reply will arrive in the reply slot.
+    Blocked(Blocked),
+    /// The connection tries again at `until`, or earlier if it is woken.
+    Postponed { until: Instant, cause: Delay },
+    /// The request has a slow script. It was rolled back, and must restart on the worker thread.
+    NeedsWorker,
+    /// This standby first needs a read index from the primary.
+    NeedsReadIndex,
+    /// Only this shard's primary can serve the request.
+    NeedsPrimary,
+    /// The request should run at the primary, but can run here if that is unreachable.
+    PrefersPrimary,
+    /// The connection's router must send the request to other shards.
+    NeedsOtherShards,
+    /// Another shard has routed the request here by an outdated map, and must route it again.
+    Misrouted,
+}
+
+impl DispatchResult {
+    /// Whether the request was answered or has blocked, and so is not retried.
+    pub(super) fn is_accepted(&self) -> bool {
+        matches!(self, Self::Replied { .. } | Self::Blocked(_))
+    }
+}
+
+/// The connection's handle on a blocked command.
+#[derive(Debug, Clone)]
+pub struct Blocked {
+    pub reply_slot: Arc<ReplySlot>,
+    pub command: CommandId,
+    /// 0 means no timeout.
+    pub timeout_ms: u64,
+    /// The reply waits for the commit of earlier writes even with `async` durability.
+    pub requires_commit: bool,
+}
+
+/// Why a request is postponed.
+#[derive(Debug, Clone, Copy)]
+pub enum Delay {
+    ClientPause,
+    DebugSleep,
+    /// The node will soon have memory for the write or the reply.
+    Memory,
+    /// A search waits for its index or for a thread.
+    Search,
+    /// A write waits until large documents have been indexed.
+    IndexBacklog,
+    /// A tiered service is reclaiming disk space.
+    DiskSpace,
+    /// A tiered service has to move values between memory and disk first.
+    Tiering(Readiness),
+    /// The request's slot is being moved, or this shard lacks the current slot map.
+    Slot,
+    /// Scripts are being fetched from other shards, or messages delivered to them.
+    ShardExchange,
+}
+
+impl Delay {
+    /// Whether the request waits for the disk or the network.
+    pub(super) fn is_io(self) -> bool {
+        matches!(
+            self,
+            Self::DiskSpace | Self::Tiering(_) | Self::ShardExchange
+        )
+    }
+
+    /// Whether INFO and CLIENT LIST report the client as blocked. They do not for the delays of
+    /// tiering and shards, or an XREAD would seem to have resolved its `$`.
+    pub(crate) fn counts_as_blocked(self) -> bool {
+        !self.is_io() && !matches!(self, Self::Slot)
+    }
+}
+
+/// Why a transaction or script must be rolled back as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Abort {
+    /// It restarts on the worker thread.
+    SlowScript,
+    /// It restarts once the index that it searches is ready.
+    IndexNotReady,
+    /// It fails.
+    OutOfMemory,
+}
