@@ -1,9 +1,10 @@
 //! The released names under `pontoon::log`.
 
 pub use pontoon_common::disk_space::{DiskSpace as SpaceNow, Space};
+pub use pontoon_wal::compat::Log;
 pub use pontoon_wal::{
-    DiskSpace, Done, Entry, Error, Fatal, Id, KIND_BLANK, KIND_MEMBERSHIP, KIND_NORMAL, Log,
-    Options, Stats,
+    DiskSpace, Done, Entry, Error, Fatal, Id, KIND_BLANK, KIND_MEMBERSHIP, KIND_NORMAL, Options,
+    Stats,
 };
 pub mod disk {
     pub use pontoon_wal::disk::{Disk, Os, Quota, Quota as Share};

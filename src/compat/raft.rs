@@ -2,7 +2,8 @@
 
 pub use pontoon_raft::LogLost;
 pub mod admin {
-    pub use pontoon_raft::admin::{Service, members};
+    pub use pontoon_raft::admin::members;
+    pub use pontoon_raft::compat::group::Service;
 }
 pub mod archive {
     pub use pontoon_raft::log_retention::{
@@ -19,11 +20,12 @@ pub mod force_recover {
     pub use pontoon_raft::compat::{bootstrap_single_node, bootstrap_with_rules};
     pub use pontoon_raft::force_recover::{Survivor, rules_on_disk, shift_after};
     pub mod rules {
-        pub use pontoon_raft::force_recover::rules::in_store;
+        pub use pontoon_raft::compat::in_store;
     }
 }
 pub mod group {
-    pub use pontoon_raft::group::{Group, Options};
+    pub use pontoon_raft::compat::group::Group;
+    pub use pontoon_raft::group::Options;
 }
 pub mod handover {}
 pub mod leader_transfer {}
@@ -56,7 +58,7 @@ pub mod log_retention {
     pub use pontoon_raft::log_retention::{Archive, ReleasedHold, RetentionBounds};
 }
 pub mod log_storage {
-    pub use pontoon_raft::log_storage::{LogStorage, supersede};
+    pub use pontoon_raft::compat::log_storage::{LogStorage, supersede};
 }
 pub mod network {
     pub use pontoon_raft::network::{Client, Factory};
@@ -87,7 +89,7 @@ pub mod recovery {
     };
     pub use pontoon_raft::force_recover::{Survivor, rules_on_disk, shift_after};
     pub mod rules {
-        pub use pontoon_raft::force_recover::rules::in_store;
+        pub use pontoon_raft::compat::in_store;
     }
 }
 pub mod reload {}

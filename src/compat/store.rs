@@ -1,14 +1,18 @@
 //! The released names under `pontoon::store`.
 
+pub use pontoon_store::compat::backend::{Backend, Backend as Base};
+pub use pontoon_store::compat::{Options, Store};
 pub use pontoon_store::{
-    Backend, Backend as Base, Cursor, Error, FatalHook, Options, Position, RESERVED, Reader, Rocks,
-    RowOp, Store, WriteBatch as Rows, WriteBatch, WriteBuffer as Window, WriteBuffer,
+    Cursor, Error, FatalHook, Position, RESERVED, Reader, Rocks, RowOp, WriteBatch as Rows,
+    WriteBatch, WriteBuffer as Window, WriteBuffer,
 };
 pub mod backend {
-    pub use pontoon_store::backend::{Backend, Directory, OnRow};
+    pub use pontoon_store::backend::OnRow;
+    pub use pontoon_store::compat::backend::{Backend, Directory};
 }
 pub mod base {
-    pub use pontoon_store::backend::{Backend, Backend as Base, Directory, OnRow};
+    pub use pontoon_store::backend::OnRow;
+    pub use pontoon_store::compat::backend::{Backend, Backend as Base, Directory};
 }
 pub mod limits {
     pub use pontoon_store::limits::{

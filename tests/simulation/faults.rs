@@ -21,7 +21,6 @@ use tonic::Request;
 use pontoon_proto::NodeRequest;
 use pontoon_proto::admin_server::Admin as _;
 use pontoon_raft::admin::Service;
-use pontoon_raft::ext::GroupExt;
 
 use self::clocks::ClockFaults;
 pub(crate) use self::members::repair_membership;

@@ -179,11 +179,11 @@ impl Env for SimEnv {
         Arc::new(self.disk.clone())
     }
 
-    fn base(&self) -> Arc<dyn Backend> {
+    fn backend(&self) -> Arc<dyn Backend> {
         Arc::new(FileBackend)
     }
 
-    fn pace(&self) -> Option<SimulatedLatency> {
+    fn simulated_latency(&self) -> Option<SimulatedLatency> {
         Some(self.disk.latency())
     }
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 
 use crate::Shared;
@@ -46,8 +45,9 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
                 return;
             };
             let ready = shared.slices.replicas();
-            let to =
-                pontoon_raft::successor::prefer_ready(group, to, |id| ready.contains(&id)).await;
+            let to = group
+                .prefer_ready_successor(to, |id| ready.contains(&id))
+                .await;
             match group.transfer_leadership(to, SWITCHOVER_TIMEOUT).await {
                 Ok(to) => tracing::info!(to, "switched over before shutdown"),
                 Err(error) => tracing::warn!(

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::PROBE_PORT;
-use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 
 use crate::probes::{self, Ready};

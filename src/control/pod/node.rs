@@ -21,7 +21,6 @@ use pontoon_kube::launch::Origin;
 use pontoon_kube::names::{DIVERTED_PORT, PROBE_PORT};
 use pontoon_net::transport::{BoxFuture, Dial, Listen};
 use pontoon_node::env::{Env, SystemEnv};
-use pontoon_raft::ext::VoteGateExt;
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
@@ -153,7 +152,7 @@ async fn prepare_and_serve(
     pontoon_node::process::prepare(&config)?;
     let monitor = async {
         let group = env.group.wait().await;
-        if expects_log && group.gate.awaits_admission() {
+        if expects_log && group.awaits_admission() {
             let reason = "the log is empty, but this node has run before";
             return Err(Failure::VolumeEmpty(reason.into()).into());
         }
@@ -210,12 +209,12 @@ impl Env for PodEnv {
         self.system.disk()
     }
 
-    fn base(&self) -> Arc<dyn pontoon_store::Backend> {
-        self.system.base()
+    fn backend(&self) -> Arc<dyn pontoon_store::Backend> {
+        self.system.backend()
     }
 
-    fn pace(&self) -> Option<SimulatedLatency> {
-        self.system.pace()
+    fn simulated_latency(&self) -> Option<SimulatedLatency> {
+        self.system.simulated_latency()
     }
 
     fn dial(&self, config: &config::Node) -> anyhow::Result<Arc<dyn Dial>> {

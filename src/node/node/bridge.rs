@@ -7,7 +7,6 @@ use openraft::rt::WatchReceiver as _;
 use tokio::sync::{oneshot, watch};
 
 use pontoon_net::transport::Stream;
-use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 use pontoon_raft::standby_progress;
 use pontoon_server::forward::Dial;
@@ -75,12 +74,12 @@ pub(crate) async fn publish_cluster_view(
 /// Replies to clients that are blocked in WAIT, as the standbys log and apply entries.
 pub(crate) async fn serve_wait_commands(group: Arc<Group>, server: Arc<Server>) {
     let mut metrics = group.raft.metrics();
-    let mut reports = standby_progress::watch_reports(&group);
+    let mut reports = group.watch_applied_reports();
     loop {
         wait::first_waiter(&server.acks).await;
-        pontoon_raft::follower_delay::suspend(&group);
+        group.suspend_follower_delay();
         server.serve_acks(&mut *server.engine.locked().await);
-        standby_progress::ask_for(&group, wait::awaited_index(&server.acks));
+        group.request_applied_reports(wait::awaited_index(&server.acks));
 
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
@@ -96,7 +95,7 @@ pub(crate) fn progress_of_standbys(group: &Group) -> Vec<wait::Progress> {
         logged: standby.logged,
         applied: standby.applied,
     };
-    let standbys = standby_progress::standbys(group);
+    let standbys = group.standbys();
     standbys.into_iter().map(progress).collect()
 }
 

@@ -12,12 +12,11 @@ use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_net::transport::{Listen, Relayed};
 use pontoon_raft::access_hints::HintService;
-use pontoon_raft::ext::{GroupExt, ServiceExt};
 use pontoon_raft::group::{Group, Options};
 use pontoon_raft::peers::Peers;
 use pontoon_raft::standby_progress::ProgressService;
 use pontoon_raft::types::Member;
-use pontoon_raft::{admin, follower_delay, listener, peer_service};
+use pontoon_raft::{admin, listener};
 use pontoon_server::Server;
 use pontoon_server::listener::{Job, Pool, assign};
 
@@ -97,31 +96,12 @@ impl PeerPort {
         server: &Server,
         pool: Option<Pool>,
     ) -> anyhow::Result<PeerPort> {
-        let service = peer_service::Service::new(
-            group.raft.clone(),
-            group.lease.clone(),
-            group.gate.clone(),
-            group.incoming.clone(),
-        )?
-        .with_disk_space(server.disk.clone())
-        .with_watchdog(group.watchdog.clone())
-        .with_archive(group.archive.clone())
-        .with_snapshot_verifier((!group.is_witness()).then(|| group.store.base()))
-        .with_extent_handler({
-            let group = group.clone();
-            move |caller, request| {
-                if request.admits {
-                    group.admitted.notify_one();
-                }
-                group.extent(caller)
-            }
-        });
-
+        let service = group.peer_service(server.disk.clone())?;
         let (session_sender, sessions) = mpsc::channel(RELAYS_QUEUED_MAX);
         let (stop, stopping) = watch::channel(false);
         let task = tokio::spawn(listener::serve_with_hints(
             socket,
-            follower_delay::attach(service, group),
+            service,
             admin::Service(group.clone()),
             Some(HintService(group.engine.clone())),
             Some(ProgressService(group.clone())),

@@ -1,16 +1,22 @@
 //! Functions that are kept only for compatibility with the public Rust API of an earlier release.
 //! Pontoon itself does not call them.
 
-use std::path::Path;
+pub mod env;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use pontoon_backup::rules::{Installed, Replacement};
 use pontoon_backup::{Error, Repository, target};
 use pontoon_config as config;
 use pontoon_raft::types::{Member, NodeId};
+use pontoon_store::compat::{self as store, Store};
+use pontoon_wal::compat::{self as wal, Log};
 
+use self::env::run_on;
 use crate::env::SystemEnv;
 use crate::restore::{NewNode, Request, Restored, restore_node};
-use crate::run_on;
 
 /// The point to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,4 +75,10 @@ pub async fn restore_with(
 
     let (restored, installed, _) = restore_node(repository, request, data_dir, &node).await?;
     Ok((restored, installed))
+}
+
+/// See [`crate::corruption::scrub`].
+pub async fn scrub(log: Log, store: Arc<Store>, dir: PathBuf, interval: Duration) -> anyhow::Error {
+    let log = wal::to_current(&log);
+    crate::corruption::scrub(log, store::to_current(&store), dir, interval).await
 }

@@ -109,7 +109,7 @@ fn scrub_once(log: &Log, store: &Store, data_dir: &Path) -> anyhow::Result<u64> 
     let _ = std::fs::remove_dir_all(&checkpoint);
     let verified = store
         .checkpoint_blocking(&checkpoint)
-        .and_then(|position| store::integrity::verify(&*store.base(), &checkpoint, &position));
+        .and_then(|position| store::integrity::verify(&*store.backend(), &checkpoint, &position));
     let removed = std::fs::remove_dir_all(&checkpoint);
     verified.context("scrub of the store failed")?;
     removed.context("cannot delete the scrub's checkpoint")?;

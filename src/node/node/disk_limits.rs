@@ -61,7 +61,7 @@ pub(crate) fn log_options(config: &config::Node, env: &dyn Env) -> (wal::Options
             mib => (mib << 20) + config.store_backlog_bytes,
         },
         disk,
-        pace: env.pace(),
+        pace: env.simulated_latency(),
         ..Default::default()
     };
     (options, estimate)
@@ -75,7 +75,7 @@ pub(crate) fn store_backend(
     log: &wal::Options,
     estimate: FreeEstimate,
 ) -> Arc<dyn Backend> {
-    let backend = env.base();
+    let backend = env.backend();
     if !Arc::ptr_eq(&backend, &SYSTEM_BACKEND) {
         return backend;
     }

@@ -33,10 +33,10 @@ pub trait Env: Send + Sync {
     /// The log's disk.
     fn disk(&self) -> Arc<dyn Disk>;
     /// The store's backend.
-    fn base(&self) -> Arc<dyn Backend>;
+    fn backend(&self) -> Arc<dyn Backend>;
     /// The simulated disk latency, or `None` on a real machine, where the log and the store use
     /// threads.
-    fn pace(&self) -> Option<SimulatedLatency>;
+    fn simulated_latency(&self) -> Option<SimulatedLatency>;
     /// Creates the dialer for connections to other nodes.
     ///
     /// # Errors
@@ -106,11 +106,11 @@ impl Env for SystemEnv {
         clock::boot()
     }
 
-    fn base(&self) -> Arc<dyn Backend> {
+    fn backend(&self) -> Arc<dyn Backend> {
         SYSTEM_BACKEND.clone()
     }
 
-    fn pace(&self) -> Option<SimulatedLatency> {
+    fn simulated_latency(&self) -> Option<SimulatedLatency> {
         None
     }
 

@@ -33,15 +33,6 @@ pub use self::cluster::member_of;
 pub use self::preflight::check;
 pub use pontoon_server::commands::config::check_value as check_setting;
 
-/// Like [`run_with_extras`], with the default [`config::Extras`].
-pub async fn run_on(
-    env: &impl Env,
-    config: config::Node,
-    shutdown: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
-    run_with_extras(env, config, config::Extras::default(), shutdown).await
-}
-
 /// Runs a node until `shutdown` completes, and then stops it gracefully.
 ///
 /// # Errors

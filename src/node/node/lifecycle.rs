@@ -12,7 +12,6 @@ use tokio::sync::mpsc;
 
 use pontoon_common::data_dir;
 use pontoon_config as config;
-use pontoon_raft::ext::GroupExt;
 use pontoon_raft::group::Group;
 use pontoon_raft::peers::Peers;
 use pontoon_server::Server;

@@ -15,7 +15,6 @@ use pontoon_engine::Engine;
 use pontoon_net::allowlist::Allow;
 use pontoon_net::shard_directory::FILE_NAME;
 use pontoon_net::tls::proxy::Key;
-use pontoon_raft::ext::GroupExt;
 use pontoon_server::endpoints::{self, Endpoints};
 use pontoon_server::{
     Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,

@@ -136,7 +136,7 @@ impl StoppedNode {
         let scratch = tempfile::tempdir_in(&self.dir)?;
         let files = scratch.path().join("checkpoint");
         let position = self.store.checkpoint(&files).await?;
-        store::integrity::verify(&*self.store.base(), &files, &position)?;
+        store::integrity::verify(&*self.store.backend(), &files, &position)?;
 
         let checkpoint = Checkpoint {
             dir: &files,

@@ -12,7 +12,7 @@ use pontoon_common::background;
 use pontoon_config as config;
 use pontoon_raft::force_recover::rules;
 use pontoon_raft::log_storage;
-use pontoon_raft::state_machine::StateMachine;
+use pontoon_raft::state_machine::{OpenOptions, StateMachine};
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
 use pontoon_server::replicas::Replicas;
@@ -83,7 +83,7 @@ async fn open_log(
     };
 
     let dir = config.data_dir.join("log");
-    Ok(background::blocking(move || wal::open_with_estimate(dir, options, estimate)).await??)
+    Ok(background::blocking(move || Log::open_with_estimate(dir, options, estimate)).await??)
 }
 
 async fn open_store(
@@ -99,7 +99,7 @@ async fn open_store(
         backlog_bytes: config.store_backlog_bytes as usize,
         flush_interval: Duration::from_millis(config.store_flush_interval_ms),
         base: backend,
-        pace: env.pace(),
+        pace: env.simulated_latency(),
         disk_room: Arc::new(move || disk.room()),
         ..store::Options::new(config.data_dir.join("store"))
     };
@@ -135,7 +135,7 @@ async fn open_client_port(
     server.enforce_while_loading(&rules)?;
 
     // Full syncs to Redis replicas need threads and RocksDB, which the simulation lacks.
-    if env.pace().is_none() {
+    if env.simulated_latency().is_none() {
         let source = Box::new(StoreCheckpoints(Arc::downgrade(store)));
         let server = server.clone();
         let dir = config.data_dir.join("full-syncs");
@@ -152,18 +152,16 @@ async fn load_data(
     position: Option<Position>,
 ) -> anyhow::Result<StateMachine> {
     let engine = server.engine.clone();
-    let snapshots = config.data_dir.join("snapshots");
-    let databases = config.databases as u32;
-    let threads = config.threads();
-    let is_witness = config.role == config::Role::Witness;
+    let options = OpenOptions {
+        snapshots: config.data_dir.join("snapshots"),
+        databases: config.databases as u32,
+        load_threads: config.threads(),
+        witness: config.role == config::Role::Witness,
+    };
 
     let started = Instant::now();
-    let state_machine = background::blocking(move || {
-        StateMachine::open(
-            engine, store, position, &snapshots, databases, threads, is_witness,
-        )
-    })
-    .await??;
+    let state_machine =
+        background::blocking(move || options.open(engine, store, position)).await??;
 
     tracing::info!(
         keys = server.engine.lock().ks.len(),

@@ -403,7 +403,7 @@ impl Admin for Service {
         self.require_leader()?;
         let mut id = request.get_ref().id;
         if request.metadata().contains_key(pontoon_proto::ANY_STANDBY) {
-            id = crate::successor::prefer_ready(&self.0, id, |_| true).await;
+            id = self.0.prefer_ready_successor(id, |_| true).await;
         }
 
         match self.member(id) {

@@ -157,7 +157,7 @@ async fn verify(
     position: Position,
 ) -> Result<(), Status> {
     let turn = VERIFYING.lock().await;
-    let backend = group.store.base();
+    let backend = group.store.backend();
     let check = move || {
         let _turn = turn;
         integrity::verify(&*backend, dir.path(), &position)
@@ -184,7 +184,7 @@ async fn verify(
     let status = Status::internal(error.to_string());
     tokio::spawn(async move {
         tokio::time::sleep(REPORT_DELAY).await;
-        integrity::report(&group.store, &error);
+        group.store.report_corruption(&error);
     });
     Err(status)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use pontoon_common::{data_dir, memory};
 use pontoon_keyspace::rows;
 use pontoon_keyspace::tiering::{OnRow, ReadError, ValueStore};
-use pontoon_store::point_reads::{self, Tuning};
+use pontoon_store::point_reads::Tuning;
 use pontoon_store::{Error, Store};
 
 /// The memory that the store is tuned for if the node's is unknown, as in a restore.
@@ -19,7 +19,7 @@ pub(crate) fn of(store: &Arc<Store>) -> Arc<dyn ValueStore> {
     Arc::new(ColdValues(Arc::downgrade(store)))
 }
 
-/// See [`point_reads::tune`]. `plan_bytes` is the node's memory, or 0 if that is unknown.
+/// See [`Store::tune`]. `plan_bytes` is the node's memory, or 0 if that is unknown.
 pub(crate) fn tune(store: &Store, plan_bytes: u64) -> Result<bool, Error> {
     let tuning = Tuning {
         memory_bytes: match plan_bytes {
@@ -28,7 +28,7 @@ pub(crate) fn tune(store: &Store, plan_bytes: u64) -> Result<bool, Error> {
         },
         prefix: rows::lookup_prefix,
     };
-    point_reads::tune(store, tuning)
+    store.tune(tuning)
 }
 
 struct ColdValues(Weak<Store>);
@@ -46,22 +46,22 @@ impl ColdValues {
 
 impl ValueStore for ColdValues {
     fn get(&self, row: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.read(|store| point_reads::get(store, row))
+        self.read(|store| store.row(row))
     }
 
     fn scan(&self, first: &[u8], last: &[u8], on_row: &mut OnRow<'_>) -> Result<(), ReadError> {
         let mut on_row = |row: &[u8], value: &[u8]| Ok(on_row(row, value));
-        self.read(|store| point_reads::scan(store, first, last, &mut on_row))
+        self.read(|store| store.scan_prefixes(first, last, &mut on_row))
     }
 
     fn durable_index(&self) -> u64 {
         let store = self.0.upgrade();
-        store.map_or(0, |store| point_reads::durable_index(&store))
+        store.map_or(0, |store| store.durable_index())
     }
 
     fn request_flush(&self) {
         if let Some(store) = self.0.upgrade() {
-            point_reads::request_flush(&store);
+            store.request_flush();
         }
     }
 
@@ -73,7 +73,7 @@ impl ValueStore for ColdValues {
         let advice = "replace the node or restore a backup";
         tracing::error!("cannot read a value from the store: {error}; {advice}");
         if let (ReadError::Corrupt(what), Some(store)) = (error, self.0.upgrade())
-            && let Some(dir) = point_reads::root(&store).parent()
+            && let Some(dir) = store.root().parent()
         {
             data_dir::mark_corrupt(dir, what);
         }
@@ -81,6 +81,6 @@ impl ValueStore for ColdValues {
     }
 
     fn simulated_latency(&self) -> Option<Duration> {
-        point_reads::simulated_latency(&*self.0.upgrade()?)
+        self.0.upgrade()?.simulated_latency()
     }
 }

@@ -1,27 +1,29 @@
 //! Items that are kept only for compatibility with the public Rust API of an earlier release.
 //! Pontoon itself does not call them.
 
-use std::collections::BTreeMap;
+pub mod group;
+pub mod log_storage;
+
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
 use pontoon_common::clock::Clock;
 use pontoon_common::disk_space::DiskSpace;
+use pontoon_engine::Engine;
 use pontoon_keyspace::evict;
-use pontoon_keyspace::rules::{Installed, Replacement};
+use pontoon_keyspace::rules::{Installed, Replacement, Rules};
 use pontoon_net::transport::{Listen, Relayed};
 use pontoon_proto::admin_server::Admin;
 use pontoon_proto::peer_server::Peer;
 use pontoon_proto::snapshot_chunk::Part;
 use pontoon_proto::{ArchivedTo, ExtentReply, ExtentRequest};
-use pontoon_store::{Backend, Store};
+use pontoon_store::compat::backend::{self, Backend};
+use pontoon_store::{Position, Store, compat as released_store};
 use pontoon_wal as wal;
 
 use crate::force_recover::{ACCEPT_ANY, bootstrap_checked};
-use crate::group::Group;
 use crate::lease::Lease;
 use crate::listener::serve_with_hints;
 use crate::log_retention::Archive;
@@ -29,7 +31,7 @@ use crate::network::Factory;
 use crate::peer_service::VoteGate;
 use crate::peer_service::{RaftHandle, Service};
 use crate::snapshot_stream::{Error, Progress, Receiver};
-use crate::state_machine::{Extra, load_data};
+use crate::state_machine::{Extra, OpenOptions, StateMachine, load_data};
 use crate::types::{Member, NodeId};
 use crate::witness::Watchdog;
 
@@ -113,48 +115,34 @@ pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
     Ok((ks.digest(), ks.len() as u64))
 }
 
+/// Reads the users and settings from a store.
+pub fn in_store(store: &released_store::Store) -> anyhow::Result<Rules> {
+    crate::force_recover::rules::in_store(&released_store::to_current(store))
+}
+
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
-impl Group {
-    pub async fn ended(&self) -> String {
-        self.wait_for_stop().await
+impl StateMachine {
+    pub fn open(
+        engine: Arc<Engine>,
+        store: Arc<released_store::Store>,
+        position: Option<Position>,
+        snapshots: &Path,
+        databases: u32,
+        load_threads: usize,
+        witness: bool,
+    ) -> anyhow::Result<StateMachine> {
+        let options = OpenOptions {
+            snapshots: snapshots.into(),
+            databases,
+            load_threads,
+            witness,
+        };
+        options.open(engine, released_store::to_current(&store), position)
     }
 
-    pub async fn enter(
-        &self,
-        members: BTreeMap<NodeId, Member>,
-        bootstraps: bool,
-        is_new: bool,
-    ) -> anyhow::Result<()> {
-        self.join(members, bootstraps, is_new).await
-    }
-
-    pub fn leads(&self) -> bool {
-        self.is_leader()
-    }
-
-    pub async fn covered(&self, removed: NodeId, added: NodeId) -> Result<(), String> {
-        let checked = self.check_witness_gap(removed, added).await;
-        checked.map_err(|error| error.to_string())
-    }
-
-    pub async fn hand_over(
-        self: &Arc<Self>,
-        to: NodeId,
-        timeout: Duration,
-    ) -> Result<NodeId, String> {
-        let leader = self.transfer_leadership(to, timeout).await;
-        leader.map_err(|error| error.to_string())
-    }
-
-    pub async fn read_index(self: &Arc<Self>) -> Result<u64, String> {
-        let index = self.apply_read_index().await;
-        index.map_err(|error| error.to_string())
-    }
-
-    pub fn reload(self: &Arc<Self>) -> Result<(), String> {
-        self.start_reload();
-        Ok(())
+    pub async fn reload(&mut self, log: &wal::compat::Log) -> anyhow::Result<()> {
+        self.reload_data(&wal::compat::to_current(log)).await
     }
 }
 
@@ -226,7 +214,7 @@ impl Receiver {
 #[cfg_attr(clippy, deprecated)]
 impl<R: RaftHandle> Service<R> {
     pub fn checking_with(self, backend: Option<Arc<dyn Backend>>) -> Self {
-        self.with_snapshot_verifier(backend)
+        self.with_snapshot_verifier(backend.map(backend::to_current))
     }
 
     pub fn keeping_for(self, archive: Arc<Archive>) -> Self {

@@ -17,7 +17,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::group::Group;
-use super::peer_service::Service;
 use super::types::{Membership, NodeId};
 
 /// The time between two appends to the delayed follower. Zero disables the delay.
@@ -42,19 +41,6 @@ const FAILURE_SUSPENSION: Duration = Duration::from_millis(200);
 pub(crate) const READ_SUSPENSION: Duration = Duration::from_millis(50);
 /// How long delaying is suspended after a WAIT command or for a switchover.
 const WAIT_SUSPENSION: Duration = Duration::from_secs(10);
-
-/// Stops delaying appends to the slower follower for ten seconds, because the caller is about to
-/// wait for the followers' acknowledgements.
-pub fn suspend(group: &Group) {
-    group.factory.follower_delay().suspend(WAIT_SUSPENSION);
-}
-
-/// Connects `service` to the group, so that a follower's request for a read index briefly stops the
-/// delaying of appends.
-pub fn attach<R>(mut service: Service<R>, group: &Group) -> Service<R> {
-    service.follower_delay = group.factory.follower_delay().clone();
-    service
-}
 
 /// Returns the two followers, ordered by id, of which one may be delayed. Returns `None` unless the
 /// voters are exactly three data nodes and are not being changed.
@@ -238,6 +224,14 @@ impl State {
             self.restart_race(now + FAILURE_SUSPENSION);
         }
         None
+    }
+}
+
+impl Group {
+    /// Stops delaying appends to the slower follower for ten seconds, because the caller is about
+    /// to wait for the followers' acknowledgements.
+    pub fn suspend_follower_delay(&self) {
+        self.factory.follower_delay().suspend(WAIT_SUSPENSION);
     }
 }
 

@@ -26,7 +26,6 @@ use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{Engine, Role};
 use pontoon_store::Store;
 use pontoon_wal::Log;
-use pontoon_wal::ext::LogExt;
 
 use super::cluster_version::{VersionPoll, can_raise_version};
 use super::follower_delay;
@@ -84,7 +83,7 @@ pub struct Group {
     pub(super) reopen: Notify,
     /// Notified when another node confirms that this node is new, and so may join with an empty
     /// log; see `join_guard.rs`.
-    pub admitted: Notify,
+    pub(super) admitted: Notify,
     /// The engine's last known status, which is reported while its lock is unavailable.
     pub(super) last_status: parking_lot::Mutex<EngineStatus>,
     /// Held while a member is added, and while the members are polled for their cluster versions.
@@ -546,7 +545,7 @@ impl Group {
     }
 
     /// Waits until Raft has stopped, and returns the reason.
-    pub(crate) async fn wait_for_stop(&self) -> String {
+    pub async fn wait_for_stop(&self) -> String {
         // This channel closes when Raft's task exits. Unlike the full metrics, it rarely changes.
         let mut role_metrics = self.role_metrics();
         while role_metrics.changed().await.is_ok() {}
@@ -596,6 +595,11 @@ impl Group {
     /// Whether a member is answering or is receiving a snapshot, and so will need the log.
     pub(super) fn is_present_member(&self, member: NodeId) -> bool {
         self.answered_recently(member) || self.factory.is_receiving_snapshot(member)
+    }
+
+    /// Whether this node has an empty log, and may not take part in the cluster yet.
+    pub fn awaits_admission(&self) -> bool {
+        self.gate.awaits_admission()
     }
 
     /// Whether a member is this node or has recently answered this leader.

@@ -78,7 +78,7 @@ impl Group {
     /// # Errors
     /// Returns [`LogLost`] if the log is empty although the node has been a member: its disk was
     /// lost, and its id must not be reused. Also fails if the log cannot be written.
-    pub(crate) async fn join(
+    pub async fn join(
         &self,
         members: BTreeMap<NodeId, Member>,
         bootstraps: bool,

@@ -62,7 +62,7 @@ impl Drop for PauseGuard<'_> {
 impl Group {
     /// Whether Raft considers this node the leader. The engine may not be serving as the primary
     /// yet.
-    pub(crate) fn is_leader(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.raft.server_metrics().borrow_watched().current_leader == Some(self.id)
     }
 
@@ -91,7 +91,7 @@ impl Group {
     /// Fails if a reload or another switchover is running, pending writes do not commit, this node
     /// is no longer the leader, `to` does not catch up, or no node takes over within `timeout`.
     /// Only in the last case has the transfer been sent to the other nodes.
-    pub(crate) async fn transfer_leadership(
+    pub async fn transfer_leadership(
         self: &Arc<Self>,
         to: NodeId,
         timeout: Duration,
@@ -100,7 +100,7 @@ impl Group {
             return Err(TransferError::Paused);
         }
         let _pause = PauseGuard(self);
-        super::follower_delay::suspend(self);
+        self.suspend_follower_delay();
 
         if fault_injection::is("lossy-switchover") {
             self.engine.end_epoch().await;
@@ -173,7 +173,7 @@ impl Group {
         if self.is_leader()
             && let Some(to) = self.successor()
         {
-            let to = super::successor::prefer_ready(self, to, |_| true).await;
+            let to = self.prefer_ready_successor(to, |_| true).await;
             tokio::select! {
                 biased;
                 result = self.transfer_leadership(to, timeout) => match result {

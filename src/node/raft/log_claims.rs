@@ -87,7 +87,7 @@ impl Group {
         let others = members.filter(|(id, _)| **id != self.id);
         let followers = others.map(|(id, member)| {
             let matched = replication.get(id).copied().flatten().map(|id| id.index);
-            let bytes_after = |index| pontoon_wal::bytes_after(&self.log, index);
+            let bytes_after = |index| self.log.bytes_after(index);
             Follower {
                 id: *id,
                 has_data: member.data,

@@ -15,7 +15,6 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use pontoon_common::background;
-use pontoon_wal::ext::LogExt;
 use pontoon_wal::{self as wal, Log};
 
 use super::codec;
@@ -45,11 +44,6 @@ impl LogStorage {
             log,
             has_placeholders: true,
         }
-    }
-
-    /// Returns the underlying write-ahead log.
-    pub fn log(&self) -> &Log {
-        &self.log
     }
 
     /// Like [`Log::read`], but reads from disk on a blocking thread and decodes the entries.

@@ -39,10 +39,12 @@ use pontoon_store::Backend;
 
 use super::append_reply::AppendReply;
 use super::follower_delay::{FollowerDelay, READ_SUSPENSION};
+use super::group::Group;
 use super::lease::Lease;
 use super::listener::Caller;
 use super::log_retention::Archive;
 use super::snapshot_stream::{Error as SnapshotError, Progress, Receiver, SnapshotDir};
+use super::state_machine::StateMachine;
 use super::types::{Config, LogId, NodeId, SnapshotMeta, Vote};
 use super::wire;
 use super::witness::Watchdog;
@@ -187,7 +189,36 @@ pub struct Service<R> {
     extent: Arc<dyn Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync>,
     archive: Option<Arc<Archive>>,
     backend: Option<Arc<dyn Backend>>,
-    pub(crate) follower_delay: Arc<FollowerDelay>,
+    follower_delay: Arc<FollowerDelay>,
+}
+
+impl Group {
+    /// Creates this member's `Peer` service, which refuses entries while `disk` is full.
+    pub fn peer_service(
+        self: &Arc<Self>,
+        disk: Arc<DiskSpace>,
+    ) -> Result<Service<Raft<Config, StateMachine>>, SnapshotError> {
+        let mut service = Service::new(
+            self.raft.clone(),
+            self.lease.clone(),
+            self.gate.clone(),
+            self.incoming.clone(),
+        )?;
+        service.follower_delay = self.factory.follower_delay().clone();
+
+        let group = self.clone();
+        Ok(service
+            .with_disk_space(disk)
+            .with_watchdog(self.watchdog.clone())
+            .with_archive(self.archive.clone())
+            .with_snapshot_verifier((!self.is_witness()).then(|| self.store.backend()))
+            .with_extent_handler(move |caller, request| {
+                if request.admits {
+                    group.admitted.notify_one();
+                }
+                group.extent(caller)
+            }))
+    }
 }
 
 impl<R: RaftHandle> Service<R> {

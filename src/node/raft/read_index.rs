@@ -64,7 +64,7 @@ impl Group {
     /// # Errors
     /// Fails if the index cannot be obtained from a leader and applied within
     /// [`READ_INDEX_WAIT_MAX`].
-    pub(crate) async fn apply_read_index(self: &Arc<Self>) -> Result<u64, ReadIndexError> {
+    pub async fn apply_read_index(self: &Arc<Self>) -> Result<u64, ReadIndexError> {
         let round = self
             .reads
             .next

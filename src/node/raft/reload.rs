@@ -22,7 +22,7 @@ impl Group {
     /// Starts a reload in the background. May be called with the engine's lock held. No command
     /// runs and no reply is sent until the data is loaded again. If the reload fails, the node
     /// stops.
-    pub(crate) fn start_reload(self: &Arc<Self>) {
+    pub fn start_reload(self: &Arc<Self>) {
         if self.engine.pause.begin() {
             let group = self.clone();
             self.runtime.spawn(async move {
@@ -41,7 +41,7 @@ impl Group {
         self.wait_for_commits().await;
         let log = self.log.clone();
         self.raft
-            .with_state_machine(|sm| Box::pin(async move { sm.reload(&log).await }))
+            .with_state_machine(|sm| Box::pin(async move { sm.reload_data(&log).await }))
             .await??;
 
         // A leader opens no epoch while it has no data, so it must open one now.

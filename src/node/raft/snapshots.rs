@@ -16,7 +16,6 @@ use openraft::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
 use pontoon_common::{background, delete_scheduler};
-use pontoon_store::ext::StoreExt;
 use pontoon_store::{Error, Position, Store};
 
 use super::snapshot_stream::SnapshotDir;
@@ -126,7 +125,7 @@ impl Snapshots {
         };
 
         let dir = pin.dir.clone();
-        let backend = self.store.base();
+        let backend = self.store.backend();
         let last_built = self.last_built.lock().clone().filter(|(at, _)| *at == dir);
         let meta = match last_built {
             Some((_, meta)) => meta,

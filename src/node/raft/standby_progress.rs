@@ -62,41 +62,6 @@ pub struct Standby {
     pub applied: u64,
 }
 
-/// Returns this leader's standbys, which exclude witnesses. On any other node there are none.
-pub fn standbys(group: &Group) -> Vec<Standby> {
-    let reports = group.factory.standby_progress().reports.borrow().clone();
-    let metrics = group.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let membership = metrics.membership_config.membership();
-
-    let followers = metrics.replication.iter().flatten();
-    let standbys = followers.filter_map(|(id, matched)| {
-        let node = membership.get_node(id)?;
-        (node.data && *id != group.id).then(|| Standby {
-            id: *id,
-            peer_addr: node.peer_addr.clone(),
-            logged: matched.as_ref().map_or(0, |id| id.index),
-            applied: reports.get(id).copied().unwrap_or(0),
-        })
-    });
-    standbys.collect()
-}
-
-/// Makes the standbys report as soon as they have applied the committed entry `index`.
-pub fn ask_for(group: &Group, index: u64) {
-    let awaited = &group.factory.standby_progress().awaited;
-    awaited.send_if_modified(|awaited| {
-        let is_higher = index > *awaited;
-        *awaited = index.max(*awaited);
-        is_higher
-    });
-}
-
-/// Returns a channel that changes whenever a standby has reported.
-pub fn watch_reports(group: &Group) -> watch::Receiver<Reports> {
-    group.factory.standby_progress().reports.subscribe()
-}
-
 /// The gRPC service through which a standby reports.
 pub struct ProgressService(pub Arc<Group>);
 
@@ -133,6 +98,41 @@ impl StandbyProgress for ProgressService {
 }
 
 impl Group {
+    /// Returns this leader's standbys, which exclude witnesses. On any other node there are none.
+    pub fn standbys(&self) -> Vec<Standby> {
+        let reports = self.factory.standby_progress().reports.borrow().clone();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+
+        let followers = metrics.replication.iter().flatten();
+        let standbys = followers.filter_map(|(id, matched)| {
+            let node = membership.get_node(id)?;
+            (node.data && *id != self.id).then(|| Standby {
+                id: *id,
+                peer_addr: node.peer_addr.clone(),
+                logged: matched.as_ref().map_or(0, |id| id.index),
+                applied: reports.get(id).copied().unwrap_or(0),
+            })
+        });
+        standbys.collect()
+    }
+
+    /// Makes the standbys report as soon as they have applied the committed entry `index`.
+    pub fn request_applied_reports(&self, index: u64) {
+        let awaited = &self.factory.standby_progress().awaited;
+        awaited.send_if_modified(|awaited| {
+            let is_higher = index > *awaited;
+            *awaited = index.max(*awaited);
+            is_higher
+        });
+    }
+
+    /// Returns a channel that changes whenever a standby has reported.
+    pub fn watch_applied_reports(&self) -> watch::Receiver<Reports> {
+        self.factory.standby_progress().reports.subscribe()
+    }
+
     fn applied_index(&self) -> u64 {
         let applied = self.raft.metrics().borrow_watched().last_applied;
         applied.map_or(0, |id| id.index)
@@ -161,7 +161,7 @@ impl Group {
 
             let index = *awaited.borrow_and_update();
             let goal = if is_due { self.applied_index() } else { index };
-            for standby in standbys(&self) {
+            for standby in self.standbys() {
                 if standby.applied < goal && asked.insert(standby.id) {
                     requests.push(self.request_report(standby, index));
                 }

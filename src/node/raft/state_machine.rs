@@ -5,7 +5,7 @@
 //! entry is applied before all of the store's data has been loaded into memory.
 
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -26,8 +26,7 @@ use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
 use pontoon_keyspace::{Keys, Layout};
-use pontoon_store::ext::StoreExt;
-use pontoon_store::{Position, Store, point_reads};
+use pontoon_store::{Position, Store};
 use pontoon_wal::Log;
 
 use super::log_storage::placeholders::Resolver;
@@ -79,18 +78,24 @@ const LARGE_ENTRY_LEN: usize = 256 * 1024;
 /// the thread that frees them.
 const GARBAGE_BATCHES: usize = 16;
 
-impl StateMachine {
+/// How to open a [`StateMachine`].
+pub struct OpenOptions {
+    /// The directory of the snapshots.
+    pub snapshots: PathBuf,
+    pub databases: u32,
+    pub load_threads: usize,
+    pub witness: bool,
+}
+
+impl OpenOptions {
     /// Creates the state machine, and loads the store's data into the engine.
     pub fn open(
+        self,
         engine: Arc<Engine>,
         store: Arc<Store>,
         position: Option<Position>,
-        snapshots: &Path,
-        databases: u32,
-        load_threads: usize,
-        witness: bool,
     ) -> anyhow::Result<StateMachine> {
-        let snapshots = Snapshots::open(snapshots, store.clone())?;
+        let snapshots = Snapshots::open(&self.snapshots, store.clone())?;
 
         // Free large values on a separate thread, so that neither requests nor Raft wait for that.
         let (garbage, receiver) = std::sync::mpsc::channel::<Garbage>();
@@ -117,17 +122,19 @@ impl StateMachine {
             applied: None,
             needs_load: false,
             unloading: Vec::new(),
-            witness,
-            databases,
-            load_threads,
+            witness: self.witness,
+            databases: self.databases,
+            load_threads: self.load_threads,
             garbage,
             freed,
             pending_garbage: Default::default(),
         };
-        state_machine.load(position, load_threads)?;
+        state_machine.load(position, self.load_threads)?;
         Ok(state_machine)
     }
+}
 
+impl StateMachine {
     /// The id of the last applied entry.
     pub fn applied(&self) -> Option<LogId> {
         self.applied
@@ -268,7 +275,7 @@ impl StateMachine {
     /// # Errors
     /// Fails if the store or the log cannot be read. The engine then has no data, and the node must
     /// stop.
-    pub async fn reload(&mut self, log: &Log) -> anyhow::Result<()> {
+    pub(crate) async fn reload_data(&mut self, log: &Log) -> anyhow::Result<()> {
         let membership = self.membership.clone();
         let bytes = self.membership_bytes.clone();
         let applied = self.applied;
@@ -561,7 +568,7 @@ struct StoredRows<'a>(&'a Store);
 
 impl RowSource for StoredRows<'_> {
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()> {
-        pontoon_store::scan_range(self.0, from, to, &mut |key, value| {
+        self.0.scan_range(from, to, &mut |key, value| {
             on_row(key, value).map_err(|error| error.to_string())?;
             Ok(true)
         })?;
@@ -616,7 +623,7 @@ pub(crate) fn load_data(
         let load = Load {
             source: &StoredRows(store),
             values: cold_values::of(store),
-            cuts: &point_reads::cuts_of_prefix(store, &[rows::KEY])?,
+            cuts: &store.cuts_of_prefix(&[rows::KEY])?,
             threads,
             recorded,
             limits: data_limits,

@@ -21,42 +21,6 @@ use super::types::NodeId;
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Returns `suggested`, unless another `eligible` standby has fewer unfinished indexes.
-pub async fn prefer_ready(
-    group: &Group,
-    suggested: NodeId,
-    eligible: impl Fn(NodeId) -> bool,
-) -> NodeId {
-    let state = group.engine.lock_with_timeout().await;
-    if state.is_none_or(|state| indexes::status(&state).indexes == 0) {
-        return suggested;
-    }
-
-    let stored = group
-        .raft
-        .server_metrics()
-        .borrow_watched()
-        .membership_config
-        .clone();
-    let members = stored.membership();
-    let is_candidate = |id: &NodeId| {
-        *id != group.id && group.reachable(*id) && (*id == suggested || eligible(*id))
-    };
-    let requests = members.voter_ids().filter(is_candidate).filter_map(|id| {
-        let node = members.get_node(&id).filter(|node| node.data)?;
-        Some(unfinished_indexes(group, id, &node.peer_addr))
-    });
-
-    let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-    let Some(&(_, least)) = answers.iter().find(|(id, _)| *id == suggested) else {
-        return suggested;
-    };
-    let better = answers.iter().filter(|(_, count)| *count < least);
-    better
-        .min_by_key(|(_, count)| *count)
-        .map_or(suggested, |(id, _)| *id)
-}
-
 /// Asks a standby. One of an earlier release gives no answer.
 async fn unfinished_indexes(group: &Group, id: NodeId, address: &str) -> Option<(NodeId, u64)> {
     let mut client = StandbyProgressClient::new(group.peers.channel(id, address, Lane::Heartbeat));
@@ -65,4 +29,42 @@ async fn unfinished_indexes(group: &Group, id: NodeId, address: &str) -> Option<
         .ok()?
         .ok()?;
     Some((id, reply.into_inner().unfinished))
+}
+
+impl Group {
+    /// Returns `suggested`, unless another `eligible` standby has fewer unfinished indexes.
+    pub async fn prefer_ready_successor(
+        &self,
+        suggested: NodeId,
+        eligible: impl Fn(NodeId) -> bool,
+    ) -> NodeId {
+        let state = self.engine.lock_with_timeout().await;
+        if state.is_none_or(|state| indexes::status(&state).indexes == 0) {
+            return suggested;
+        }
+
+        let stored = self
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        let members = stored.membership();
+        let is_candidate = |id: &NodeId| {
+            *id != self.id && self.reachable(*id) && (*id == suggested || eligible(*id))
+        };
+        let requests = members.voter_ids().filter(is_candidate).filter_map(|id| {
+            let node = members.get_node(&id).filter(|node| node.data)?;
+            Some(unfinished_indexes(self, id, &node.peer_addr))
+        });
+
+        let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        let Some(&(_, least)) = answers.iter().find(|(id, _)| *id == suggested) else {
+            return suggested;
+        };
+        let better = answers.iter().filter(|(_, count)| *count < least);
+        better
+            .min_by_key(|(_, count)| *count)
+            .map_or(suggested, |(id, _)| *id)
+    }
 }

@@ -21,7 +21,6 @@ pub trait Backend: Send + Sync + 'static {
     /// `None` if nothing was ever written.
     fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error>;
     /// Like [`Backend::open`], for a directory from which single rows are read.
-    #[doc(hidden)]
     fn open_for_point_reads(
         &self,
         dir: &Path,
@@ -50,7 +49,6 @@ pub trait Directory: Send + Sync {
     /// Visits the rows from `from` up to but excluding `to`, in ascending order.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error>;
     /// Returns the value of one row.
-    #[doc(hidden)]
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let mut found = None;
         self.scan(key, Some(&[key, &[0]].concat()), &mut |_, value| {
@@ -59,8 +57,7 @@ pub trait Directory: Send + Sync {
         })?;
         Ok(found)
     }
-    /// See [`crate::point_reads::scan`].
-    #[doc(hidden)]
+    /// See [`crate::Store::scan_prefixes`].
     fn scan_prefixes(
         &self,
         first: &[u8],
@@ -70,7 +67,6 @@ pub trait Directory: Send + Sync {
         self.scan(first, end_of_prefix(last).as_deref(), on_row)
     }
     /// Whether [`Backend::open_for_point_reads`] would make no difference.
-    #[doc(hidden)]
     fn is_tuned_for_point_reads(&self) -> bool {
         true
     }
@@ -93,6 +89,16 @@ pub trait Directory: Send + Sync {
     fn worth_merging(&self, data: u64) -> bool;
     /// Compacts all sorted runs into one. Blocks until the compaction has finished.
     fn merge_all(&self);
+    /// The bytes that the running compactions have written, or `None` if none is running.
+    fn compaction_progress(&self) -> Option<u64> {
+        None
+    }
+    /// The size of the run that the last compaction of all data has written, in bytes.
+    fn oldest_run_bytes(&self) -> u64 {
+        self.disk_bytes()
+    }
+    /// See [`crate::Store::limit_cache`].
+    fn limit_cache(&self, _bytes: usize) {}
     /// Pauses or resumes automatic compactions, which could use up a nearly full disk.
     fn hold_merges(&self, _held: bool) {}
     /// Whether a compaction has failed for lack of disk space. Further compactions may then be

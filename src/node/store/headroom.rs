@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use crate::Store;
 use crate::backend::Directory;
-use crate::rocks::tuned;
 use crate::writer::Shared;
 
 /// A compaction is worthwhile once it frees its own output divided by this.
@@ -82,17 +81,13 @@ impl Usage {
     }
 }
 
-fn compaction_progress(db: &dyn Directory) -> Option<u64> {
-    tuned::find(db)?.compaction_progress()
-}
-
 /// Delays a write of `bytes` while it would take the space that a compaction needs.
 pub(crate) fn pace(shared: &Shared, db: &dyn Directory, bytes: usize) {
     // Without any room, clients add no data, and their deletions must not wait.
     let must_wait = |usage: Usage| {
         usage.room > 0
             && usage.is_tight()
-            && usage.must_slow_down(compaction_progress(db).unwrap_or(0))
+            && usage.must_slow_down(db.compaction_progress().unwrap_or(0))
     };
 
     let delay = Duration::from_secs_f64(bytes as f64 / WRITE_RATE_MIN).min(DELAY_MAX);
@@ -122,51 +117,53 @@ impl Outlook {
     }
 }
 
-/// Records the size of the data set. Returns `None` if the store has stopped.
-pub fn update(store: &Store, data_bytes: u64) -> Option<Outlook> {
-    store.shared.forecast.lock().data_bytes = Some(data_bytes);
-    let db = store.shared.db().ok()?;
-    let usage = Usage::of(&store.shared, &*db)?;
-    Some(Outlook {
-        is_tight: usage.is_tight(),
-        stored: usage.stored,
-        runs: db.runs(),
-    })
-}
-
-/// Whether [`compact`] is in charge, so that [`Store::reclaim`] would only repeat its work.
-pub fn is_managed(store: &Store) -> bool {
-    let shared = &store.shared;
-    let is_tiered = shared.forecast.lock().data_bytes.is_some();
-    let is_compacting = || {
-        shared
-            .db()
-            .is_ok_and(|db| compaction_progress(&*db).is_some())
-    };
-    is_tiered && (!shared.is_disk_nearly_full() || is_compacting())
-}
-
-/// Compacts all data if that is worthwhile, fits in `free` bytes and is not under way. Blocks.
-pub fn compact(store: &Store, free: u64) {
-    let shared = &store.shared;
-    let Ok(db) = shared.db() else {
-        return;
-    };
-    let is_due = |usage: Usage| usage.has_garbage() && usage.output < free;
-    if !Usage::of(shared, &*db).is_some_and(is_due) || compaction_progress(&*db).is_some() {
-        return;
+impl Store {
+    /// Records the size of the data set. Returns `None` if the store has stopped.
+    pub fn update_headroom(&self, data_bytes: u64) -> Option<Outlook> {
+        self.shared.forecast.lock().data_bytes = Some(data_bytes);
+        let db = self.shared.db().ok()?;
+        let usage = Usage::of(&self.shared, &*db)?;
+        Some(Outlook {
+            is_tight: usage.is_tight(),
+            stored: usage.stored,
+            runs: db.runs(),
+        })
     }
 
-    let data_bytes = shared.forecast.lock().data_bytes.unwrap_or(0);
-    let compacted = store.compact_all(db, data_bytes, free);
-    if let Some(db) = compacted.and_then(|db| tuned::find(&*db)) {
-        // A compaction that ran out of space needs more than it had.
-        let output = if db.lacked_room() {
-            free.min(db.disk_bytes())
-        } else {
-            db.oldest_run_bytes()
+    /// Whether [`Store::compact_for_headroom`] is in charge, so that [`Store::reclaim`] would only
+    /// repeat its work.
+    pub fn manages_headroom(&self) -> bool {
+        let shared = &self.shared;
+        let is_tiered = shared.forecast.lock().data_bytes.is_some();
+        let is_compacting = || {
+            shared
+                .db()
+                .is_ok_and(|db| db.compaction_progress().is_some())
         };
-        shared.forecast.lock().last = Some((data_bytes, output));
+        is_tiered && (!shared.is_disk_nearly_full() || is_compacting())
+    }
+
+    /// Compacts all data if that is worthwhile, fits in `free` bytes and is not under way. Blocks.
+    pub fn compact_for_headroom(&self, free: u64) {
+        let shared = &self.shared;
+        let Ok(db) = shared.db() else {
+            return;
+        };
+        let is_due = |usage: Usage| usage.has_garbage() && usage.output < free;
+        if !Usage::of(shared, &*db).is_some_and(is_due) || db.compaction_progress().is_some() {
+            return;
+        }
+
+        let data_bytes = shared.forecast.lock().data_bytes.unwrap_or(0);
+        if let Some(db) = self.compact_all(db, data_bytes, free) {
+            // A compaction that ran out of space needs more than it had.
+            let output = if db.lacked_room() {
+                free.min(db.disk_bytes())
+            } else {
+                db.oldest_run_bytes()
+            };
+            shared.forecast.lock().last = Some((data_bytes, output));
+        }
     }
 }
 

@@ -29,13 +29,6 @@ pub fn verify(backend: &dyn Backend, dir: &Path, position: &Position) -> Result<
     }
 }
 
-/// Passes corruption to the store's fatal hook, so that the node stops. Ignores any other error.
-pub fn report(store: &Store, error: &Error) {
-    if error.is_damage() {
-        (store.shared.fatal)(error);
-    }
-}
-
 struct Directory<'a>(&'a Path);
 
 impl sst::Files for Directory<'_> {
@@ -63,5 +56,15 @@ impl Read for FileReader {
         let len = File::open(&self.path)?.read_at(buffer, self.offset)?;
         self.offset += len as u64;
         Ok(len)
+    }
+}
+
+impl Store {
+    /// Passes corruption to the store's fatal hook, so that the node stops. Ignores any other
+    /// error.
+    pub fn report_corruption(&self, error: &Error) {
+        if error.is_damage() {
+            (self.shared.fatal)(error);
+        }
     }
 }

@@ -12,10 +12,10 @@
 //! as bytes and must not start with a zero byte.
 
 pub mod backend;
-mod compat;
+#[doc(hidden)]
+pub mod compat;
 mod current;
 mod error;
-pub mod ext;
 pub mod headroom;
 mod heap;
 pub mod integrity;
@@ -48,7 +48,6 @@ use tokio::sync::{oneshot, watch};
 
 pub use self::backend::Backend;
 pub use error::Error;
-pub use load::scan_range;
 pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
 pub use position::{DecodeError, Position};
 pub use reader::{Cursor, Reader};
@@ -169,12 +168,12 @@ impl Store {
 
     /// Whether more than [`Options::backlog_bytes`] are submitted but not yet written. If so, the
     /// caller must propose no log entries until [`Store::wait_for_room`] returns.
-    pub(crate) fn is_backlog_full(&self) -> bool {
+    pub fn is_backlog_full(&self) -> bool {
         self.shared.is_backlog_full()
     }
 
     /// Waits until the backlog is within its limit, or the store has stopped.
-    pub(crate) async fn wait_for_room(&self) {
+    pub async fn wait_for_room(&self) {
         loop {
             let changed = self.shared.room.notified();
             if !self.shared.is_backlog_full() {
@@ -185,13 +184,13 @@ impl Store {
     }
 
     /// Whether the disk is nearly full.
-    pub(crate) fn is_disk_nearly_full(&self) -> bool {
+    pub fn is_disk_nearly_full(&self) -> bool {
         self.shared.is_disk_nearly_full()
     }
 
     /// Whether the output of a full compaction might not fit on the disk. Automatic compactions are
     /// then paused, and [`Store::reclaim`] starts a manual compaction once its output fits.
-    pub(crate) fn lacks_compaction_space(&self) -> bool {
+    pub fn lacks_compaction_space(&self) -> bool {
         self.shared
             .db()
             .is_ok_and(|db| self.shared.lacks_compaction_space(&*db))
@@ -263,7 +262,7 @@ impl Store {
     }
 
     /// The storage backend, which can also verify a received checkpoint.
-    pub fn base(&self) -> Arc<dyn Backend> {
+    pub fn backend(&self) -> Arc<dyn Backend> {
         self.shared.backend.clone()
     }
 
@@ -307,7 +306,7 @@ impl Store {
     /// # Errors
     /// Fails if the store has stopped, or if its files are corrupt or unreadable.
     pub fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        point_reads::get(self, key)
+        self.shared.db()?.get(key)
     }
 
     /// The rows on disk whose keys start with `prefix`, with the prefix removed.

@@ -66,19 +66,6 @@ where
     Ok(rows.into_inner())
 }
 
-/// Visits the rows on disk from `from` up to but excluding `to`, in ascending order. Blocks.
-///
-/// # Errors
-/// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row` fails.
-pub fn scan_range(
-    store: &Store,
-    from: &[u8],
-    to: Option<&[u8]>,
-    on_row: &mut OnRow<'_>,
-) -> Result<(), Error> {
-    store.shared.db()?.scan(from, to, on_row)
-}
-
 fn load_part<E: Display>(
     db: &dyn Directory,
     from: &[u8],
@@ -93,4 +80,20 @@ fn load_part<E: Display>(
         Ok(count % 1024 != 0 || !stop.load(Ordering::Relaxed))
     })?;
     Ok(count)
+}
+
+impl Store {
+    /// Visits the rows on disk from `from` up to but excluding `to`, in ascending order. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row`
+    /// fails.
+    pub fn scan_range(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        on_row: &mut OnRow<'_>,
+    ) -> Result<(), Error> {
+        self.shared.db()?.scan(from, to, on_row)
+    }
 }

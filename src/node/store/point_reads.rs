@@ -1,7 +1,6 @@
 //! Reads of single rows and short ranges, with which a tiered service fetches its cold values.
 //!
-//! The store is otherwise tuned for scans. These are free functions so that they do not become part
-//! of the stable public API of [`Store`].
+//! The store is otherwise tuned for scans.
 //!
 //! Invariant: the tuning changes only how fast rows are found. Files that were written with or
 //! without it can be read in either mode.
@@ -10,7 +9,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::backend::OnRow;
-use crate::rocks::tuned;
 use crate::writer::Request;
 use crate::{Error, Store};
 
@@ -24,80 +22,80 @@ pub struct Tuning {
     pub prefix: fn(&[u8]) -> &[u8],
 }
 
-/// Tunes the store for point reads for as long as it is open, which reopens its directory. Blocks.
-/// Returns false if the directory is in use, in which case the call must be repeated.
-///
-/// # Errors
-/// Fails if the store has stopped, or cannot be opened again.
-pub fn tune(store: &Store, tuning: Tuning) -> Result<bool, Error> {
-    let shared = &store.shared;
-    let _ = shared.point_reads.set(tuning);
-    if !shared.db()?.is_tuned_for_point_reads() {
-        shared.reopen()?;
-    }
-    Ok(shared.db()?.is_tuned_for_point_reads())
-}
-
-/// Shrinks the cache to `bytes`, or lets it grow back up to the size that [`tune`] gave it.
-pub fn limit_cache(store: &Store, bytes: u64) {
-    if let Some(db) = store.shared.db().ok().and_then(|db| tuned::find(&*db)) {
-        db.limit_cache(bytes as usize);
-    }
-}
-
-/// Reads the value of a row from disk. Changes that are still queued are not visible.
-///
-/// # Errors
-/// Fails if the store has stopped, or if its files are corrupt or unreadable.
-pub fn get(store: &Store, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-    store.shared.db()?.get(key)
-}
-
-/// Visits, in order, the rows on disk that start with a prefix from `first` to `last`. If the two
-/// are equal, they must be a [`Tuning::prefix`].
-///
-/// # Errors
-/// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row` fails.
-pub fn scan(store: &Store, first: &[u8], last: &[u8], on_row: &mut OnRow<'_>) -> Result<(), Error> {
-    store.shared.db()?.scan_prefixes(first, last, on_row)
-}
-
-/// Like [`Store::cuts`], for the rows that start with `prefix`. It does not read the indexes of the
-/// other rows' files.
-///
-/// # Errors
-/// Fails if the store has stopped.
-pub fn cuts_of_prefix(store: &Store, prefix: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    store.shared.db()?.cuts_of_prefix(prefix)
-}
-
-/// The log index up to which changes are on disk.
-pub fn durable_index(store: &Store) -> u64 {
-    store
-        .shared
-        .durable
-        .borrow()
-        .as_ref()
-        .map_or(0, |at| at.index)
-}
-
-/// Starts [`Store::flush`] without waiting for it.
-pub fn request_flush(store: &Store) {
-    store.shared.request(Request::Flush(Box::new(drop)));
-}
-
-/// The duration of the next disk operation, if the store runs in the simulation.
-pub fn simulated_latency(store: &Store) -> Option<Duration> {
-    store.shared.latency.as_ref().map(|latency| latency())
-}
-
-/// The store's root directory.
-pub fn root(store: &Store) -> &Path {
-    &store.shared.root
-}
-
 /// Returns the lowest key above all that start with `prefix`, or `None` if there is none.
 pub(crate) fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
+}
+
+impl Store {
+    /// Tunes the store for point reads for as long as it is open, which reopens its directory.
+    /// Blocks. Returns false if the directory is in use, in which case the call must be repeated.
+    ///
+    /// # Errors
+    /// Fails if the store has stopped, or cannot be opened again.
+    pub fn tune(&self, tuning: Tuning) -> Result<bool, Error> {
+        let shared = &self.shared;
+        let _ = shared.point_reads.set(tuning);
+        if !shared.db()?.is_tuned_for_point_reads() {
+            shared.reopen()?;
+        }
+        Ok(shared.db()?.is_tuned_for_point_reads())
+    }
+
+    /// Shrinks the cache to `bytes`, or lets it grow back up to the size that [`Store::tune`] gave
+    /// it.
+    pub fn limit_cache(&self, bytes: u64) {
+        if let Ok(db) = self.shared.db() {
+            db.limit_cache(bytes as usize);
+        }
+    }
+
+    /// Visits, in order, the rows on disk that start with a prefix from `first` to `last`. If the
+    /// two are equal, they must be a [`Tuning::prefix`].
+    ///
+    /// # Errors
+    /// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row`
+    /// fails.
+    pub fn scan_prefixes(
+        &self,
+        first: &[u8],
+        last: &[u8],
+        on_row: &mut OnRow<'_>,
+    ) -> Result<(), Error> {
+        self.shared.db()?.scan_prefixes(first, last, on_row)
+    }
+
+    /// Like [`Store::cuts`], for the rows that start with `prefix`. It does not read the indexes of
+    /// the other rows' files.
+    ///
+    /// # Errors
+    /// Fails if the store has stopped.
+    pub fn cuts_of_prefix(&self, prefix: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+        self.shared.db()?.cuts_of_prefix(prefix)
+    }
+
+    /// The log index up to which changes are on disk.
+    pub fn durable_index(&self) -> u64 {
+        self.shared
+            .durable
+            .borrow()
+            .as_ref()
+            .map_or(0, |at| at.index)
+    }
+
+    /// Starts [`Store::flush`] without waiting for it.
+    pub fn request_flush(&self) {
+        self.shared.request(Request::Flush(Box::new(drop)));
+    }
+
+    /// The duration of the next disk operation, if the store runs in the simulation.
+    pub fn simulated_latency(&self) -> Option<Duration> {
+        self.shared.latency.as_ref().map(|latency| latency())
+    }
+
+    /// The store's root directory.
+    pub fn root(&self) -> &Path {
+        &self.shared.root
+    }
 }

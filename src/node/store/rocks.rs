@@ -6,7 +6,6 @@
 //! third of the CPU time of RocksDB's usual write batches and flushes, and no memory for memtables.
 
 mod options;
-pub(crate) mod tuned;
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -367,7 +366,7 @@ impl Backend for Rocks {
         tuning: Tuning,
     ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
         let (db, position) = Db::open_tuned(dir, Some(tuning))?;
-        Ok((tuned::register(db), position))
+        Ok((Arc::new(db), position))
     }
 
     fn position(&self, dir: &Path) -> Result<Position, Error> {
@@ -398,7 +397,7 @@ impl Backend for RocksWithReserve {
         tuning: Tuning,
     ) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
         let (db, position) = Db::open_with_reserve(dir, self.0.clone(), Some(tuning))?;
-        Ok((tuned::register(db), position))
+        Ok((Arc::new(db), position))
     }
 
     fn position(&self, dir: &Path) -> Result<Position, Error> {
@@ -521,6 +520,31 @@ impl Directory for Db {
                 tracing::debug!(%error, "cannot save the RocksDB options");
             }
         }
+    }
+
+    fn compaction_progress(&self) -> Option<u64> {
+        if self.int_property("rocksdb.num-running-compactions") == 0 {
+            return None;
+        }
+
+        let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let tables = files.filter(|file| file.path().extension().is_some_and(|e| e == "sst"));
+        let bytes: u64 = tables
+            .filter_map(|file| Some(file.metadata().ok()?.len()))
+            .sum();
+        Some(bytes.saturating_sub(self.int_property("rocksdb.total-sst-files-size")))
+    }
+
+    fn oldest_run_bytes(&self) -> u64 {
+        let files = self.db.live_files().unwrap_or_default();
+        let last_level = files.iter().map(|file| file.level).max();
+        let oldest = files.iter().filter(|file| Some(file.level) == last_level);
+        oldest.map(|file| file.size as u64).sum()
+    }
+
+    fn limit_cache(&self, bytes: usize) {
+        let capacity = bytes.clamp(limits::STORE_CACHE_BYTES, self.context.cache_bytes);
+        self.context.cache.clone().set_capacity(capacity);
     }
 
     fn lacked_room(&self) -> bool {

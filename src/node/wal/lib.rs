@@ -17,10 +17,10 @@
 //! See [`record`] for the format, `recover` for recovery at startup, and `writer` for the write
 //! loop.
 
-mod compat;
+#[doc(hidden)]
+pub mod compat;
 pub mod disk;
 mod error;
-pub mod ext;
 mod extents;
 mod fault_injection;
 mod index;
@@ -246,10 +246,16 @@ impl Log {
     /// Opens the log in `dir`, and creates it if necessary. Reads and verifies every segment.
     pub fn open(dir: impl Into<PathBuf>, options: Options) -> Result<Log, Error> {
         let estimate = disk::exact_estimate(options.disk.clone());
-        Log::start(dir.into(), options, estimate)
+        Log::open_with_estimate(dir.into(), options, estimate)
     }
 
-    fn start(dir: PathBuf, options: Options, free_estimate: FreeEstimate) -> Result<Log, Error> {
+    /// Like [`Log::open`], but the writer thread gets the free disk space from `free_estimate`
+    /// instead of measuring it.
+    pub fn open_with_estimate(
+        dir: PathBuf,
+        options: Options,
+        free_estimate: FreeEstimate,
+    ) -> Result<Log, Error> {
         let len = options.segment_len;
         if !(segment::LEN_MIN..=segment::LEN_MAX).contains(&len) || !len.is_multiple_of(4096) {
             let min = segment::LEN_MIN;
@@ -404,7 +410,7 @@ impl Log {
     }
 
     /// Waits until the writer's queue is below its limit, or the log has stopped.
-    pub(crate) async fn wait_for_room(&self) {
+    pub async fn wait_for_room(&self) {
         loop {
             let notified = self.shared.room.notified();
             {
@@ -601,13 +607,13 @@ impl Log {
     }
 
     /// On the leader, records the disk-space state of the followers that are needed for a quorum.
-    pub(crate) fn set_follower_space(&self, space: Space) {
+    pub fn set_follower_space(&self, space: Space) {
         self.shared.options.space.set_others(space);
     }
 
     /// Returns the number of free bytes that a compaction may use temporarily without making the
     /// disk so full that clients' deletes are refused.
-    pub(crate) fn spare_bytes(&self) -> u64 {
+    pub fn spare_bytes(&self) -> u64 {
         space::spare(&self.shared)
     }
 
@@ -622,25 +628,15 @@ impl Log {
         Stats::of(&self.shared)
     }
 
+    /// The approximate size of the entries after `index`, in bytes.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.shared.inner.lock().index.bytes_after(index)
+    }
+
     /// Drains the queue and stops the threads. Later operations are refused.
     pub fn close(&self) {
         self.threads.stop();
     }
-}
-
-/// Like [`Log::open`], but the writer thread gets the free disk space from `estimate` instead of
-/// measuring it.
-pub fn open_with_estimate(
-    dir: PathBuf,
-    options: Options,
-    estimate: FreeEstimate,
-) -> Result<Log, Error> {
-    Log::start(dir, options, estimate)
-}
-
-/// The approximate size of the entries of `log` after `index`, in bytes.
-pub fn bytes_after(log: &Log, index: u64) -> u64 {
-    log.shared.inner.lock().index.bytes_after(index)
 }
 
 fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_raft::ext::GroupExt;
-
 use super::RunningNode;
 use super::election::Election;
 

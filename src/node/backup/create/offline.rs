@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use pontoon_wal::{self as wal, Id, Log};
+use pontoon_wal::{Id, Log};
 
 use super::{PartWriter, archive_ends, end_time};
 use crate::manifest::{Kind, LogPosition, Manifest, Part};
@@ -113,7 +113,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
     };
 
     let mut next = after.index + 1;
-    let len_max = sealed_len_max(wal::bytes_after(log, after.index));
+    let len_max = sealed_len_max(log.bytes_after(after.index));
     let mut writer = PartWriter::start(repository, next, "log", len_max)?;
     let mut first = last;
     let mut time_ms = end_time(&chain);

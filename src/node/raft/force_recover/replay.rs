@@ -25,7 +25,7 @@ use pontoon_store::{Position, Store};
 use pontoon_wal as wal;
 
 use super::DataCheck;
-use crate::state_machine::StateMachine;
+use crate::state_machine::OpenOptions;
 use crate::types::Entry;
 
 /// Applies `entries` to the store of `data_dir`, which is at `position`, installs the users and
@@ -46,16 +46,13 @@ pub(super) fn replay(
     let empty = pontoon_keyspace::new_keyspace(databases, Seed::default());
     let engine = Engine::new(empty, Settings::default());
     tiering::options_mut(&mut engine.lock()).is_replaying = true;
-    let snapshots = data_dir.join("snapshots");
-    let mut machine = StateMachine::open(
-        engine.clone(),
-        store.clone(),
-        position,
-        &snapshots,
+    let options = OpenOptions {
+        snapshots: data_dir.join("snapshots"),
         databases,
-        std::thread::available_parallelism().map_or(1, usize::from),
-        false,
-    )?;
+        load_threads: std::thread::available_parallelism().map_or(1, usize::from),
+        witness: false,
+    };
+    let mut machine = options.open(engine.clone(), store.clone(), position)?;
     machine.drop_snapshots_before(u64::MAX)?;
 
     for entry in entries {

@@ -19,7 +19,6 @@ use tokio::sync::Semaphore;
 use pontoon_common::{background, fault_injection};
 use pontoon_engine::Proposal;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
-use pontoon_store::ext::StoreExt;
 
 use super::Group;
 use crate::limits::{ENTRY_LEN_MAX, PARTS_IN_FLIGHT_MAX};

@@ -10,9 +10,7 @@ use openraft::rt::WatchReceiver as _;
 use pontoon_common::background;
 use pontoon_common::disk_space::Space;
 use pontoon_keyspace::tiering;
-use pontoon_store::ext::StoreExt;
-use pontoon_store::{Store, headroom};
-use pontoon_wal::ext::LogExt;
+use pontoon_store::Store;
 
 use super::{Group, PURGE_INTERVAL};
 use crate::log_claims::LogClaims;
@@ -80,8 +78,7 @@ impl Group {
 
         // Replace an old snapshot: its hard links keep obsolete SST files on disk, and a follower
         // that receives it has a long log to replay.
-        let is_old = bounds.durable > snapshot
-            && pontoon_wal::bytes_after(&self.log, snapshot) >= bounds.keep;
+        let is_old = bounds.durable > snapshot && self.log.bytes_after(snapshot) >= bounds.keep;
         if is_old || bounds.wants_snapshot(snapshot) {
             self.raft.trigger().snapshot().await?;
             let newer =
@@ -118,7 +115,7 @@ impl Group {
 async fn reclaim_store_space(store: Arc<Store>, data_bytes: u64, free: u64) -> bool {
     let is_worthwhile = background::blocking({
         let store = store.clone();
-        move || !headroom::is_managed(&store) && store.is_worth_reclaiming(data_bytes)
+        move || !store.manages_headroom() && store.is_worth_reclaiming(data_bytes)
     });
     if !is_worthwhile.await.unwrap_or(false) {
         return false;

@@ -60,7 +60,7 @@ impl RoleWatch {
 }
 
 impl Group {
-    pub(crate) fn role_metrics(&self) -> RoleMetrics {
+    pub fn role_metrics(&self) -> RoleMetrics {
         self.role_metrics.clone()
     }
 

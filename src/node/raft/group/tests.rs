@@ -38,11 +38,21 @@ use crate::force_recover::Survivor;
 use crate::log_claims::matched;
 use crate::peer_service::{RaftHandle, Snapshot};
 use crate::snapshot_stream::SnapshotDir;
+use crate::state_machine::OpenOptions;
 use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 
 const SEGMENT_LEN: u32 = 1 << 20;
 /// The longest time without a leader before a node stands for election.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(400);
+
+fn open_options(snapshots: PathBuf) -> OpenOptions {
+    OpenOptions {
+        snapshots,
+        databases: 16,
+        load_threads: 1,
+        witness: false,
+    }
+}
 
 fn member(id: NodeId) -> Member {
     Member {
@@ -123,16 +133,9 @@ async fn start_with_timeout(
     let options = store::Options::new(dir.join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
     let store = Arc::new(store);
-    let state_machine = StateMachine::open(
-        engine.clone(),
-        store.clone(),
-        position,
-        &dir.join("snapshots"),
-        16,
-        1,
-        false,
-    )
-    .unwrap();
+    let state_machine = open_options(dir.join("snapshots"))
+        .open(engine.clone(), store.clone(), position)
+        .unwrap();
 
     let options = Options {
         id: 1,
@@ -169,6 +172,25 @@ async fn start_with_timeout(
         group.bootstrap(members.collect()).await.unwrap();
     }
     group
+}
+
+#[test]
+fn the_released_group_passes_on_admissions_and_requests() {
+    use crate::compat::group::{Service, to_released};
+
+    let dir = TempDir::new().unwrap();
+    let members = BTreeMap::from([(1, member(1)), (2, member(2))]);
+    runtime().block_on(async {
+        let group = to_released(start_among(dir.path(), "one", &[]).await);
+        group.admitted.notify_one();
+        group.enter(members, true, false).await.unwrap();
+        assert!(!group.gate.awaits_admission());
+        let status = Service(group.clone()).status(Request::new(Empty {})).await;
+        assert!(status.is_ok());
+
+        group.stop().await;
+        wait_until("the end of the relay", || Arc::strong_count(&group) == 1).await;
+    });
 }
 
 #[test]
@@ -910,7 +932,7 @@ fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
     );
     let store = Arc::new(store);
     let snapshots = dir.path().join("snapshots");
-    let opened = StateMachine::open(engine, store, position, &snapshots, 16, 1, false);
+    let opened = open_options(snapshots).open(engine, store, position);
     let reason = opened.err().expect("it is too old").to_string();
     assert!(reason.contains("set by Pontoon 2.0.0"), "{reason}");
 }

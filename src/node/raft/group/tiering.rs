@@ -8,9 +8,7 @@ use tokio::task::JoinHandle;
 
 use pontoon_common::background;
 use pontoon_engine::tiering;
-use pontoon_store::headroom::{self, Outlook};
-use pontoon_store::point_reads;
-use pontoon_wal::ext::LogExt;
+use pontoon_store::headroom::Outlook;
 
 use super::Group;
 use super::sweep::ticks;
@@ -28,18 +26,18 @@ impl Group {
             async {
                 self.tune_store().await;
                 // The simulated store has neither a cache nor compactions that take time.
-                if point_reads::simulated_latency(&self.store).is_none() {
+                if self.store.simulated_latency().is_none() {
                     self.keep_headroom().await;
                 }
             },
         );
     }
 
-    /// Frees disk space before it runs out; see [`headroom`].
+    /// Frees disk space before it runs out; see [`pontoon_store::headroom`].
     async fn keep_headroom(&self) {
         let mut previous = Outlook::default();
         let mut compacted_at = Instant::now();
-        let mut compacted_index = point_reads::durable_index(&self.store);
+        let mut compacted_index = self.store.durable_index();
         let mut compaction: Option<JoinHandle<()>> = None;
 
         loop {
@@ -49,7 +47,7 @@ impl Group {
             };
             if outlook.has_compacted_since(std::mem::replace(&mut previous, outlook)) {
                 compacted_at = Instant::now();
-                compacted_index = point_reads::durable_index(&self.store);
+                compacted_index = self.store.durable_index();
             }
             if !outlook.is_tight {
                 continue;
@@ -64,7 +62,7 @@ impl Group {
                     self.log.spare_bytes()
                 };
                 let store = self.store.clone();
-                let compact = move || headroom::compact(&store, free);
+                let compact = move || store.compact_for_headroom(free);
                 compaction = Some(tokio::task::spawn_blocking(compact));
             }
         }
@@ -83,8 +81,8 @@ impl Group {
 
         let store = self.store.clone();
         let update = background::blocking(move || {
-            point_reads::limit_cache(&store, cache_bytes);
-            headroom::update(&store, data_bytes)
+            store.limit_cache(cache_bytes);
+            store.update_headroom(data_bytes)
         });
         update.await.ok()?
     }

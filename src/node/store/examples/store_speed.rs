@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use pontoon_store::ext::StoreExt;
 use pontoon_store::{Options, Position, Store, WriteBatch};
 
 /// Builds a row key like those of the keyspace: a row type, a database number, a hash and the Redis

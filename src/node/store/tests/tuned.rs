@@ -1,7 +1,7 @@
 //! Tests of a store that is tuned for point reads.
 
 use super::*;
-use crate::point_reads::{self, Tuning};
+use crate::point_reads::Tuning;
 
 /// Groups of ten keys share a prefix.
 const TUNING: Tuning = Tuning {
@@ -12,17 +12,14 @@ const TUNING: Tuning = Tuning {
 fn scan(store: &Store, first: &[u8], last: &[u8]) -> Model {
     let mut rows = Model::new();
     let mut on_row = |key: &[u8], value: &[u8]| Ok(rows.insert(key.into(), value.into()).is_none());
-    point_reads::scan(store, first, last, &mut on_row).unwrap();
+    store.scan_prefixes(first, last, &mut on_row).unwrap();
     rows
 }
 
 fn assert_reads(store: &Store, model: &Model) {
     for number in 0..2000 {
         let key = format!("key:{number:04}").into_bytes();
-        assert_eq!(
-            point_reads::get(store, &key).unwrap().as_ref(),
-            model.get(&key)
-        );
+        assert_eq!(store.row(&key).unwrap().as_ref(), model.get(&key));
     }
 
     for (first, last) in [(0, 0), (17, 17), (199, 199), (20, 60)] {
@@ -41,11 +38,11 @@ fn files_of_both_tunings_are_read_in_either() {
     submit(&store, 1..=1500);
     store.flush_blocking().unwrap();
 
-    assert!(point_reads::tune(&store, TUNING).unwrap());
+    assert!(store.tune(TUNING).unwrap());
     assert_reads(&store, &model_at(1500));
     submit(&store, 1501..=4000);
     store.flush_blocking().unwrap();
-    assert_eq!(point_reads::durable_index(&store), 4000);
+    assert_eq!(store.durable_index(), 4000);
 
     let model = model_at(4000);
     assert_reads(&store, &model);

@@ -152,7 +152,7 @@ fn the_writer_checks_free_space_after_writing() {
     large.segment_len = 4 << 20;
     let estimated = disk.clone();
     let estimate: FreeEstimate = Arc::new(move |dir| estimated.free_estimate(dir));
-    let log = open_with_estimate(dir.path().into(), large, estimate).unwrap();
+    let log = Log::open_with_estimate(dir.path().into(), large, estimate).unwrap();
 
     // Let the spare segment be created first. After that the segment manager only polls, which is
     // too slow to explain the immediate change of state below.
