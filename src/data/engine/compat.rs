@@ -171,6 +171,10 @@ impl EngineState {
         self.refresh_settings()
     }
 
+    pub fn take_version_refused(&mut self) -> bool {
+        std::mem::take(&mut self.pending.mutations.version_refused)
+    }
+
     pub fn turn_count(&self) -> u64 {
         self.pending_changes()
     }

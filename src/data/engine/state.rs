@@ -136,7 +136,7 @@ pub struct EngineState {
     /// The number of batches after which this node's digest differed from the primary's. A mismatch
     /// stops the node, unless a test has injected a bug.
     pub differed: u64,
-    /// Whether a write in the running transaction or script was refused for lack of memory.
+    /// Unused, except by the released dispatch functions in `compat`.
     pub out_of_memory: bool,
     /// How much more the running transaction or script may allocate before the next budget check.
     pub(super) allowance: Allowance,
@@ -337,12 +337,6 @@ impl EngineState {
         let result = request(self);
         self.pending.mutations.check_at = None;
         result
-    }
-
-    /// Returns whether, since the last call, a mutation was refused because it needs a newer
-    /// cluster version. If so, the caller must roll back the earlier changes of the same command.
-    pub fn take_version_refused(&mut self) -> bool {
-        std::mem::take(&mut self.pending.mutations.version_refused)
     }
 
     /// Undoes everything executed since `savepoint`, such as a transaction that turned out to be

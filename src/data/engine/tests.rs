@@ -16,6 +16,7 @@ use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
 
 use super::*;
+use crate::budget::transactions::run_command;
 use crate::command::Settings;
 
 fn engine() -> Arc<Engine> {
@@ -456,12 +457,10 @@ fn a_mutation_newer_than_the_cluster_version_is_refused() {
         expire_at: 0,
     };
 
-    let refused = state
-        .ctx(0)
-        .mutate(set)
-        .expect_err("the version is too old");
+    let (result, is_refused) = run_command(&mut state, false, |state| state.ctx(0).mutate(set));
+    let refused = result.expect_err("the version is too old");
     assert!(refused.is_vocabulary());
-    assert!(state.take_version_refused() && !state.take_version_refused());
+    assert!(is_refused && !run_command(&mut state, false, |_| ()).1);
     assert!(refused.as_str().contains("upgrade node 2,"), "{refused:?}");
     assert!(state.ks.is_empty() && state.bytes_since(&mark) == 0);
     drop(state);

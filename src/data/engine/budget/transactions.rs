@@ -54,6 +54,28 @@ pub fn begin(state: &mut EngineState) {
     state.allowance = Allowance::default();
 }
 
+/// Runs a command under the memory budget, which a nested command shares with its request. Also
+/// returns whether one of its mutations needs a newer cluster version, in which case the caller
+/// must roll back the others.
+#[inline]
+pub fn run_command<T>(
+    state: &mut EngineState,
+    is_nested: bool,
+    command: impl FnOnce(&mut EngineState) -> T,
+) -> (T, bool) {
+    // A mutation may also be refused outside any command, such as for a blocked client.
+    state.pending.mutations.version_refused = false;
+
+    let result = if is_nested {
+        command(state)
+    } else {
+        begin(state);
+        state.within_budget(command)
+    };
+    let is_refused = std::mem::take(&mut state.pending.mutations.version_refused);
+    (result, is_refused)
+}
+
 /// Frees the values that a transaction or script has created since `start`, and that its command at
 /// `command_start` has removed again. No savepoint after `start` may be rolled back to afterwards.
 #[inline]

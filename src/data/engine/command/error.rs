@@ -173,7 +173,7 @@ impl CommandError {
     }
 
     /// Whether this is the "needs a newer cluster version" error, judging by its text. Where
-    /// possible, use `EngineState::take_version_refused`, which does not depend on the text.
+    /// possible, use `transactions::run_command`, which does not depend on the text.
     #[doc(hidden)]
     pub fn is_vocabulary(&self) -> bool {
         self.0.starts_with(NEEDS_NEWER_VERSION)

@@ -169,21 +169,12 @@ impl<'a> Call<'a> {
         session: &mut Session,
         out: &mut ReplyBuffer,
     ) -> HandlerOutcome {
-        // Clear a refusal that was recorded outside any command, for example while a blocked client
-        // was served.
-        core.take_version_refused();
-
         let exempt = budget::exempt(self.spec);
-        let mut run = |core: &mut EngineState| {
+        let run = |core: &mut EngineState| {
             call_handler(self.server, core, session, self.spec, self.args, out)
         };
-        let mut outcome = if self.is_nested {
-            run(core)
-        } else {
-            transactions::begin(core);
-            core.within_budget(run)
-        };
-        outcome.needs_newer_cluster = core.take_version_refused();
+        let (mut outcome, is_refused) = transactions::run_command(core, self.is_nested, run);
+        outcome.needs_newer_cluster = is_refused;
 
         if exempt.is_some() && memory::crosses_step(self.reply_at, out.len()) {
             session.client.footprint.spare();
