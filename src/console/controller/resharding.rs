@@ -1,9 +1,5 @@
-//! Carries out a change of the number of shards outside Kubernetes. Each service has one task for
-//! that, so that its reconcilers go on repairing meanwhile.
-//!
-//! Invariants: every step follows from the database and from what the shards report, so a console
-//! that was killed continues. A shard gives up slots only once their new owner's archive has them,
-//! or after it has waited ten minutes for that.
+//! Performs the steps of [`pontoon_control::resharding`] outside Kubernetes. Each service has one
+//! task for that, so that its reconcilers go on repairing meanwhile.
 
 pub(crate) mod progress;
 
@@ -15,14 +11,14 @@ use anyhow::{anyhow, ensure};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use pontoon_admin_client::reshard::{self, Goal, Progress, REMOVAL_DELAY};
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::schedule::Base;
 use pontoon_console_backups::GRACE_MS;
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::task_failures::TaskFailures;
-use pontoon_control::model::DesiredState;
+use pontoon_control::model::{DesiredState, Service};
+use pontoon_control::resharding::{Change, Driver, OptionNames, Step};
 use pontoon_control::shards::{SHARDS_MAX, id_of};
 use pontoon_supervisor::shards::resize;
 
@@ -31,6 +27,10 @@ use crate::control_loop::LoopContext;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 const DAY_MS: i64 = 24 * 3600 * 1000;
+pub(crate) const OPTIONS: OptionNames = OptionNames {
+    evict: "allow the eviction of keys",
+    force: "force the conversion",
+};
 
 /// The running tasks, by service, with what each is doing.
 #[derive(Default)]
@@ -55,6 +55,7 @@ impl Tasks {
             id: id.into(),
             prepared: None,
             sessions: Vec::new(),
+            driver: Driver::default(),
         };
         tokio::spawn(task.run());
     }
@@ -68,6 +69,7 @@ struct Task {
     prepared: Option<Resharding>,
     /// A session on the primary of each shard.
     sessions: Vec<Option<AdminSession>>,
+    driver: Driver,
 }
 
 impl Task {
@@ -118,22 +120,6 @@ impl Task {
             self.report("waiting until the service is powered on".into());
             return Ok(());
         }
-        if change.is_ending {
-            return self.end(change).await;
-        }
-
-        if self.prepared != Some(change) {
-            let root = context.backups.cluster_dir(&self.id)?;
-            let ports: Vec<u16> = shards.iter().map(|shard| shard.port).collect();
-            // A shard of an earlier goal has a row too, and must be able to start.
-            let begin = move || {
-                let port_of = |number| ports.get(usize::from(number)).copied();
-                resize::begin(&root, ports.len().try_into()?, true, port_of)?;
-                resize::begin(&root, change.goal, true, port_of)
-            };
-            tokio::task::spawn_blocking(begin).await??;
-            self.prepared = Some(change);
-        }
 
         self.sessions.resize_with(shards.len(), || None);
         let connect = async |(session, id): (&mut Option<AdminSession>, String)| {
@@ -141,125 +127,117 @@ impl Task {
                 *session = context.services.admin_session(&id).await.ok();
             }
         };
-        let ids = shards.into_iter().map(|shard| shard.id);
+        let ids = Vec::from_iter(shards.iter().map(|shard| shard.id.clone()));
         join_all(self.sessions.iter_mut().zip(ids).map(connect)).await;
 
-        let goal = Goal {
-            shards: change.goal,
-            awaits_archive: true,
-            may_evict: change.may_evict,
-        };
-        let report = reshard::advance(&mut self.sessions, goal).await;
-        match report.map_err(anyhow::Error::msg)?.progress {
-            Progress::Working(doing) => self.report(doing),
-            Progress::Stalled { reason, .. } => {
-                if self.tasks.doing(&self.id).as_ref() != Some(&reason) {
-                    let text = format!("the change of the number of shards has {reason}");
-                    context.events.note(Some(&self.id), "problem", &text);
-                }
-                self.report(reason);
-            }
-            Progress::AwaitsArchive {
-                source,
-                target,
-                epoch,
-            } => {
-                self.report(format!(
-                    "archiving the keys that shard {target} has received"
-                ));
-                archive_for_handover(&context, &self.id, target).await?;
-                if let Some(session) = &mut self.sessions[usize::from(source)] {
-                    reshard::confirm_archive(session, epoch).await?;
-                }
-            }
-            Progress::Done => context.store.mark_slots_moved(&self.id, change)?,
+        let mut established = Vec::new();
+        for shard in &shards {
+            established.push(!context.store.timelines(&shard.id)?.is_empty());
         }
-        Ok(())
+        let record = Change {
+            goal: change.goal,
+            may_evict: change.may_evict,
+            has_archive: true,
+            established,
+            has_added: self.prepared == Some(change),
+            has_moved: change.is_ending,
+            options: OPTIONS,
+        };
+        let step = self.driver.advance(&record, &mut self.sessions).await?;
+        self.perform(step, change, &shards).await
     }
 
-    async fn end(&mut self, change: Resharding) -> anyhow::Result<()> {
+    async fn perform(
+        &mut self,
+        step: Step,
+        change: Resharding,
+        shards: &[Service],
+    ) -> anyhow::Result<()> {
         let context = self.context.clone();
         let root = context.backups.cluster_dir(&self.id)?;
-        self.sessions.clear();
+        let reported = self.tasks.doing(&self.id);
+        self.report(step.to_string());
 
-        self.remove_empty_shards(change.goal).await?;
-        resize::end(&root, None)?;
-        let mut session = context.services.admin_session(&self.id).await?;
-        if !reshard::has_settled(&mut session, change.goal).await {
-            self.report("waiting for shard 0".into());
-            return Ok(());
-        }
-
-        // A plan without history can go back only to a full backup of these shards.
-        for id in context.store.shard_ids(&self.id)? {
-            context.backups.schedule_full_backup(&id)?;
-        }
-        context.end_resharding(&self.id, change)
-    }
-
-    async fn remove_empty_shards(&self, count: u16) -> anyhow::Result<()> {
-        let LoopContext {
-            store,
-            services,
-            backups,
-            ..
-        } = &*self.context;
-        let shards = store.shards(&self.id)?;
-        if let Some(empty) = shards.get(count.into()..).filter(|empty| !empty.is_empty()) {
-            self.report("removing the empty shards".into());
-            tokio::time::sleep(REMOVAL_DELAY).await;
-
-            // A shard without an archive and a primary has never served. Any other stays until its
-            // log is archived.
-            for shard in empty {
-                let has_archive = !store.timelines(&shard.id)?.is_empty();
-                if has_archive || services.primary(&shard.id).is_ok() {
-                    backups.back_up(&shard.id, Base::No).await?;
-                }
+        match step {
+            Step::Add => {
+                let ports: Vec<u16> = shards.iter().map(|shard| shard.port).collect();
+                // A shard of an earlier goal has a row too, and must be able to start.
+                let begin = move || {
+                    let port_of = |number| ports.get(usize::from(number)).copied();
+                    resize::begin(&root, ports.len().try_into()?, true, port_of)?;
+                    resize::begin(&root, change.goal, true, port_of)
+                };
+                tokio::task::spawn_blocking(begin).await??;
+                self.prepared = Some(change);
             }
-            resize::shrink(&backups.cluster_dir(&self.id)?, count)?;
-
-            for shard in empty {
-                backups.retain_removed_shard(&self.id, &shard.id)?;
+            Step::Stalled(reason) if reported.as_ref() != Some(&reason) => {
+                let text = format!("the change of the number of shards has {reason}");
+                context.events.note(Some(&self.id), "problem", &text);
             }
-
-            // After a rollback to release 0.4.0, only this expiry protects the archives.
-            let days = services
-                .catalog
-                .plan(&shards[0].plan)
-                .map_or(0, |plan| plan.history_days);
-            let retention_ms = GRACE_MS.max(i64::from(days) * DAY_MS);
-            store.remove_shards(&self.id, count, now_ms() + retention_ms)?;
-        }
-
-        for id in (count..SHARDS_MAX).map(|number| id_of(&self.id, number)) {
-            // Its reconciler would start it again.
-            let has_ended = async {
-                while services.status_cache.overview(&id).is_some() {
-                    services.status_cache.wake(&id);
-                    tokio::time::sleep(POLL_INTERVAL).await;
+            Step::Shards(_) | Step::Stalled(_) => {}
+            Step::Archive(occasion, numbers) => {
+                for number in numbers {
+                    let shard = id_of(&self.id, number);
+                    let archived = context.backups.back_up(&shard, Base::No).await;
+                    archived.map_err(|error| anyhow!("cannot archive shard {number}: {error}"))?;
                 }
-            };
-            let ended = tokio::time::timeout(10 * RETRY_DELAY, has_ended).await;
-            ensure!(ended.is_ok(), "the control loop of {id} is still busy");
-
-            if backups.cluster_dir(&id)?.exists() {
-                services.provider.stop(&id).await?;
-                services.provider.delete(&id).await?;
+                self.driver.mark_archived(occasion);
+            }
+            Step::MarkMoved => context.store.mark_slots_moved(&self.id, change)?,
+            Step::Unlist => {
+                resize::shrink(&root, change.goal)?;
+                forget_shards(&context, shards, change.goal)?;
+            }
+            Step::Delete => {
+                delete_shards(&context, &self.id, change.goal).await?;
+                self.driver.mark_deleted();
+            }
+            Step::Finish => {
+                resize::end(&root, None)?;
+                // A plan without history can go back only to a full backup of these shards.
+                for shard in shards {
+                    context.backups.schedule_full_backup(&shard.id)?;
+                }
+                context.end_resharding(&self.id, change)?;
+                self.driver = Driver::default();
+                self.prepared = None;
             }
         }
         Ok(())
     }
 }
 
-/// Archives what a restore needs once the shard `target` of the service `id` has slots: its log, a
-/// first backup of each shard before it, and the list of shards in the archive of shard 0.
-async fn archive_for_handover(context: &LoopContext, id: &str, target: u16) -> anyhow::Result<()> {
-    for number in (0..=target).rev() {
-        let shard = id_of(id, number);
-        if number == target || number == 0 || context.store.timelines(&shard)?.is_empty() {
-            let archived = context.backups.back_up(&shard, Base::No).await;
-            archived.map_err(|error| anyhow!("cannot archive shard {number}: {error}"))?;
+/// Removes all but the first `count` of a service's `shards` from the database.
+fn forget_shards(context: &LoopContext, shards: &[Service], count: u16) -> anyhow::Result<()> {
+    let first = &shards[0];
+    for shard in shards.iter().skip(count.into()) {
+        context.backups.retain_removed_shard(&first.id, &shard.id)?;
+    }
+
+    // After a rollback to release 0.4.0, only this expiry protects the archives.
+    let plan = context.services.catalog.plan(&first.plan);
+    let days = plan.map_or(0, |plan| plan.history_days);
+    let until_ms = now_ms() + GRACE_MS.max(i64::from(days) * DAY_MS);
+    context.store.remove_shards(&first.id, count, until_ms)
+}
+
+/// Stops and deletes the forgotten shards of a `service` that now has `count`.
+async fn delete_shards(context: &LoopContext, service: &str, count: u16) -> anyhow::Result<()> {
+    let services = &context.services;
+    for id in (count..SHARDS_MAX).map(|number| id_of(service, number)) {
+        // Its reconciler would start it again.
+        let has_ended = async {
+            while services.status_cache.overview(&id).is_some() {
+                services.status_cache.wake(&id);
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let ended = tokio::time::timeout(10 * RETRY_DELAY, has_ended).await;
+        ensure!(ended.is_ok(), "the control loop of {id} is still busy");
+
+        if context.backups.cluster_dir(&id)?.exists() {
+            services.provider.stop(&id).await?;
+            services.provider.delete(&id).await?;
         }
     }
     Ok(())

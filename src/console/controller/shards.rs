@@ -5,10 +5,10 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub use pontoon_admin_client::reshard::STALLED;
 use pontoon_console_monitoring::alerts::rule::AlertMetric;
 use pontoon_console_monitoring::alerts::thresholds::AlertStatus;
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
+pub use pontoon_control::resharding::STALLED;
 use pontoon_control::shards::{self, service_of};
 use pontoon_control::tiering::TieringStatus;
 use pontoon_resp::slot;

@@ -11,6 +11,7 @@ pub mod legacy_keys;
 pub mod model;
 pub mod plan;
 pub mod planner;
+pub mod resharding;
 pub mod shards;
 #[cfg(test)]
 mod testing;

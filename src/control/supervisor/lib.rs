@@ -22,6 +22,7 @@ mod error;
 mod launch;
 pub mod limits;
 mod liveness;
+pub mod managed;
 mod node_variables;
 mod preflight;
 mod process;

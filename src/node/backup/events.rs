@@ -48,7 +48,7 @@ pub(crate) fn replaced_damaged(damage: &str) -> String {
     format!("took a new full backup, because the archive is damaged: {damage}")
 }
 
-pub(crate) fn fell_behind(reason: &str) -> String {
+pub fn fell_behind(reason: &str) -> String {
     format!(
         "the archive fell behind the log and continues with a new full backup; the time between \
          the last archived log and that backup cannot be restored: {reason}"

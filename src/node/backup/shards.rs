@@ -62,6 +62,16 @@ pub async fn read(repository: &Repository) -> anyhow::Result<Option<Vec<String>>
     Ok((archives.len() > 1).then_some(archives))
 }
 
+/// Returns the names of the current shards' archives by number, and then those of former shards.
+///
+/// # Errors
+/// Fails as [`read`] does.
+pub async fn ever_listed(repository: &Repository) -> anyhow::Result<Vec<String>> {
+    let list = read_list(repository).await?;
+    let former = list.former.into_iter().map(|former| former.archive);
+    Ok(list.archives.into_iter().chain(former).collect())
+}
+
 async fn read_list(repository: &Repository) -> anyhow::Result<List> {
     let names = repository.kept_names(NAME).await?;
     if names.iter().all(|(name, _)| name != NAME) {

@@ -1,5 +1,6 @@
 //! `pontoon backup`: writes a cluster's data and log to an archive, and restores a cluster from it.
 
+pub(super) mod destination;
 mod prune;
 mod replaced;
 mod restore;
@@ -319,6 +320,7 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
         }
         Action::Create(cluster) | Action::Take(cluster) => {
             shards::for_each_cluster(&cluster, create).await?;
+            destination::record(&cluster);
         }
         Action::Archive {
             cluster,
@@ -333,7 +335,10 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             stopped: true,
             ..
         } => stopped::archive(&cluster).await?,
-        Action::Archive { cluster, .. } => shards::for_each_cluster(&cluster, archive).await?,
+        Action::Archive { cluster, .. } => {
+            shards::for_each_cluster(&cluster, archive).await?;
+            destination::record(&cluster);
+        }
         Action::List { place, of } => list(&place, &of).await?,
         Action::Verify(args) | Action::Prove(args) => verify(args).await?,
         Action::RestoreConsole(args) | Action::Console(args) => {
@@ -385,6 +390,9 @@ async fn create(repository: &Repository, clients: Vec<Client>) -> anyhow::Result
 }
 
 async fn archive(repository: &Repository, clients: Vec<Client>) -> anyhow::Result<Printout> {
+    if shards::is_new_shard(repository).await? {
+        create(repository, clients.clone()).await?;
+    }
     let created = backup::archive(repository, &clients).await?;
     repair(repository).await?;
 

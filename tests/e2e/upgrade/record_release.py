@@ -42,7 +42,7 @@ from tiered_data import wait_tiered
 # Keys, and files that a process writes again when it starts. Those name paths of this machine.
 LEFT_OUT = """*.key *.pem password operator-password token archive service.json processes.json
     node.toml node-*/log gateway* console.log lock edit reshard.lock shard-directory.json
-    service-password""".split()
+    service-password backup-store.json""".split()
 SMALL_FILES = ["--set=log_segment_bytes=1048576", "--set=disk_ballast_mib=0"]
 NO_FLUSH = "--set=store_flush_interval_ms=3600000"
 

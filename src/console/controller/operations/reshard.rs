@@ -9,15 +9,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use pontoon_admin_client::reshard::{self, SURVEY_TIME};
-use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
 use pontoon_control::model::{DesiredState, Service};
+use pontoon_control::resharding::{Request, SURVEY_TIME, admit};
 use pontoon_control::shards::checked_count;
-use pontoon_net::shard_status::{Status, Survey};
+use pontoon_net::shard_status::Survey;
 
 use super::Operations;
+use crate::resharding::OPTIONS;
 
 /// The longest time for which a request waits while a service is observed.
 const SURVEY_SECONDS_MAX: u64 = 600;
@@ -87,15 +87,21 @@ impl Operations {
         let mut survey = Survey::default();
         if goal != current {
             self.check_room_for_shards(&service, count, goal)?;
-            let (mut sessions, statuses) = self.shard_statuses(id).await?;
-            let checked = reshard::check(&mut sessions, &statuses, goal, request.evict).await;
-            checked.map_err(conflict)?;
-
-            if statuses[0].map.is_none() && goal > 1 {
-                survey = self
-                    .survey(id, Duration::from_secs(seconds), request)
-                    .await?;
+            let mut sessions = Vec::new();
+            for shard in self.console.store.shard_ids(id)? {
+                sessions.push(services.admin_session(&shard).await.ok());
             }
+
+            let request = Request {
+                goal,
+                may_evict: request.evict,
+                is_forced: request.force || request.check,
+                survey_time: Duration::from_secs(seconds),
+                is_changing: unfinished.is_some(),
+                options: OPTIONS,
+            };
+            let admitted = admit(request, sessions).await;
+            survey = admitted.map_err(conflict)?.unwrap_or_default();
         }
 
         if (goal != current || accepts_eviction) && !request.check {
@@ -138,46 +144,5 @@ impl Operations {
         let runtime = services.runtime_of(&self.console.overview(&service.id)?);
         services.check_service_limit(goal - count)?;
         services.check_shards_fit(services.catalog.chosen(&service.plan)?, runtime, goal)
-    }
-
-    async fn shard_statuses(
-        &self,
-        id: &str,
-    ) -> Result<(Vec<Option<AdminSession>>, Vec<Status>), Error> {
-        let is_resharding = self.console.store.resharding(id)?.is_some();
-        let mut statuses = Vec::new();
-        for shard in self.console.store.shard_ids(id)? {
-            let status = async {
-                let mut session = self.console.services.admin_session(&shard).await?;
-                let status = reshard::status(&mut session).await.map_err(conflict)?;
-                Ok::<_, Error>((Some(session), status))
-            };
-            match status.await {
-                // A new shard that cannot start must not prevent the way back.
-                Err(_) if is_resharding && shard != id => statuses.push((None, Status::default())),
-                status => statuses.push(status?),
-            }
-        }
-        Ok(statuses.into_iter().unzip())
-    }
-
-    async fn survey(
-        &self,
-        id: &str,
-        time: Duration,
-        request: &ReshardRequest,
-    ) -> Result<Survey, Error> {
-        let mut session = self.console.services.admin_session(id).await?;
-        let survey = reshard::survey(&mut session, time)
-            .await
-            .map_err(conflict)?;
-        if survey.refused.is_empty() || request.force || request.check {
-            return Ok(survey);
-        }
-
-        let report = reshard::describe_survey(&survey, time).replace("\n ", ";");
-        Err(conflict(format!(
-            "{report}; give such keys one hash tag, or force the conversion"
-        )))
     }
 }

@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 use pontoon_admin_client::reshard;
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_console_db::resharding::Resharding;
+use pontoon_control::resharding::{newest_map, percent_done};
 use pontoon_net::shard_status::Status;
 use pontoon_resp::slot::{self, misplaced};
 
@@ -62,7 +63,7 @@ impl Distribution {
 
     fn update(&mut self, statuses: &[Option<Status>]) {
         let answers = || statuses.iter().flatten();
-        let Some(newest) = reshard::newest_map(answers()) else {
+        let Some(newest) = newest_map(answers()) else {
             self.keys.clear();
             return;
         };
@@ -77,10 +78,7 @@ impl Distribution {
             .iter()
             .map(|status| Some(status.as_ref()?.keys))
             .collect();
-
-        let current = answers().filter(|status| status.map.as_ref() == Some(newest));
-        let percent = current.filter_map(reshard::percent_done).max();
-        self.percent = percent.filter(|_| newest.goal == self.goal);
+        self.percent = percent_done(statuses, self.goal);
     }
 
     pub(crate) fn progress(&self) -> ReshardProgress {

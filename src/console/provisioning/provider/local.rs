@@ -22,6 +22,7 @@ use pontoon_control::model::{Connection, Service};
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
+use pontoon_supervisor::managed::{self, NAME_FILE};
 use pontoon_supervisor::self_exec::{asked, watched};
 use pontoon_supervisor::status_file::{self, StatusFile};
 use pontoon_supervisor::{
@@ -40,8 +41,6 @@ use crate::provider::ProviderConfig;
 
 /// The name prefix of a directory into which a fork is being restored.
 const STAGING_PREFIX: &str = ".half-";
-/// The file in a service's directory that holds its display name.
-const NAME_FILE: &str = "service-name";
 /// How long reading a surviving node's log may take before a forced recovery.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The timeout for supervisor operations, such as stopping a service or adding a node.
@@ -508,6 +507,10 @@ impl Provider for Local {
     }
 
     fn keep_name(&self, id: &str, name: &str) -> anyhow::Result<()> {
+        if !self.kept_elsewhere(id) {
+            managed::record(&self.service_dir(id))?;
+        }
+
         let path = self.service_dir(id).join(NAME_FILE);
         // This is called on every reconciler pass, so skip needless writes.
         if std::fs::read_to_string(&path).is_ok_and(|saved| saved == name) {

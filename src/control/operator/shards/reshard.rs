@@ -1,12 +1,10 @@
-//! Changes the number of shards, in the passes of shard 0. The shards move the slots themselves.
+//! Performs the steps of [`pontoon_control::resharding`], one in each pass of shard 0.
 //!
-//! Invariants: the recorded [`Layout`], and not `spec.shards`, decides which shards exist. A
-//! `Cache` is deleted only after its slots have moved and its log has been archived.
+//! Invariant: the recorded [`Layout`], and not `spec.shards`, decides which shards exist.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use futures_util::future::join_all;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
@@ -14,15 +12,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use pontoon_admin_client::reshard::{
-    self, ALLOW_EVICTION, Goal, Progress, REMOVAL_DELAY, SURVEY_TIME,
-};
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::now_ms;
+use pontoon_control::resharding::{
+    self, Driver, Occasion, OptionNames, Refusal, Request, SURVEY_TIME, Step,
+};
 use pontoon_control::shards::{SHARDS_MAX, id_of};
 use pontoon_kube::Cache;
 use pontoon_kube::names::{label, reason, request};
-use pontoon_net::shard_status::{Status, Survey};
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::slot;
 
@@ -37,6 +34,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long the result of a check of the shards counts. Each check measures all keys.
 const CHECK_LIFETIME: Duration = Duration::from_secs(30);
+const OPTIONS: OptionNames = OptionNames {
+    evict: "set spec.resharding.evict",
+    force: "set spec.resharding.force",
+};
 
 /// The shards that a cache has.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -66,11 +67,9 @@ struct Change {
 pub(crate) struct Memory {
     checking: Option<JoinHandle<Verdict>>,
     checked: Option<Verdict>,
-    survey: Option<JoinHandle<std::io::Result<Survey>>>,
-    /// Why the spec of this generation cannot be followed.
-    refusal: Option<(Option<i64>, String)>,
-    /// The value of the last request to archive, and when it was made.
-    archive_request: Option<(String, Instant)>,
+    driver: Driver,
+    /// The occasion and the value of the last request to archive, and when it was made.
+    archive_request: Option<(Occasion, String, Instant)>,
     /// The owner of each slot, as a shard has last reported it.
     pub(super) owners: Option<Vec<u8>>,
 }
@@ -79,11 +78,7 @@ pub(crate) struct Memory {
 struct Verdict {
     generation: Option<i64>,
     at: Instant,
-    result: Result<(), String>,
-}
-
-fn name_field(reason: &str) -> String {
-    reason.replace(ALLOW_EVICTION, "set spec.resharding.evict")
+    refusal: Option<Refusal>,
 }
 
 /// Where a shard's primary accepts admin sessions.
@@ -208,25 +203,12 @@ impl Pass<'_> {
         if goal != self.wanted_shards && !is_ending {
             self.begin().await?;
         }
-        let doing = match self
-            .state
-            .layout
-            .change
-            .filter(|_| !self.has_outdated_layout())
+        if let Some(change) = self.state.layout.change
+            && !self.has_outdated_layout()
         {
-            None => None,
-            Some(change @ Change { moved_ms: None, .. }) => self.move_slots(change).await?,
-            Some(
-                change @ Change {
-                    moved_ms: Some(ms), ..
-                },
-            ) => self.end(change, ms).await?,
-        };
-
-        if let (Some(goal), Some(doing)) = (self.state.layout.goal(), doing) {
-            self.doing
-                .get_or_insert(format!("changing the number of shards to {goal}: {doing}"));
+            self.advance_change(change).await?;
         }
+
         self.is_busy |= self.state.layout != layout || self.state.layout.change.is_some();
         self.save().await
     }
@@ -272,18 +254,8 @@ impl Pass<'_> {
     /// Records the new goal, unless it is refused or must be checked further.
     async fn begin(&mut self) -> anyhow::Result<()> {
         let goal = self.wanted_shards;
-        match self.check(goal).await {
-            Ok(None) => {}
-            Ok(Some(doing)) => {
-                self.doing.get_or_insert(doing);
-                self.is_busy = true;
-                return Ok(());
-            }
-            Err(why) => {
-                self.problems
-                    .push(format!("spec.shards cannot be {goal}: {why}"));
-                return Ok(());
-            }
+        if !self.admit_goal(goal).await? {
+            return Ok(());
         }
 
         let layout = &mut self.state.layout;
@@ -306,37 +278,72 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Returns what the check is waiting for, or nothing if the cache can have `goal` shards.
-    async fn check(&mut self, goal: u16) -> Result<Option<String>, String> {
+    /// Checks in the background whether the cache can have `goal` shards, and reports why not.
+    async fn admit_goal(&mut self, goal: u16) -> anyhow::Result<bool> {
         let generation = self.cache.metadata.generation;
-        let refusal = self.memory.resharding.refusal.clone();
-        if let Some((_, why)) = refusal.filter(|(refused, _)| *refused == generation) {
-            return Err(why);
-        }
-        if !self.is_configured || !self.state.shard_restores.is_empty() {
-            return Ok(Some("waiting for the cache to serve".into()));
+        let memory = &mut self.memory.resharding;
+        if let Some(task) = memory.checking.take_if(|task| task.is_finished()) {
+            memory.checked = Some(task.await?);
         }
 
-        let mut sessions = self.sessions().await;
-        let mut statuses = Vec::new();
-        for (number, session) in (0..).zip(&mut sessions) {
-            statuses.push(match session {
-                Some(session) => reshard::status(session).await.map_err(|e| e.to_string())?,
-                None if self.state.layout.is_added(number) => Status::default(),
-                None => return Ok(Some(format!("waiting for shard {number}"))),
-            });
+        let mut is_due = memory.checking.is_none();
+        let can_begin = self.is_configured && self.state.shard_restores.is_empty();
+        match &memory.checked {
+            Some(verdict) if verdict.generation == generation => {
+                let Some(refusal) = &verdict.refusal else {
+                    memory.checked = None;
+                    return Ok(can_begin);
+                };
+                self.problems
+                    .push(format!("spec.shards cannot be {goal}: {refusal}"));
+                is_due &=
+                    matches!(refusal, Refusal::State(_)) && verdict.at.elapsed() > CHECK_LIFETIME;
+            }
+            _ => {
+                self.doing
+                    .get_or_insert(format!("checking the change to {goal} shards"));
+                self.is_busy = true;
+            }
         }
 
-        if statuses[0].map.is_some() {
-            return self.check_room(sessions, statuses, goal).await;
+        if is_due && can_begin {
+            self.start_admission(goal).await;
+        }
+        Ok(false)
+    }
+
+    /// Starts the check, once all shards that may have slots have a primary.
+    async fn start_admission(&mut self, goal: u16) {
+        let sessions = self.sessions().await;
+        let layout = &self.state.layout;
+        let mut shards = (0..).zip(&sessions);
+        if shards.any(|(number, session)| session.is_none() && !layout.is_added(number)) {
+            return;
         }
 
-        reshard::check(&mut sessions, &statuses, goal, self.may_evict()).await?;
-        let options = self.cache.spec.resharding.clone().unwrap_or_default();
-        if goal == 1 || options.force == Some(true) {
-            return Ok(None);
-        }
-        self.survey(sessions.swap_remove(0)).await
+        let options = self.cache.spec.resharding.as_ref();
+        let is_forced = options.is_some_and(|options| options.force == Some(true));
+        let request = Request {
+            goal,
+            may_evict: self.may_evict(),
+            is_forced,
+            survey_time: if is_forced {
+                Duration::ZERO
+            } else {
+                SURVEY_TIME
+            },
+            is_changing: layout.change.is_some(),
+            options: OPTIONS,
+        };
+        let generation = self.cache.metadata.generation;
+        self.memory.resharding.checking = Some(tokio::spawn(async move {
+            let refusal = resharding::admit(request, sessions).await.err();
+            Verdict {
+                generation,
+                at: Instant::now(),
+                refusal,
+            }
+        }));
     }
 
     fn may_evict(&self) -> bool {
@@ -344,213 +351,124 @@ impl Pass<'_> {
         options.is_some_and(|options| options.evict == Some(true))
     }
 
-    /// Measures the slots in the background, and refuses a change that would not fit.
-    async fn check_room(
-        &mut self,
-        mut sessions: Vec<Option<AdminSession>>,
-        statuses: Vec<Status>,
-        goal: u16,
-    ) -> Result<Option<String>, String> {
-        let may_evict = self.may_evict();
-        let memory = &mut self.memory.resharding;
-        if let Some(task) = memory.checking.take_if(|task| task.is_finished()) {
-            memory.checked = Some(task.await.map_err(|error| error.to_string())?);
-        }
-
-        let generation = self.cache.metadata.generation;
-        let verdict = memory
-            .checked
-            .as_ref()
-            .filter(|verdict| verdict.generation == generation);
-        let is_due = verdict.is_none_or(|verdict| verdict.at.elapsed() > CHECK_LIFETIME);
-        if is_due && memory.checking.is_none() {
-            memory.checking = Some(tokio::spawn(async move {
-                let result = reshard::check(&mut sessions, &statuses, goal, may_evict).await;
-                Verdict {
-                    generation,
-                    at: Instant::now(),
-                    result,
-                }
-            }));
-        }
-
-        match verdict.map(|verdict| &verdict.result) {
-            None => Ok(Some("measuring the slots".into())),
-            Some(Ok(())) => Ok(None),
-            Some(Err(why)) => Err(name_field(why)),
-        }
-    }
-
-    /// Observes the requests in the background, and refuses a conversion that would make some fail.
-    async fn survey(&mut self, session: Option<AdminSession>) -> Result<Option<String>, String> {
-        let memory = &mut self.memory.resharding;
-        let Some(finished) = memory.survey.take_if(|survey| survey.is_finished()) else {
-            if let Some(mut session) = session.filter(|_| memory.survey.is_none()) {
-                let survey = async move { reshard::survey(&mut session, SURVEY_TIME).await };
-                memory.survey = Some(tokio::spawn(survey));
-            }
-            return Ok(Some("observing the requests before the conversion".into()));
-        };
-
-        let survey = finished
-            .await
-            .map_err(|e| e.to_string())?
-            .map_err(|e| e.to_string())?;
-        if survey.refused.is_empty() {
-            return Ok(None);
-        }
-        let report = reshard::describe_survey(&survey, SURVEY_TIME).replace("\n ", ";");
-        let why = format!("{report}; give such keys one hash tag, or set spec.resharding.force");
-        memory.refusal = Some((self.cache.metadata.generation, why.clone()));
-        Err(why)
-    }
-
-    /// Returns what is being done.
-    async fn move_slots(&mut self, mut change: Change) -> anyhow::Result<Option<String>> {
-        // A node that has not restarted since the conversion began cannot read the list of shards.
-        let is_restarting = self
-            .observed
-            .objects
-            .values()
-            .any(|objects| objects.needs_restart);
-        if is_restarting && change.established == 1 && change.goal > 1 {
-            return Ok(Some("restarting the nodes".into()));
-        }
-
-        let mut sessions = self.sessions().await;
-        self.observe_owners(&mut sessions[0]).await;
-        if change.established < change.goal {
-            let new = sessions.iter().take(change.goal.into());
-            if let Some(number) = new
-                .map(Option::is_some)
-                .position(|has_primary| !has_primary)
-            {
-                return Ok(Some(format!("waiting for shard {number}")));
-            }
-            // This is saved before any slot moves there.
-            change.established = change.goal;
-            self.state.layout.change = Some(change);
-            return Ok(Some("starting to move slots".into()));
-        }
-
-        let goal = Goal {
-            shards: change.goal,
-            awaits_archive: self.cache.spec.backup.is_some(),
+    /// Asks the planner for the next step, and performs and reports it.
+    async fn advance_change(&mut self, change: Change) -> anyhow::Result<()> {
+        let goal = change.goal;
+        let numbers = 0..self.state.layout.count();
+        let record = resharding::Change {
+            goal,
             // An option that comes with another number of shards is not meant for this change.
-            may_evict: self.may_evict() && change.goal == self.wanted_shards,
+            may_evict: self.may_evict() && goal == self.wanted_shards,
+            has_archive: self.cache.spec.backup.is_some(),
+            established: numbers.map(|number| number < change.established).collect(),
+            has_added: change.established >= goal,
+            has_moved: change.moved_ms.is_some(),
+            options: OPTIONS,
         };
-        let report = reshard::advance(&mut sessions, goal).await;
-        let report = report.map_err(anyhow::Error::msg)?;
-        match report.progress {
-            Progress::Working(doing) => {
-                let done = report.percent.map(|percent| format!("{percent}% done; "));
-                Ok(Some(done.unwrap_or_default() + &doing))
-            }
-            Progress::Stalled { reason, .. } => {
-                let reason = name_field(&reason);
-                self.problems
-                    .push(format!("the change of the number of shards has {reason}"));
-                Ok(Some(reason))
-            }
-            Progress::AwaitsArchive {
-                source,
-                target,
-                epoch,
-            } => {
-                if self.is_archived(&format!("move-{epoch}")).await?
-                    && let Some(session) = &mut sessions[usize::from(source)]
-                {
-                    reshard::confirm_archive(session, epoch).await?;
-                }
-                Ok(Some(format!(
-                    "archiving the keys that shard {target} has received"
-                )))
-            }
-            Progress::Done => {
-                change.moved_ms = Some(now_ms());
-                self.memory.resharding.owners = None;
-                self.state.layout.change = Some(change);
-                Ok(Some("all slots have moved".into()))
-            }
+        let mut sessions = self.sessions().await;
+        let memory = &mut self.memory.resharding;
+        let step = memory.driver.advance(&record, &mut sessions).await?;
+
+        if let Some(Some(first)) = memory.driver.statuses.first() {
+            let before = || slot::layout(self.state.layout.serving()).to_vec();
+            let reported = first.map.as_ref().map(|map| map.owners());
+            memory.owners = Some(reported.or(memory.owners.take()).unwrap_or_else(before));
         }
+        if step != Step::Finish {
+            let percent = memory.driver.percent_done();
+            let done = percent.map_or(String::new(), |percent| format!("{percent}% done; "));
+            self.doing.get_or_insert(format!(
+                "changing the number of shards to {goal}: {done}{step}"
+            ));
+        }
+        self.perform_resharding_step(step, change).await
     }
 
-    /// Reads the owners of the slots from shard 0, for the status.
-    async fn observe_owners(&mut self, session: &mut Option<AdminSession>) {
-        let Some(open) = session else {
-            return;
-        };
-        let owners = &mut self.memory.resharding.owners;
-        match reshard::status(open).await.map(|status| status.map) {
-            Ok(Some(map)) => *owners = Some(map.owners()),
-            Ok(None) => {
-                owners.get_or_insert_with(|| slot::layout(self.state.layout.serving()).to_vec());
+    async fn perform_resharding_step(
+        &mut self,
+        step: Step,
+        mut change: Change,
+    ) -> anyhow::Result<()> {
+        match step {
+            // The pass creates the shards. This is saved before any slot moves there.
+            Step::Add if self.have_shards_started(change) => change.established = change.goal,
+            Step::Add | Step::Shards(_) => {}
+            Step::Stalled(reason) => self
+                .problems
+                .push(format!("the change of the number of shards has {reason}")),
+            Step::Archive(occasion, _) => {
+                // The request goes to all shards, and one that never had slots may not start.
+                let is_needless =
+                    occasion == Occasion::Removal && change.established <= change.goal;
+                if is_needless || self.is_archived(occasion).await? {
+                    self.memory.resharding.driver.mark_archived(occasion);
+                }
             }
-            Err(_) => *session = None,
+            Step::MarkMoved => change.moved_ms = Some(now_ms()),
+            Step::Unlist => self.state.layout.others = change.goal - 1,
+            Step::Delete => {
+                if !self.delete_caches_from(change.goal).await? {
+                    self.memory.resharding.driver.mark_deleted();
+                }
+            }
+            Step::Finish => {
+                self.state.layout.change = None;
+                self.state.layout.changed_ms = Some(now_ms());
+                self.memory.resharding = Memory::default();
+                let text = format!("the number of shards is now {}", change.goal);
+                self.ctx.note(self.cache, reason::RESHARDING, text).await;
+                return Ok(());
+            }
         }
+        self.state.layout.change = Some(change);
+        Ok(())
+    }
+
+    fn have_shards_started(&self, change: Change) -> bool {
+        // A node that has not restarted since the conversion began cannot read the list of shards.
+        let mut nodes = self.observed.objects.values();
+        let is_restarting = change.established == 1 && nodes.any(|node| node.needs_restart);
+        let statuses = self.memory.resharding.driver.statuses.iter();
+        !is_restarting && statuses.take(change.goal.into()).all(Option::is_some)
     }
 
     /// Requests that all shards archive their logs, and returns whether they have done so since the
     /// first call for this `occasion`.
-    async fn is_archived(&mut self, occasion: &str) -> anyhow::Result<bool> {
-        if self.cache.spec.backup.is_none() {
-            return Ok(true);
-        }
-
-        let own = self.memory.resharding.archive_request.clone();
-        if let Some((value, at)) = own.filter(|(value, _)| value.starts_with(occasion)) {
-            let reported = self
-                .memory
-                .status
-                .as_ref()
-                .and_then(|(status, _)| status.backup.clone());
-            let result = reported.and_then(|backup| backup.archive_request);
-            let is_current = self.cache.annotations().get(request::ARCHIVE) == Some(&value);
-            match result
-                .filter(|result| result.value == value)
-                .map(|result| result.error)
+    async fn is_archived(&mut self, occasion: Occasion) -> anyhow::Result<bool> {
+        let reported = match &self.memory.status {
+            Some((status, _)) => status
+                .backup
+                .clone()
+                .and_then(|backup| backup.archive_request),
+            None => None,
+        };
+        if let Some((requested, value, at)) = &self.memory.resharding.archive_request
+            && *requested == occasion
+        {
+            if reported
+                .iter()
+                .any(|result| result.value == *value && result.error.is_none())
             {
-                Some(None) => return Ok(true),
-                None if is_current => return Ok(false),
-                _ if at.elapsed() < ARCHIVE_RETRY_DELAY => return Ok(false),
-                _ => {}
+                return Ok(true);
+            }
+            if at.elapsed() < ARCHIVE_RETRY_DELAY {
+                return Ok(false);
             }
         }
 
-        let value = format!("{occasion}-{}", now_ms());
+        // A pending request may be a user's, who awaits its result. A report truncates the value.
+        let last = self.cache.annotations().get(request::ARCHIVE);
+        if last.is_some_and(|last| reported.is_none_or(|result| !last.starts_with(&result.value))) {
+            return Ok(false);
+        }
+
+        let value = format!("resharding-{}", now_ms());
         let patch = json!({ "metadata": { "annotations": { request::ARCHIVE: value } } });
         self.ctx
             .patch(self.cache, Kind::Cache, names(self.cache).cache, patch)
             .await?;
-        self.memory.resharding.archive_request = Some((value, Instant::now()));
+        self.memory.resharding.archive_request = Some((occasion, value, Instant::now()));
         Ok(false)
-    }
-
-    /// Removes the shards without slots, and then ends the change. Returns what is being done.
-    async fn end(&mut self, change: Change, moved_ms: u64) -> anyhow::Result<Option<String>> {
-        let removing = Ok(Some("removing the empty shards".into()));
-        if self.state.layout.count() > change.goal {
-            let is_due = u128::from(now_ms().saturating_sub(moved_ms)) > REMOVAL_DELAY.as_millis();
-            // A shard that never had slots may be unable to archive, and has nothing to lose.
-            let had_slots = change.established > change.goal;
-            if is_due && (!had_slots || self.is_archived(&format!("removal-{moved_ms}")).await?) {
-                self.state.layout.others = change.goal - 1;
-            }
-            return removing;
-        }
-        if self.delete_caches_from(change.goal).await? {
-            return removing;
-        }
-
-        let mut session = self.session().await.context("shard 0")?;
-        if !reshard::has_settled(&mut session, change.goal).await {
-            return Ok(Some("waiting for shard 0".into()));
-        }
-        self.state.layout.change = None;
-        self.state.layout.changed_ms = Some(now_ms());
-        let text = format!("the number of shards is now {}", change.goal);
-        self.ctx.note(self.cache, reason::RESHARDING, text).await;
-        Ok(None)
     }
 
     /// Deletes the shards from the number `first` on. Returns whether anything is left of them,

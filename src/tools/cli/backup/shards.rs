@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 
 use pontoon_admin_client::grpc::Client;
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::{Repository, shards};
 use pontoon_keyspace::shard::Shard;
 use pontoon_supervisor as supervisor;
@@ -145,19 +146,34 @@ async fn only_service(place: &ArchiveArgs) -> anyhow::Result<String> {
         bail!("{} has no archive", place.store);
     };
 
-    let are_shards = async || {
-        let repository = place.open_repository(first, false).await.ok()?;
-        let names = shards::read(&repository).await.ok()??;
-        Some(all.iter().all(|name| names.contains(name)))
+    let listed_in = async |name: &str| {
+        let repository = place.open_repository(name, false).await.ok()?;
+        shards::ever_listed(&repository).await.ok()
     };
-    ensure!(
-        all.len() == 1 || are_shards().await == Some(true),
+    // The archive of a removed shard has an outdated list, which still leads to shard 0.
+    let listed = listed_in(first).await.unwrap_or_default();
+    for name in listed.first().into_iter().chain([first]) {
+        let names = listed_in(name).await.unwrap_or_default();
+        if all
+            .iter()
+            .all(|other| other == name || names.contains(other))
+        {
+            return Ok(name.clone());
+        }
+    }
+    bail!(
         "{} has archives of {} services; select one with --service ({})",
         place.store,
         all.len(),
         all.join(", ")
-    );
-    Ok(first.clone())
+    )
+}
+
+/// Whether `repository` belongs to a shard other than the first, and has no full backup yet.
+pub(super) async fn is_new_shard(repository: &Repository) -> anyhow::Result<bool> {
+    let names = shards::read(repository).await?;
+    let is_later = names.is_some_and(|names| names[0] != repository.service());
+    Ok(is_later && Inventory::read(repository, 0).await?.coverage().is_none())
 }
 
 /// If `dir` holds a shard, stores the names of all shards' archives in its `repository`.

@@ -1,30 +1,34 @@
-//! `pontoon cluster reshard`: changes the number of shards of a running service.
+//! `pontoon cluster reshard`: performs the steps of [`pontoon_control::resharding`] for a service
+//! in a directory.
 //!
-//! Invariant: the nodes go on moving slots if this command is interrupted. Repeating it shows their
-//! progress, and removes the shards that are left without slots.
+//! Invariant: repeating an interrupted command finishes its change.
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use futures_util::future::join_all;
 use serde_json::json;
 
-use pontoon_admin_client::reshard::{
-    self, ALLOW_EVICTION, Goal, Progress, REMOVAL_DELAY, SURVEY_TIME, SURVEY_TIME_MAX,
-};
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_control::resharding::{self, Change, Driver, OptionNames, Request, SURVEY_TIME, Step};
 use pontoon_net::shard_status::Survey;
-use pontoon_supervisor::Cluster;
 use pontoon_supervisor::shards::{self, SHARDS_MAX, resize};
+use pontoon_supervisor::{Cluster, managed};
 use pontoon_term::progress::{bar, reported};
 
 use super::Target;
 use crate::admin::TargetArgs;
+use crate::backup::destination::Destination;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const SURVEY_TIME_MAX: Duration = Duration::from_secs(3600);
+const OPTIONS: OptionNames = OptionNames {
+    evict: "pass --evict",
+    force: "pass --force to convert the service anyway",
+};
 
 /// Change the number of shards of a running service
 ///
@@ -32,9 +36,12 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// refused. Before a service without shards is converted, its requests are observed, and those that
 /// shards would refuse are reported.
 ///
-/// If this command is interrupted, the slots keep moving. Repeat it to finish, or give another
-/// number to change course. If a shard runs out of room meanwhile, the change stops and the command
-/// fails; repeat it with --evict, or with the previous number.
+/// If the service has backups, the change is archived to the store of the last one, so that every
+/// time can be restored.
+///
+/// If this command is interrupted, repeat it to finish, or give another number to change course. If
+/// a shard runs out of room meanwhile, the change stops and the command fails; repeat it with
+/// --evict, or with the previous number.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -74,45 +81,40 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let started = Instant::now();
-    let count = shards::count(root)?;
-    if count == 1 && wanted == 1 && resize::goal(root).is_none() {
+    if shards::count(root)? == 1 && wanted == 1 && resize::goal(root).is_none() {
         args.target
             .print("the service has no shards".into(), result);
         return Ok(());
     }
 
-    // An interrupted command may have left the directories of removed shards.
-    let mut removed = resize::retire(root).await?;
-    resize::begin(root, wanted, false, |_| None)?;
-    let goal = Goal {
-        shards: wanted,
-        awaits_archive: false,
-        may_evict: args.evict,
-    };
-    let longest_pause_ms = move_slots(root, goal).await?;
-    result["seconds"] = json!(started.elapsed().as_secs_f64());
-
-    if count > wanted {
-        let removal = async {
-            tokio::time::sleep(REMOVAL_DELAY).await;
-            resize::shrink(root, wanted)?;
-            resize::retire(root).await
-        };
-        removed.extend(reported("reshard", || "removing the empty shards".into(), removal).await?);
-    }
-    resize::end(root, None)?;
-    wait_until_settled(root, wanted).await?;
+    let destination = find_destination(root).await?;
+    let doing = RefCell::new(String::new());
+    let work = perform_steps(args, root, destination.as_ref(), &doing);
+    let outcome = reported("reshard", || doing.borrow().clone(), work).await;
+    let Outcome {
+        moving_time,
+        longest_pause_ms,
+        removed,
+    } = outcome.context("the change is unfinished")?;
 
     let mut lines = vec![match wanted {
         1 => "the service has no shards any more".into(),
         _ => format!("the service has {wanted} shards"),
     }];
     lines[0] += &format!("; slots were frozen for at most {longest_pause_ms} ms");
-    lines.push("if you keep backups, run `pontoon backup create` now".into());
-    lines.extend(removed.iter().map(|id| {
-        format!("to archive the last writes of a removed shard: pontoon backup archive --dir {} --replaced {id}", root.display())
-    }));
+    if destination.is_none() {
+        lines.push("if you keep backups, run `pontoon backup create` now".into());
+        lines.extend(removed.iter().map(|id| {
+            format!(
+                "to archive the last writes of a removed shard: pontoon backup archive --dir {} \
+                 --replaced {id}",
+                root.display()
+            )
+        }));
+    }
+
+    result["archived"] = json!(destination.is_some());
+    result["seconds"] = json!(moving_time.as_secs_f64());
     result["longest_pause_ms"] = json!(longest_pause_ms);
     result["removed"] = json!(removed);
     args.target.print(lines.join("\n"), result);
@@ -129,11 +131,7 @@ fn lock(root: &Path) -> anyhow::Result<File> {
         cluster.is_locked(),
         "the service in {shown} is not running; start it first"
     );
-    // A console's service without shards has no file of its own that shows that.
-    ensure!(
-        !shards::is_managed(root) && !root.join("../../console.db").exists(),
-        "a console runs the service in {shown}; use `pontoon service reshard`"
-    );
+    managed::refuse(root, "use `pontoon service reshard`")?;
     ensure!(
         spec.console_port == 0,
         "--console is not supported with shards; start the service with --console 0"
@@ -150,123 +148,143 @@ async fn open_session(dir: &Path) -> anyhow::Result<AdminSession> {
     cluster.open_session(&cluster.leader().await?).await
 }
 
+/// Opens a session on the primary of each shard that has none. Returns the shards' directories.
+async fn connect(
+    root: &Path,
+    sessions: &mut Vec<Option<AdminSession>>,
+) -> anyhow::Result<Vec<PathBuf>> {
+    let dirs = shards::dirs(root)?;
+    sessions.resize_with(dirs.len(), || None);
+    let attempts = sessions
+        .iter_mut()
+        .zip(&dirs)
+        .map(|(session, dir)| async move {
+            if session.is_none() {
+                *session = open_session(dir).await.ok();
+            }
+        });
+    join_all(attempts).await;
+    Ok(dirs)
+}
+
 /// Refuses a change that would fail. Before a conversion, returns the survey of the requests.
 async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
-    // Shards beyond the goal of an unfinished change may be unable to start.
-    let is_going_on = resize::goal(root) == Some(args.count);
+    let mut sessions = vec![Some(open_session(root).await.context("shard 0")?)];
+    let unfinished = resize::goal(root);
+    if unfinished == Some(args.count) && !args.check {
+        return Ok(None);
+    }
+
+    let request = Request {
+        goal: args.count,
+        may_evict: args.evict,
+        is_forced: args.force,
+        survey_time: Duration::from_secs(args.observe),
+        is_changing: unfinished.is_some(),
+        options: OPTIONS,
+    };
+    let doing = match connect(root, &mut sessions).await?.len() {
+        1 => format!("observing the requests for {} s", args.observe),
+        _ => "measuring the slots".into(),
+    };
+    let admitted = resharding::admit(request, sessions);
+    let survey = reported("reshard", || doing.clone(), admitted).await?;
+
+    if let Some(survey) = &survey {
+        let report = resharding::describe_survey(survey, request.survey_time);
+        eprintln!("reshard: {report}");
+    }
+    Ok(survey)
+}
+
+/// Returns where the change is archived. Release 0.4.0 needed no access to the store, so a store
+/// that fails before the change starts causes only a warning.
+async fn find_destination(root: &Path) -> anyhow::Result<Option<Destination>> {
+    let destination = Destination::of(root)?;
+    if let Some(found) = &destination
+        && resize::goal(root).is_none()
+        && let Err(error) = found.archive(root).await
+    {
+        eprintln!(
+            "warning: cannot archive to the store of the last backup, so the times from now until \
+             the next full backup may not be restorable: {error:#}"
+        );
+        return Ok(None);
+    }
+    Ok(destination)
+}
+
+#[derive(Default)]
+struct Outcome {
+    moving_time: Duration,
+    longest_pause_ms: u64,
+    /// The cluster IDs of the removed shards.
+    removed: Vec<String>,
+}
+
+/// Performs all steps, and describes the current one in `doing`.
+async fn perform_steps(
+    args: &Args,
+    root: &Path,
+    destination: Option<&Destination>,
+    doing: &RefCell<String>,
+) -> anyhow::Result<Outcome> {
+    let started = Instant::now();
+    let mut outcome = Outcome::default();
+    let mut driver = Driver::default();
     let mut sessions = Vec::new();
-    let mut statuses = Vec::new();
-    for (number, dir) in shards::dirs(root)?.iter().enumerate() {
-        let asked = async {
-            let mut session = open_session(dir).await?;
-            anyhow::Ok((reshard::status(&mut session).await?, Some(session)))
-        };
-        let (status, session) = match asked.await {
-            Ok(answer) => answer,
-            Err(_) if resize::goal(root).is_some() && number > 0 => Default::default(),
-            Err(error) => return Err(error.context(format!("shard {number}"))),
-        };
-        sessions.push(session);
-        statuses.push(status);
-    }
-    if is_going_on && !args.check && statuses[0].map.is_some() {
-        return Ok(None);
-    }
-
-    let checked = reshard::check(&mut sessions, &statuses, args.count, args.evict);
-    let checked = reported("reshard", || "measuring the slots".into(), checked).await;
-    checked.map_err(|reason| anyhow!(name_flag(&reason)))?;
-    if statuses[0].map.is_some() || args.count == 1 || statuses.len() > 1 {
-        return Ok(None);
-    }
-
-    let time = Duration::from_secs(args.observe);
-    eprintln!("reshard: observing the requests for {} s", args.observe);
-    let survey = reshard::survey(&mut open_session(root).await?, time).await?;
-    let report = reshard::describe_survey(&survey, time);
-    ensure!(
-        survey.refused.is_empty() || args.force,
-        "{report}\ngive such keys one hash tag, or pass --force to convert the service anyway"
-    );
-    eprintln!("reshard: {report}");
-    Ok(Some(survey))
-}
-
-fn name_flag(reason: &str) -> String {
-    reason.replace(ALLOW_EVICTION, "pass --evict")
-}
-
-/// Waits until all slots have moved. Returns the longest freeze that a primary reports.
-async fn move_slots(root: &Path, goal: Goal) -> anyhow::Result<u64> {
-    let dirs = shards::dirs(root)?;
-    let mut sessions: Vec<Option<AdminSession>> = dirs.iter().map(|_| None).collect();
-    let doing = RefCell::new(String::new());
-
-    let work = async {
-        let mut has_retried = false;
-        loop {
-            for (session, dir) in sessions.iter_mut().zip(&dirs) {
-                if session.is_none() {
-                    *session = tokio::time::timeout(10 * POLL_INTERVAL, open_session(dir))
-                        .await
-                        .ok()
-                        .and_then(Result::ok);
-                }
-            }
-            ensure!(
-                Cluster::at(root).is_locked(),
-                "the service has stopped; start it, and repeat this command"
-            );
-
-            let report = reshard::advance(&mut sessions, goal)
-                .await
-                .map_err(|reason| anyhow!("{reason}; `reshard 1` removes the new shards"))?;
-            match report.progress {
-                Progress::Done => return anyhow::Ok(()),
-                Progress::Working(text) => {
-                    let bar = report.percent.map(|percent| bar(percent) + " ");
-                    *doing.borrow_mut() = bar.unwrap_or_default() + &text;
-                }
-                Progress::Stalled { reason, .. } if has_retried => bail!(name_flag(&reason)),
-                // The user may have made room since the change stopped.
-                Progress::Stalled { source, .. } => {
-                    if let Some(session) = &mut sessions[usize::from(source)] {
-                        has_retried = reshard::set_goal(session, goal).await.is_ok();
-                    }
-                }
-                // A restored service may go on with a change that a console began.
-                Progress::AwaitsArchive { source, epoch, .. } => {
-                    if let Some(session) = &mut sessions[usize::from(source)] {
-                        let _ = reshard::confirm_archive(session, epoch).await;
-                    }
-                }
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    let mut change = Change {
+        goal: args.count,
+        may_evict: args.evict,
+        has_archive: destination.is_some(),
+        established: Vec::new(),
+        has_added: false,
+        has_moved: false,
+        options: OPTIONS,
     };
-    reported("reshard", || doing.borrow().clone(), work)
-        .await
-        .context("the change is unfinished")?;
 
-    let mut longest_ms = 0;
-    for session in sessions.iter_mut().flatten() {
-        let status = reshard::status(session).await.unwrap_or_default();
-        longest_ms = longest_ms.max(status.longest_freeze_ms);
-    }
-    Ok(longest_ms)
-}
+    loop {
+        ensure!(
+            Cluster::at(root).is_locked(),
+            "the service has stopped; start it, and repeat this command"
+        );
+        let dirs = connect(root, &mut sessions).await?;
+        let has_formed = |dir: &PathBuf| Cluster::at(dir).spec().is_ok_and(|spec| spec.formed);
+        change.established = dirs.iter().map(has_formed).collect();
 
-async fn wait_until_settled(root: &Path, count: u16) -> anyhow::Result<()> {
-    let settled = async {
-        loop {
-            if let Ok(mut session) = open_session(root).await
-                && reshard::has_settled(&mut session, count).await
-            {
-                return;
+        let step = driver.advance(&change, &mut sessions).await;
+        let step =
+            step.map_err(|reason| anyhow!("{reason}; `reshard 1` removes the new shards"))?;
+        let bar = driver.percent_done().map(|percent| bar(percent) + " ");
+        *doing.borrow_mut() = format!("{}{step}", bar.unwrap_or_default());
+
+        match step {
+            Step::Add => {
+                // An interrupted command may have left the directories of removed shards.
+                outcome.removed = resize::retire(root).await?;
+                resize::begin(root, change.goal, false, |_| None)?;
+                change.has_added = true;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            Step::Shards(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Step::Stalled(reason) => bail!(reason),
+            Step::Archive(occasion, numbers) => {
+                let destination = destination.context("the service has no backups")?;
+                destination.archive_shards(root, &numbers).await?;
+                driver.mark_archived(occasion);
+            }
+            Step::MarkMoved => {
+                let statuses = driver.statuses.iter().flatten();
+                let pauses = statuses.map(|status| status.longest_freeze_ms);
+                outcome.longest_pause_ms = pauses.max().unwrap_or(0);
+                outcome.moving_time = started.elapsed();
+                change.has_moved = true;
+            }
+            Step::Unlist => resize::shrink(root, change.goal)?,
+            Step::Delete => {
+                outcome.removed.extend(resize::retire(root).await?);
+                driver.mark_deleted();
+            }
+            Step::Finish => return resize::end(root, None).map(|()| outcome),
         }
-    };
-    let waited = tokio::time::timeout(SETTLE_TIMEOUT, settled).await;
-    waited.context("all slots have moved, but shard 0 does not confirm the change")
+    }
 }

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use pontoon_admin_client::reshard::STALLED;
 use pontoon_common::input;
 use pontoon_control::events::{Details, PROBLEM, Reason};
+use pontoon_control::resharding::STALLED;
 use pontoon_term::progress::NOTICE_DELAY;
 
 use super::client::{UNREACHABLE, url_encode};

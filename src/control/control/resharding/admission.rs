@@ -1,0 +1,273 @@
+//! Refuses a change of the number of shards that the data would not fit, or that would make
+//! requests fail.
+//!
+//! The check of the size only saves a futile change. The shards themselves stop a move that would
+//! evict keys.
+
+use std::time::Duration;
+
+use pontoon_admin_client::reshard;
+use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_net::shard_status::{FILL_PERCENT_MAX, Size, Status, Survey};
+use pontoon_resp::slot;
+
+use super::newest_map;
+
+/// How long requests are observed before a conversion, by default.
+pub const SURVEY_TIME: Duration = Duration::from_secs(10);
+/// The share of its limit from which a cache counts as evicting, in percent.
+const FULL_PERCENT: u64 = 98;
+
+/// How a controller's messages advise its options, such as "pass --evict".
+#[derive(Debug, Clone, Copy, Default)]
+pub struct OptionNames {
+    pub evict: &'static str,
+    pub force: &'static str,
+}
+
+/// A change that a user has asked for.
+#[derive(Debug, Clone, Copy)]
+pub struct Request {
+    pub goal: u16,
+    pub may_evict: bool,
+    /// The service is converted although some requests would then fail.
+    pub is_forced: bool,
+    pub survey_time: Duration,
+    /// An earlier change is unfinished.
+    pub is_changing: bool,
+    pub options: OptionNames,
+}
+
+/// Why a service cannot have the requested number of shards.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The state of the shards or their data prevents the change.
+    #[error("{0}")]
+    State(String),
+    /// Some of the observed requests would fail. Another survey might miss them.
+    #[error("{0}")]
+    Requests(String),
+}
+
+/// Checks a request, which can measure every key of the service. `sessions` are on the primaries of
+/// all shards. Before a conversion, returns the survey of the clients' requests.
+///
+/// # Errors
+/// Returns a reason to show to the user.
+pub async fn admit(
+    request: Request,
+    mut sessions: Vec<Option<AdminSession>>,
+) -> Result<Option<Survey>, Refusal> {
+    let mut statuses = Vec::new();
+    for (number, session) in sessions.iter_mut().enumerate() {
+        let status = match session {
+            Some(open) => reshard::status(open).await,
+            None => Err(std::io::Error::other("no primary is reachable")),
+        };
+        statuses.push(match status {
+            // A new shard that cannot start must not prevent the way back.
+            Err(_) if request.is_changing && number > 0 => Status::default(),
+            status => status.map_err(|error| Refusal::State(format!("shard {number}: {error}")))?,
+        });
+    }
+    check_data(request, &mut sessions, &statuses).await?;
+
+    let session = match sessions.as_mut_slice() {
+        [Some(only)] if request.goal > 1 && statuses[0].map.is_none() => only,
+        _ => return Ok(None),
+    };
+    let survey = reshard::survey(session, request.survey_time).await;
+    let survey = survey.map_err(|error| Refusal::State(error.to_string()))?;
+    if survey.refused.is_empty() || request.is_forced {
+        return Ok(Some(survey));
+    }
+    Err(Refusal::Requests(format!(
+        "{}; give such keys one hash tag, or {}",
+        describe_survey(&survey, request.survey_time),
+        request.options.force
+    )))
+}
+
+/// Describes a survey of this length, with a count of each kind of refused request.
+pub fn describe_survey(survey: &Survey, time: Duration) -> String {
+    let refused: u64 = survey.refused.values().sum();
+    let mut text = format!(
+        "{refused} of {} requests in {} s would fail with shards",
+        survey.requests,
+        time.as_secs()
+    );
+    for (name, count) in &survey.refused {
+        text += &format!("; {count} times {name}");
+    }
+    text
+}
+
+async fn check_data(
+    request: Request,
+    sessions: &mut [Option<AdminSession>],
+    statuses: &[Status],
+) -> Result<(), Refusal> {
+    let wanted = request.goal;
+    let map = newest_map(statuses);
+    let is_change = map.map_or(1, |map| map.goal) != wanted;
+    let mut obstacles = statuses.iter().enumerate().filter_map(|(number, status)| {
+        // A shard that is being added reports the obstacles of an empty service.
+        status
+            .obstacles
+            .first()
+            .filter(|_| number == 0 || status.map.is_some())
+    });
+    if let Some(obstacle) = obstacles.next().filter(|_| is_change) {
+        return Err(Refusal::State(obstacle.clone()));
+    }
+
+    let Some(map) = map else {
+        return Ok(());
+    };
+    if statuses[0].maxmemory == 0 || request.may_evict && statuses[0].evicts_all_keys {
+        return Ok(());
+    }
+
+    let mut parts = Vec::new();
+    for ((number, session), status) in (0..).zip(sessions).zip(statuses) {
+        parts.push(match session.as_mut().filter(|_| status.usage.is_some()) {
+            Some(session) => reshard::measure(session, wanted).await.map_err(|error| {
+                Refusal::State(format!("cannot measure shard {number}: {error}"))
+            })?,
+            None => unmeasured(number, status, wanted),
+        });
+    }
+
+    // A full cache must be able to grow, and to go back.
+    let starts_shrink = wanted < map.goal && slot::misplaced(&map.owners(), map.goal) == 0;
+    let percent = if starts_shrink { FILL_PERCENT_MAX } else { 100 };
+    check_parts(statuses, &parts, percent, request.options)
+}
+
+/// Estimates the parts on release 0.4.0. All keys of a removed shard may go to any other.
+fn unmeasured(number: u16, status: &Status, wanted: u16) -> Vec<Size> {
+    let part = |owner: u16| {
+        if owner == number || number >= wanted {
+            status.known_usage().stored
+        } else {
+            Size::default()
+        }
+    };
+    (0..wanted).map(part).collect()
+}
+
+/// Checks each shard that would receive keys. `parts` has the measured parts of each shard.
+fn check_parts(
+    statuses: &[Status],
+    parts: &[Vec<Size>],
+    percent: u64,
+    options: OptionNames,
+) -> Result<(), Refusal> {
+    for number in 0..parts[0].len() {
+        let total: Size = parts.iter().map(|of_shard| of_shard[number]).sum();
+        let kept_keys = parts.get(number).map_or(0, |own| own[number].keys);
+        // A new shard will have the limits of shard 0.
+        let target = statuses.get(number).filter(|status| status.map.is_some());
+        let target = target.unwrap_or(&statuses[0]);
+
+        if total.keys > kept_keys
+            && let Err(shortage) = target.check_room(total, percent)
+        {
+            let is_old = |status: &Status| status.map.is_some() && status.usage.is_none();
+            let fix = if statuses.iter().any(is_old) {
+                "this is the worst case; upgrade all nodes, so that they measure their slots".into()
+            } else {
+                options.advice(target)
+            };
+            return Err(Refusal::State(format!(
+                "the data would not fit: shard {number} {shortage}; {fix}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether `wanted` shards add room to a cache that evicts keys already. Its clients may fill a new
+/// shard before the last slots arrive, and stopping then would only cost more keys.
+pub(super) fn grows_full_cache(statuses: &[Option<Status>], wanted: u16) -> bool {
+    let is_growth = newest_map(statuses.iter().flatten()).map_or(wanted > 1, |map| {
+        wanted > map.goal && slot::misplaced(&map.owners(), map.goal) == 0
+    });
+    let is_evicting = |status: &Status| {
+        let full_bytes = status.maxmemory / 100 * FULL_PERCENT;
+        status.evicts_all_keys && full_bytes > 0 && status.used_bytes >= full_bytes
+    };
+    is_growth && statuses.iter().flatten().any(is_evicting)
+}
+
+impl OptionNames {
+    /// What a user can do about data that does not fit.
+    pub(super) fn advice(self, status: &Status) -> String {
+        if status.evicts_all_keys {
+            format!("delete keys, choose a larger plan, or {}", self.evict)
+        } else {
+            "delete keys or choose a larger plan (eviction needs an allkeys policy)".into()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_net::shard_status::Usage;
+
+    use super::*;
+
+    /// Checks a shrink from three shards to two. Each part is its data and resident data in MiB.
+    fn shrink(usage: Usage, parts: [[(u64, u64); 2]; 3]) -> Result<(), String> {
+        let status = Status {
+            maxmemory: 100 << 20,
+            usage: Some(usage),
+            ..Status::default()
+        };
+        let size = |(data, resident): (u64, u64)| Size {
+            keys: data,
+            bytes: data << 20,
+            resident_bytes: resident << 20,
+        };
+        let parts = parts.map(|of_shard| of_shard.map(size).to_vec());
+        check_parts(
+            &vec![status; 3],
+            &parts,
+            FILL_PERCENT_MAX,
+            OptionNames::default(),
+        )
+        .map_err(|refusal| refusal.to_string())
+    }
+
+    #[test]
+    fn only_the_shards_that_receive_keys_must_have_room() {
+        let check = |parts: [[u64; 2]; 3]| {
+            shrink(
+                Usage::default(),
+                parts.map(|part| part.map(|mib| (mib, mib))),
+            )
+        };
+        assert_eq!(check([[58, 0], [0, 58], [29, 29]]), Ok(()));
+        assert_eq!(check([[100, 0], [0, 10], [0, 58]]), Ok(()));
+
+        let refusal = check([[58, 0], [0, 58], [0, 58]]).unwrap_err();
+        assert!(
+            refusal.contains("shard 1 would need about 116 MiB"),
+            "{refusal}"
+        );
+    }
+
+    #[test]
+    fn a_tiered_shard_has_two_limits() {
+        let usage = Usage {
+            maxdata: 1000 << 20,
+            ..Usage::default()
+        };
+        let none = (0, 0);
+        let receive = |part| shrink(usage, [[(500, 40), none], [none; 2], [part, none]]);
+
+        assert_eq!(receive((400, 50)), Ok(()));
+        assert!(receive((500, 10)).unwrap_err().contains("maxdata"));
+        assert!(receive((60, 60)).unwrap_err().contains("maxmemory"));
+    }
+}
