@@ -1,10 +1,7 @@
-//! The last step before a service's disks are deleted: archiving its last writes, so that
-//! undeleting it loses nothing.
+//! Deletes a service's disks by the steps of [`pontoon_control::deletion`].
 //!
-//! Invariants:
-//! - The disks are deleted only after their writes were archived, or a user has accepted the loss.
-//! - Until then the deletion is blocked. The service's status gives the reason, and the console
-//!   keeps trying, also after a restart.
+//! Invariant: while a deletion is blocked, the service's status gives the reason, and the console
+//! keeps trying, also after a restart.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,15 +11,18 @@ use serde::{Deserialize, Serialize};
 use pontoon_console_db::Store;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_state::{EventLog, Services};
+use pontoon_control::deletion::{self, Action, Attempt, RETRY_DELAY, Step};
+use pontoon_control::model::Service;
+use pontoon_control::shards::service_of;
 
-use crate::backups::FINAL_ARCHIVE_TIMEOUT;
+use crate::backups::{Backups, FINAL_ARCHIVE_TIMEOUT};
 
 /// The per-service setting that is present if a user has accepted the loss of unarchived writes.
 const LOSS_ACCEPTED: &str = "loss-accepted";
 /// The per-service setting that stores a [`Block`].
 const BLOCK: &str = "deletion-blocked";
-/// The pause after a failed attempt, in addition to the time that the attempt took.
-const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The per-shard setting that is present once the shard is settled.
+const SETTLED: &str = "disks-archived";
 /// How often a running attempt checks whether the loss has been accepted.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -33,16 +33,13 @@ struct Block {
     retry_ms: i64,
 }
 
-/// Describes a blocked deletion, and the two ways to complete it.
+/// Describes a blocked deletion, and how to complete it.
 pub fn blocked_text(id: &str, cause: &str) -> String {
-    format!(
-        "the deletion is blocked and the disks are kept, because the last writes cannot be \
-         archived: {cause}. The console keeps trying. To delete the service without those writes, \
-         run `pontoon service delete {id} --yes --accept-loss`"
-    )
+    let command = format!("run `pontoon service delete {id} --yes --accept-loss`");
+    deletion::blocked_text(&format!("{cause}. The console keeps trying"), &command)
 }
 
-/// Decides when the disks of a deleted service may be removed.
+/// The deletions in progress.
 pub struct Deletions {
     store: Arc<Store>,
     services: Arc<Services>,
@@ -82,65 +79,107 @@ impl Deletions {
         self.store.json(&format!("{BLOCK}/{id}"))
     }
 
-    fn is_loss_accepted(&self, id: &str) -> anyhow::Result<bool> {
+    pub fn is_loss_accepted(&self, id: &str) -> anyhow::Result<bool> {
         let setting = self.store.setting(&format!("{LOSS_ACCEPTED}/{id}"))?;
         Ok(setting.is_some())
     }
 
-    /// Runs `archive` if an attempt is due. Returns whether the service's disks may be deleted.
-    pub async fn clear_for_deletion(
-        &self,
-        id: &str,
-        archive: impl Future<Output = Result<(), Error>>,
-    ) -> anyhow::Result<bool> {
+    /// Whether to attempt the deletion now.
+    pub fn is_due(&self, id: &str) -> anyhow::Result<bool> {
         let is_waiting = self.block(id)?.is_some_and(|b| now_ms() < b.retry_ms);
-        if is_waiting && !self.is_loss_accepted(id)? {
+        Ok(!is_waiting || self.is_loss_accepted(id)?)
+    }
+
+    /// Makes an attempt if one is due. Returns whether the disks of all shards are deleted.
+    pub async fn attempt(&self, backups: &Backups, id: &str) -> anyhow::Result<bool> {
+        if !self.is_due(id)? {
             return Ok(false);
         }
 
         let started = Instant::now();
-        let archived = tokio::select! {
-            archived = archive => archived,
-            error = self.time_out_if_loss_accepted(id) => Err(error),
-        };
-
-        let setting = format!("{BLOCK}/{id}");
-        match archived {
-            Ok(()) => {}
-            Err(cause) if self.is_loss_accepted(id)? => {
-                let text = format!(
-                    "the backups lack the last writes before the deletion, as was accepted: {cause}"
-                );
-                self.events.note(Some(id), "problem", &text);
-            }
-            Err(cause) => {
-                let cause = cause.to_string();
-                if self.block(id)?.is_none() {
-                    self.events
-                        .note(Some(id), "problem", &blocked_text(id, &cause));
-                }
-
-                let delay = RETRY_DELAY + started.elapsed();
-                let retry_ms = now_ms() + i64::try_from(delay.as_millis())?;
-                self.store.set_json(&setting, &Block { cause, retry_ms })?;
-                self.services.changes.notify();
-                return Ok(false);
-            }
+        let shards = self.store.shards(id)?;
+        let mut settled = Vec::new();
+        for shard in &shards {
+            let is_stored = self
+                .store
+                .setting(&format!("{SETTLED}/{}", shard.id))?
+                .is_some();
+            settled.push(is_stored || self.services.cluster_of(&shard.id).is_none());
         }
 
-        self.store.unset(&setting)?;
-        Ok(true)
+        let mut attempt = Attempt::new((0..).zip(settled));
+        loop {
+            let step = attempt.plan(self.is_loss_accepted(id)?);
+            match step {
+                Step::Act(number, action) => {
+                    let result = self
+                        .act(backups, &shards[usize::from(number)], action)
+                        .await;
+                    attempt.record(number, result)?;
+                }
+                Step::Blocked(cause) => {
+                    return self.set_blocked(id, cause, started).map(|()| false);
+                }
+                Step::Done => return Ok(true),
+            }
+        }
     }
 
-    /// Completes [`FINAL_ARCHIVE_TIMEOUT`] after the loss is accepted, so that a store that does
-    /// not respond cannot delay the deletion.
-    async fn time_out_if_loss_accepted(&self, id: &str) -> Error {
-        while !self.is_loss_accepted(id).unwrap_or(false) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+    async fn act(&self, backups: &Backups, shard: &Service, action: Action) -> Result<(), Error> {
+        let id = service_of(&shard.id);
+        let provider = &self.services.provider;
+        match action {
+            Action::Stop => {
+                let stop = async { Ok(provider.stop(&shard.id).await?) };
+                self.bounded(id, stop).await
+            }
+            Action::Archive => self.bounded(id, backups.archive_stopped(shard)).await,
+            Action::Settle { loss } => {
+                if let Some(text) = loss {
+                    self.events.note(Some(id), "problem", &text);
+                }
+                Ok(self.store.set(&format!("{SETTLED}/{}", shard.id), "")?)
+            }
+            Action::Destroy => {
+                self.store.unset(&format!("{BLOCK}/{id}"))?;
+                Ok(provider.delete(&shard.id).await?)
+            }
         }
-        tokio::time::sleep(FINAL_ARCHIVE_TIMEOUT).await;
+    }
+
+    /// Records why the attempt that began at `started` is blocked, and delays the next one.
+    pub fn set_blocked(&self, id: &str, cause: String, started: Instant) -> anyhow::Result<()> {
+        if self.block(id)?.is_none() {
+            self.events
+                .note(Some(id), "problem", &blocked_text(id, &cause));
+        }
+
+        let delay = RETRY_DELAY + started.elapsed();
+        let retry_ms = now_ms() + i64::try_from(delay.as_millis())?;
+        self.store
+            .set_json(&format!("{BLOCK}/{id}"), &Block { cause, retry_ms })?;
+        self.services.changes.notify();
+        Ok(())
+    }
+
+    /// Runs `work`, but once the loss is accepted only for [`FINAL_ARCHIVE_TIMEOUT`], so that a
+    /// store that does not respond cannot delay the deletion.
+    pub async fn bounded(
+        &self,
+        id: &str,
+        work: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let deadline = async {
+            while !self.is_loss_accepted(id).unwrap_or(false) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            tokio::time::sleep(FINAL_ARCHIVE_TIMEOUT).await;
+        };
 
         let seconds = FINAL_ARCHIVE_TIMEOUT.as_secs();
-        Error::Conflict(format!("timed out after {seconds} s"))
+        tokio::select! {
+            result = work => result,
+            () = deadline => Err(Error::Conflict(format!("timed out after {seconds} s"))),
+        }
     }
 }

@@ -15,6 +15,7 @@ use pontoon_console_provisioning::catalog::Plan;
 use pontoon_console_provisioning::limits::HISTORY_DAYS_MAX;
 use pontoon_console_provisioning::restore_target::PointInTime;
 use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_control::deletion::Retention;
 use pontoon_control::model::Service;
 
 use crate::backups::{Backups, DAY_MS, GRACE_DAYS, GRACE_MS};
@@ -109,16 +110,18 @@ impl Backups {
     /// Whether `cluster` is a removed shard's timeline that its service still needs at `at_ms`.
     pub(crate) fn needs_removed_shard(&self, cluster: &str, at_ms: i64) -> anyhow::Result<bool> {
         let setting = format!("{REMOVED_SHARD}/{cluster}");
-        let Some((id, removed_ms)) = self.store.json::<(String, i64)>(&setting)? else {
+        let Some((id, removed_ms)) = self.store.json::<(String, u64)>(&setting)? else {
             return Ok(false);
         };
-        let Some(service) = self.store.service(&id)? else {
-            // A deleted service can be restored for as long as it has archives.
-            return Ok(!self.store.timelines(&id)?.is_empty());
-        };
 
-        let days = self.retention_days(&service)?;
-        Ok(days.is_none_or(|days| at_ms < removed_ms + i64::from(days) * DAY_MS))
+        let retention = match self.store.service(&id)? {
+            Some(service) => self
+                .retention_days(&service)?
+                .map_or(Retention::Frozen, Retention::Days),
+            None if self.store.timelines(&id)?.is_empty() => Retention::Ended,
+            None => Retention::Frozen,
+        };
+        Ok(retention.needs_removed_shard(removed_ms, at_ms.cast_unsigned()))
     }
 
     /// Deletes the backups and timelines that the retention period no longer needs.

@@ -3,9 +3,6 @@
 //!
 //! The disks are read even if the primary's log was archived just before it stopped, because
 //! clients could write until then.
-//!
-//! Invariant: the nodes never run again afterwards, because the archive may then contain entries
-//! that they would discard as uncommitted.
 
 use pontoon_admin_client::Topology;
 use pontoon_admin_client::topology::statuses;
@@ -16,11 +13,6 @@ use pontoon_control::model::Service;
 use pontoon_supervisor::self_exec::watched;
 
 use crate::backups::{Backups, FINAL_ARCHIVE_TIMEOUT};
-use crate::shards::of_shard;
-
-/// The per-service setting that is present once the disks are archived. An interrupted deletion may
-/// have left only a part of them, which must not be read again.
-const DISKS_ARCHIVED: &str = "disks-archived";
 
 impl Backups {
     /// Archives the last writes of a service that is about to be powered off or deleted. The
@@ -78,33 +70,13 @@ impl Backups {
         }
     }
 
-    /// Stops the nodes of all shards, and archives their writes and those of nodes that a restore
-    /// replaced.
-    pub async fn archive_stopped(&self, service: &Service) -> Result<(), Error> {
-        let shards = self.store.shards(&service.id)?;
-        let mut result = Ok(());
-        for (number, shard) in shards.iter().enumerate() {
-            let archived = self.archive_stopped_shard(shard).await;
-            result = result.and(archived.map_err(|error| of_shard(number, shards.len(), error)));
-        }
-        result
-    }
-
-    async fn archive_stopped_shard(&self, service: &Service) -> Result<(), Error> {
-        let id = service.id.as_str();
-        let done = format!("{DISKS_ARCHIVED}/{id}");
-        let Some(timeline) = self.services.cluster_of(id) else {
+    /// Archives the writes of a stopped shard, and those of nodes that a restore replaced.
+    pub(crate) async fn archive_stopped(&self, shard: &Service) -> Result<(), Error> {
+        let Some(timeline) = self.services.cluster_of(&shard.id) else {
             return Ok(());
         };
-        if self.store.setting(&done)?.is_some() {
-            return Ok(());
-        }
-
-        // Nodes outlive a supervisor that was killed.
-        self.services.provider.stop(id).await?;
-        let current = self.archive_current(id, &timeline).await;
-        current.and(self.archive_replaced(service, None).await)?;
-        Ok(self.store.set(&done, "")?)
+        let current = self.archive_current(&shard.id, &timeline).await;
+        current.and(self.archive_replaced(shard, None).await)
     }
 
     async fn archive_current(&self, id: &str, timeline: &str) -> Result<(), Error> {

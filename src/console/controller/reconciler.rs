@@ -289,16 +289,9 @@ impl Reconciler {
         }
 
         let is_deleted = action == Action::Delete;
-        if is_deleted {
-            let archive = self.context.backups.archive_stopped(&self.service);
-            if !self
-                .context
-                .deletions
-                .clear_for_deletion(&id, archive)
-                .await?
-            {
-                return Ok(false);
-            }
+        let context = &self.context;
+        if is_deleted && !context.deletions.attempt(&context.backups, &id).await? {
+            return Ok(false);
         }
         self.execute(action, &view, deployment.as_ref())
             .await

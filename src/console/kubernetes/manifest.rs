@@ -19,6 +19,7 @@ use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_provisioning::service::new_service;
 use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_control::plan::Plan as Tier;
+use pontoon_kube::names::deletion::FINALIZER;
 use pontoon_kube::quantity::Quantity;
 use pontoon_kube::{Cache, CacheSpec, CacheStatus};
 
@@ -43,6 +44,9 @@ pub(crate) struct Resource {
     pub name: String,
     pub generation: i64,
     pub created_ms: i64,
+    /// Whether the operator archives the last writes when the `Cache` is deleted.
+    pub has_finalizer: bool,
+    pub is_deleted: bool,
     pub annotations: Value,
     pub spec: Value,
     pub status: CacheStatus,
@@ -56,6 +60,10 @@ impl Resource {
             name: metadata["name"].as_str()?.into(),
             generation: metadata["generation"].as_i64()?,
             created_ms: created.cast_signed(),
+            has_finalizer: metadata["finalizers"]
+                .as_array()
+                .is_some_and(|all| all.contains(&json!(FINALIZER))),
+            is_deleted: metadata["deletionTimestamp"].is_string(),
             annotations: metadata["annotations"].take(),
             spec: object["spec"].take(),
             // Each shard has a monitor of its own.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use tokio::sync::Notify;
 
 use pontoon_admin_client::Topology;
@@ -33,10 +33,12 @@ use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_console_provisioning::service::unobserved;
 use pontoon_console_service_state::Report;
 use pontoon_console_service_state::status_cache::CachedStatus;
+use pontoon_control::deletion::loss_text;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::planner::ServiceStatus;
 use pontoon_control::shards::service_of;
+use pontoon_kube::names::deletion::{ACCEPT_LOSS, BLOCKED};
 
 use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};
@@ -355,22 +357,74 @@ impl Monitor {
         Ok(())
     }
 
+    /// Has the operator delete the `Cache`, and relays what blocks that. Returns whether it is gone.
+    async fn delete_cache(&mut self, cluster: &Cluster) -> anyhow::Result<bool> {
+        let id = &self.service.id;
+        let context = &self.context;
+        let deletions = &context.deletions;
+        if !deletions.is_due(id)? {
+            return Ok(false);
+        }
+
+        let started = Instant::now();
+        let accepts_loss = deletions.is_loss_accepted(id)?;
+        let cache = cluster.api.cache(id).await?;
+        if let Some(all) = cluster.events(id) {
+            events::copy(&context.store, &context.events, id, &all)?;
+        }
+        let Some(cache) = cache else {
+            if !accepts_loss && self.cache.as_ref().is_some_and(|last| last.has_finalizer) {
+                context
+                    .store
+                    .set(&format!("archived/{id}"), &now_ms().to_string())?;
+            }
+            return Ok(true);
+        };
+
+        if accepts_loss && cache.annotation(ACCEPT_LOSS) != "true" {
+            let patch =
+                serde_json::json!({ "metadata": { "annotations": { ACCEPT_LOSS: "true" } } });
+            cluster.api.patch_cache(id, &patch).await?;
+        }
+        if cache.is_deleted {
+            let blocked = cache.status.conditions.iter().find(|c| c.reason == BLOCKED);
+            if let Some(blocked) = blocked.filter(|_| !accepts_loss) {
+                deletions.set_blocked(id, blocked.message.clone(), started)?;
+            }
+            ensure!(
+                cache.is_observed(),
+                "the operator has not started to delete the Cache {id}; check that it is running"
+            );
+            return Ok(false);
+        }
+
+        if let Err(cause) = deletions
+            .bounded(id, self.remote.archive_before_deletion())
+            .await
+        {
+            if !deletions.is_loss_accepted(id)? {
+                return deletions
+                    .set_blocked(id, cause.to_string(), started)
+                    .map(|()| false);
+            }
+            self.note("problem", &loss_text(&cause.to_string()));
+        }
+        cluster.api.delete_cache(id).await?;
+        Ok(!cache.has_finalizer)
+    }
+
     /// Deletes the service, unless its last writes block that. Returns whether it is deleted.
     async fn delete(&mut self) -> anyhow::Result<bool> {
+        if let Some(cluster) = self.remote.cluster.clone()
+            && !self.delete_cache(&cluster).await?
+        {
+            return Ok(false);
+        }
+
         let id = &self.service.id;
         let name = &self.service.name;
         let text = match &self.remote.cluster {
-            Some(cluster) => {
-                let archive = self.remote.archive_before_deletion();
-                if !self
-                    .context
-                    .deletions
-                    .clear_for_deletion(id, archive)
-                    .await?
-                {
-                    return Ok(false);
-                }
-                cluster.api.delete_cache(id).await?;
+            Some(_) => {
                 let kept = match self.cache.as_ref().filter(|cache| cache.has_backups()) {
                     Some(_) => format!("; its backups are kept for seven days under the name {id}"),
                     None => String::new(),

@@ -124,7 +124,12 @@ impl Clusters {
         if store.is_being_forked(id)? || store.service(id)?.is_some() {
             return Ok(());
         }
-        let Some(cache) = cluster.api.cache(id).await? else {
+        let Some(cache) = cluster
+            .api
+            .cache(id)
+            .await?
+            .filter(|cache| !cache.is_deleted)
+        else {
             return Ok(());
         };
 

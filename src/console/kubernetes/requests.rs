@@ -36,13 +36,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_PRIMARY: &str = "in Kubernetes that needs a primary, and the service has none";
 
-/// Whether the cache has backups, and may have served. Without backups it cannot be undeleted.
+/// Whether the console must have the log archived before a deletion: the cache has backups and may
+/// have served, but its operator is of release 0.4.0 or earlier, and sets no finalizer.
 fn has_writes_to_archive(cache: &Resource) -> bool {
     let status = &cache.status;
     let was_archived = status.backup.as_ref().is_some_and(|b| !b.files.is_empty());
     let is_starting = status.phase == "Starting" && status.primary.is_none();
     let is_new = status.cluster_id.is_empty() || is_starting && !was_archived;
-    cache.has_backups() && !is_new
+    cache.has_backups() && !is_new && !cache.has_finalizer
 }
 
 /// Whether the cache, and each of its shards, has a primary.
@@ -177,8 +178,8 @@ impl Remote {
         )))
     }
 
-    /// Archives the last writes of a service that is being deleted, so that undeleting it loses
-    /// nothing. It polls the API server directly: the caller is the monitor, which cannot update
+    /// Archives the log of a service that is being deleted, unless its operator will do that
+    /// itself. It polls the API server directly: the caller is the monitor, which cannot update
     /// the observed state during the call.
     pub(crate) async fn archive_before_deletion(&self) -> Result<(), Error> {
         let id = self.id.as_str();

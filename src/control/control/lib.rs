@@ -5,6 +5,7 @@
 
 pub mod clock;
 pub mod colocation;
+pub mod deletion;
 pub mod durability;
 pub mod events;
 pub mod legacy_keys;

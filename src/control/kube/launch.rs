@@ -11,7 +11,8 @@ pub use pontoon_backup::target::Target;
 
 /// Environment variables of a pod.
 pub mod env {
-    /// A [`NodeLaunch`](super::NodeLaunch) for `pontoon pod node`, or an
+    /// A [`NodeLaunch`](super::NodeLaunch) for `pontoon pod node`, a
+    /// [`VolumeLaunch`](super::VolumeLaunch) for `pontoon pod archive`, or an
     /// [`ArchiveSource`](super::ArchiveSource) for `pontoon pod verify`, as JSON.
     pub const LAUNCH: &str = "POD_LAUNCH";
     /// The pod's IP address.
@@ -145,6 +146,20 @@ pub struct ArchiveSource {
     pub timeline: String,
     /// The number of the newest manifest known to exist. An archive that lacks it was rolled back.
     pub seen: u64,
+}
+
+/// The parameters of a pod that reads the volume of a stopped node. Its termination message is the
+/// position of the last log entry, or `null`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct VolumeLaunch {
+    /// The cluster's ID.
+    pub cluster: String,
+    /// The node's ID.
+    pub id: u64,
+    /// Whether the node is a witness.
+    pub witness: bool,
+    /// The archive to which the pod adds the volume's writes, if it should.
+    pub archive: Option<ArchiveSource>,
 }
 
 /// A backup to restore.

@@ -34,10 +34,10 @@ pub mod label {
     pub const NODE: &str = "pontoon.dev/node";
     /// `primary`, `standby`, `learner`, `witness` or `unknown`. Nothing is routed by this label.
     pub const ROLE: &str = "pontoon.dev/role";
-    /// `data` or `witness` on a node's pod and PersistentVolumeClaim; `verification` on a pod that
-    /// verifies a backup.
+    /// `data` or `witness` on a node's pod and PersistentVolumeClaim; `verification` or
+    /// `archiving` on a pod that works on the backups.
     pub const COMPONENT: &str = "app.kubernetes.io/component";
-    /// The name of the cache whose backup a pod checks. Such a pod has no [`CACHE`] label.
+    /// The name of the cache on whose backups a pod works. That pod has no [`CACHE`] label.
     pub const VERIFIES: &str = "pontoon.dev/verifies";
     /// No pod has this label. It keeps a Service's selector from matching any.
     pub const NO_POD: &str = "pontoon.dev/no-pod";
@@ -59,6 +59,18 @@ pub mod request {
     pub const ROTATE_PASSWORD: &str = "pontoon.dev/rotate-password";
     /// Reissues the certificates that the cache's own CA signed.
     pub const RENEW_CERTIFICATES: &str = "pontoon.dev/renew-certificates";
+}
+
+/// The names that the deletion of a `Cache` uses.
+pub mod deletion {
+    /// The finalizer of a `Cache` whose last writes must be archived.
+    pub const FINALIZER: &str = "pontoon.dev/archive-last-writes";
+    /// The annotation whose value `true` lets a deletion proceed if they cannot be.
+    pub const ACCEPT_LOSS: &str = "pontoon.dev/accept-loss";
+    /// The annotation that the operator sets to the cache's UID once the volumes may be deleted.
+    pub const SETTLED: &str = "pontoon.dev/settled";
+    /// The reason of the condition `Ready` while the deletion is blocked. Its message is the cause.
+    pub const BLOCKED: &str = "DeletionBlocked";
 }
 
 /// The annotation of a `Cache` without `spec.allowList` whose allow-list a console will set. The

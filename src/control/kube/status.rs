@@ -25,7 +25,7 @@ pub mod condition {
 pub struct CacheStatus {
     /// The generation of the spec that this status describes.
     pub observed_generation: Option<i64>,
-    /// Starting, Running, Changing, Degraded, Down, Restoring or Stopped.
+    /// Starting, Running, Changing, Degraded, Down, Restoring, Stopped or Deleting.
     pub phase: String,
     /// The operation in progress, or the problem that blocks it.
     pub message: String,

@@ -168,7 +168,7 @@ impl Pass<'_> {
                 self.problems.insert(0, self.majority_alarm());
                 Ok(())
             }
-            // These actions are unnecessary here: Kubernetes itself deletes a cache's objects and
+            // These actions are unnecessary here: `deletion` deletes a cache, Kubernetes itself
             // restarts hung pods, and new pods are always built from the current spec.
             Action::Delete | Action::SetPlan | Action::Revive(_) => Ok(()),
         }

@@ -27,6 +27,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 mod verify;
+pub(crate) mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,13 +5,14 @@
 //! change.
 
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 
 use pontoon_backup::WorkloadIdentity;
 use pontoon_control::plan::Plan;
 use pontoon_kube::Cache;
 use pontoon_kube::image;
-use pontoon_kube::launch::{ArchiveSource, NodeLaunch, Origin, env, path};
+use pontoon_kube::launch::{ArchiveSource, NodeLaunch, Origin, VolumeLaunch, env, path};
 use pontoon_kube::names::{self, label, slice};
 use pontoon_kube::spec::Size;
 
@@ -184,6 +185,39 @@ pub(crate) fn verification(
 
     mount_archive(&mut spec, cache, source);
     set_launch(&mut spec, json!(source));
+    let pod = serde_json::from_value(task_pod(cache, name, "verification", spec));
+    pod.expect("it is a valid pod")
+}
+
+/// The pod that reads the volume of a stopped node.
+pub(crate) fn archiving(
+    options: &Options,
+    cache: &Cache,
+    name: &str,
+    volume: &VolumeLaunch,
+    owner: Option<OwnerReference>,
+) -> Value {
+    let mut spec = common_spec(options, cache, "archive", size(cache).memory_mib);
+    let container = &mut spec["containers"][0];
+    // The cache's own release may lack the command.
+    container["image"] = json!(image::join(&options.repository, &options.tag));
+    let memory_mib = WITNESS_MEMORY_MIB.min(size(cache).memory_mib);
+    container["resources"]["requests"]["memory"] = json!(format!("{memory_mib}Mi"));
+
+    let claim = json!({ "persistentVolumeClaim": { "claimName": names(cache).node(volume.id) } });
+    mount(&mut spec, "data", path::VOLUME, claim);
+    if let Some(source) = &volume.archive {
+        mount_archive(&mut spec, cache, source);
+    }
+    set_launch(&mut spec, json!(volume));
+
+    let mut pod = task_pod(cache, name, "archiving", spec);
+    pod["metadata"]["ownerReferences"] = json!(owner.as_slice());
+    pod
+}
+
+/// Completes a pod that runs once, and is no node.
+fn task_pod(cache: &Cache, name: &str, component: &str, mut spec: Value) -> Value {
     spec["restartPolicy"] = json!("Never");
     spec["automountServiceAccountToken"] = json!(false);
     spec["terminationGracePeriodSeconds"] = json!(1);
@@ -194,11 +228,10 @@ pub(crate) fn verification(
     let labels = metadata["labels"].as_object_mut().expect("it has labels");
     labels.remove(label::CACHE);
     labels.insert(label::VERIFIES.into(), json!(names(cache).cache));
-    labels.insert(label::COMPONENT.into(), json!("verification"));
+    labels.insert(label::COMPONENT.into(), json!(component));
     decorate(&mut metadata, cache);
 
-    let pod = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }));
-    pod.expect("it is a valid pod")
+    json!({ "metadata": metadata, "spec": spec })
 }
 
 /// Builds the pod and PersistentVolumeClaim of one node.

@@ -27,6 +27,7 @@ use crate::actions::History;
 use crate::backups::Backups;
 use crate::certificates::AdminCredentials;
 use crate::context::{Context, names};
+use crate::deletion::{self, Deletion};
 use crate::machines::MachinePin;
 use crate::observe::NodeObjects;
 use crate::observe::{Observed, Timers};
@@ -66,6 +67,7 @@ pub(crate) struct Memory {
     /// When a pass last found the cache ready, unless it has been stopped since.
     pub ready_at: Option<Timestamp>,
     pub backups: Backups,
+    pub deletion: Deletion,
     pub resharding: shards::Memory,
     /// The status as last written, and when.
     pub status: Option<(CacheStatus, Instant)>,
@@ -99,7 +101,7 @@ pub(crate) struct Pass<'a> {
 /// Reconciles a cache once, and returns when to do so again. Failures are reported in its status.
 pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, Infallible> {
     if cache.metadata.deletion_timestamp.is_some() {
-        return Ok(Action::await_change());
+        return Ok(deletion::reconcile(&ctx, &cache).await);
     }
 
     ctx.metrics.reconciles.inc();
@@ -239,6 +241,7 @@ impl Pass<'_> {
         self.memory.is_refused = result
             .as_ref()
             .is_err_and(|error| !owned::is_conflict(error));
+        result = result.and(self.guard_volumes().await);
         result = result.and(self.divert_clients().await);
         result = result.and(self.record_releases().await);
         if self.observed.primary().is_some() && is_derived {

@@ -26,7 +26,7 @@ use crate::owned::{self, Kind};
 use crate::shards::{Layout, ShardRestore};
 
 const VERSION: u32 = 1;
-const KEY: &str = "state.json";
+pub(crate) const KEY: &str = "state.json";
 /// The annotation on a PersistentVolumeClaim that stores its [`Volume`] as JSON.
 pub(crate) const VOLUME: &str = "pontoon.dev/volume";
 /// The annotation on a PersistentVolumeClaim that stores [`State::namespace`].

@@ -22,7 +22,7 @@ use pontoon_kube::status::{NodeReport, condition};
 use pontoon_kube::{Cache, CacheStatus};
 
 use crate::backups::Archiving;
-use crate::context::names;
+use crate::context::{Context, names};
 use crate::machines::ZONE;
 use crate::pods::MEMORY;
 use crate::reconcile::Pass;
@@ -99,22 +99,9 @@ impl Pass<'_> {
             return Ok(());
         }
 
-        let patch = json!({ "metadata": { "uid": cache.uid() }, "status": status });
-        // Use the untyped API: the reply contains the spec, which may fail to deserialize.
-        let kind = ApiResource::erase::<Cache>(&());
-        let api = Api::<DynamicObject>::namespaced_with(
-            ctx.client.clone(),
-            names(cache).namespace,
-            &kind,
-        );
-        let params = PatchParams::default();
-        match api
-            .patch_status(names(cache).cache, &params, &Patch::Merge(patch))
-            .await
-        {
-            Err(kube::Error::Api(response)) if response.is_not_found() => return Ok(()),
-            result => result.context("cannot write the status")?,
-        };
+        if !write(ctx, cache, &status).await? {
+            return Ok(());
+        }
 
         self.report_outage(&old, &status).await;
         self.memory.status = Some((status, Instant::now()));
@@ -363,7 +350,7 @@ impl Pass<'_> {
             phase: phase.into(),
             message,
             conditions: verdicts
-                .map(|(kind, verdict)| self.condition(old, kind, verdict))
+                .map(|(kind, verdict)| condition(self.cache, old, kind, verdict))
                 .into(),
             cluster_id: state.cluster.clone(),
             primary: primary.map(|id| names(self.cache).node(id)),
@@ -379,28 +366,50 @@ impl Pass<'_> {
             resharding_to: None,
         }
     }
+}
 
-    fn condition(
-        &self,
-        old: &CacheStatus,
-        kind: &str,
-        (holds, reason, message): Verdict,
-    ) -> Condition {
-        let status = if holds { "True" } else { "False" };
-        let unchanged = old
-            .conditions
-            .iter()
-            .find(|c| c.type_ == kind && c.status == status);
-        Condition {
-            type_: kind.into(),
-            status: status.into(),
-            reason: reason.into(),
-            message,
-            observed_generation: self.cache.metadata.generation,
-            last_transition_time: unchanged.map_or_else(
-                || Time(Timestamp::now()),
-                |c| c.last_transition_time.clone(),
-            ),
-        }
+/// Builds a condition, which keeps its time from `old` unless it has changed.
+pub(crate) fn condition(
+    cache: &Cache,
+    old: &CacheStatus,
+    kind: &str,
+    (holds, reason, message): Verdict,
+) -> Condition {
+    let status = if holds { "True" } else { "False" };
+    let unchanged = old
+        .conditions
+        .iter()
+        .find(|c| c.type_ == kind && c.status == status);
+    Condition {
+        type_: kind.into(),
+        status: status.into(),
+        reason: reason.into(),
+        message,
+        observed_generation: cache.metadata.generation,
+        last_transition_time: unchanged.map_or_else(
+            || Time(Timestamp::now()),
+            |c| c.last_transition_time.clone(),
+        ),
+    }
+}
+
+/// Writes the status. Returns false if the cache no longer exists.
+pub(crate) async fn write(
+    ctx: &Context,
+    cache: &Cache,
+    status: &CacheStatus,
+) -> anyhow::Result<bool> {
+    let patch = json!({ "metadata": { "uid": cache.uid() }, "status": status });
+    // Use the untyped API: the reply contains the spec, which may fail to deserialize.
+    let kind = ApiResource::erase::<Cache>(&());
+    let api =
+        Api::<DynamicObject>::namespaced_with(ctx.client.clone(), names(cache).namespace, &kind);
+    let params = PatchParams::default();
+    match api
+        .patch_status(names(cache).cache, &params, &Patch::Merge(patch))
+        .await
+    {
+        Err(kube::Error::Api(response)) if response.is_not_found() => Ok(false),
+        result => result.map(|_| true).context("cannot write the status"),
     }
 }

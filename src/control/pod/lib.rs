@@ -1,4 +1,4 @@
-//! The processes in the pods that the operator creates: a node, or the verification of a backup.
+//! The processes in the pods that the operator creates: a node, or a task on its backups.
 //!
 //! - `node` starts and stops the node and its helper tasks. `pod` builds the node's configuration.
 //! - `volume` decides whether a restore or a recovery is needed, and `restore` carries it out.
@@ -22,7 +22,7 @@ mod volume;
 
 use std::sync::Arc;
 
-pub use archive::verify;
+pub use archive::{archive_volume, verify};
 pub use node::run as run_node;
 pub use termination::{exit_code, report};
 

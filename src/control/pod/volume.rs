@@ -59,7 +59,7 @@ pub(crate) fn mark_as_run(pod: &Pod) -> io::Result<()> {
 
 /// Whether `dir` holds a node's data. An I/O error is returned instead of false, because it does
 /// not prove that the data is gone.
-fn has_data(dir: &Path) -> io::Result<bool> {
+pub(crate) fn has_data(dir: &Path) -> io::Result<bool> {
     Ok(dir.join(data_dir::CLUSTER).try_exists()? && dir.join("log").try_exists()?)
 }
 
@@ -106,7 +106,7 @@ pub(crate) async fn inspect(
     })
 }
 
-fn marked_corrupt(dir: &Path) -> Option<Failure> {
+pub(crate) fn marked_corrupt(dir: &Path) -> Option<Failure> {
     let marker = dir.join(data_dir::CORRUPT_MARKER);
     let details = || match std::fs::read_to_string(&marker) {
         Ok(details) => details.trim().to_string(),

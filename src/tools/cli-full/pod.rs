@@ -46,6 +46,9 @@ enum Action {
     /// The result is written to the container's termination message.
     #[command(after_help = "Example:\n  pontoon pod verify")]
     Verify,
+    /// Archive the last writes on the volume that POD_LAUNCH describes, before it is deleted
+    #[command(after_help = "Example:\n  pontoon pod archive")]
+    Archive,
 }
 
 /// Runs the command. A failure is also written to the container's termination message.
@@ -54,6 +57,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let result = match args.action {
         Action::Node { .. } => pontoon_pod::run_node(),
         Action::Verify => pontoon_pod::verify(),
+        Action::Archive => pontoon_pod::archive_volume(),
     };
     let Err(error) = result else {
         return Ok(ExitStatus::Yes);

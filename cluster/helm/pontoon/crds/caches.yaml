@@ -1507,7 +1507,7 @@ spec:
                 format: int64
                 type: integer
               phase:
-                description: Starting, Running, Changing, Degraded, Down, Restoring or Stopped.
+                description: Starting, Running, Changing, Degraded, Down, Restoring, Stopped or Deleting.
                 type: string
               primary:
                 description: The pod of the primary.

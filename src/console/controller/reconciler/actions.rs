@@ -45,7 +45,7 @@ impl Reconciler {
         match action {
             Action::Start => self.start(deployment).await,
             Action::Stop => self.stop().await,
-            Action::Delete => self.delete().await,
+            Action::Delete => self.forget(),
             Action::HandOver(to) => {
                 let purpose = "so that the current primary can be restarted or removed";
                 self.switch_over(to, view, purpose).await
@@ -114,15 +114,11 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Deletes the service's data and its record. Its backups are kept for the grace period.
-    async fn delete(&mut self) -> anyhow::Result<()> {
+    /// Removes the record of a deleted service. Its backups are kept for the grace period.
+    fn forget(&mut self) -> anyhow::Result<()> {
         self.loading_responder = None;
         let id = &self.service.id;
         let store = &self.context.store;
-        // Shard 0 is last, because its directory holds the others.
-        for shard in store.shard_ids(id)?.iter().rev() {
-            self.provider().delete(shard).await?;
-        }
 
         let kept = match store.timelines(id)?.first() {
             None => String::new(),

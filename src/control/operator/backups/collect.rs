@@ -8,6 +8,7 @@
 //!   resumed.
 //! - An archive is kept if another cache's backup record lists it, and the Secret is kept while
 //!   another cache needs its master key.
+//! - A removed shard's archives are kept for as long as a restore of its cache can need them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, ResourceExt};
 
 use pontoon_backup::now_ms;
+use pontoon_control::deletion::Retention;
+use pontoon_control::shards::split;
 use pontoon_kube::Cache;
 use pontoon_kube::names::slice;
 
@@ -48,6 +51,27 @@ pub(super) fn step(record: &Record, now: u64) -> Option<Step> {
         None => Some(Step::StartGrace),
         Some(gone) => (now.saturating_sub(gone) >= GRACE_MS).then_some(Step::Delete),
     }
+}
+
+/// Whether `shard` was a shard of `service`, which can still be restored to a time when it was.
+pub(super) fn needs_shard(service: &Record, shard: &Record, now: u64) -> bool {
+    let (name, number) = split(&shard.cache);
+    let Some(removed_ms) = shard
+        .gone_ms
+        .filter(|_| number > 0 && name == service.cache)
+    else {
+        return false;
+    };
+
+    let retention = match service.gone_ms {
+        None => Retention::Days(service.retention_days),
+        Some(_) if step(service, now).is_none() => Retention::Frozen,
+        Some(_) => Retention::Ended,
+    };
+    // A later cache of the same name has no backups from that time.
+    let mut windows = service.restorable();
+    retention.needs_removed_shard(removed_ms, now)
+        && windows.any(|(_, window)| window.from_ms <= removed_ms)
 }
 
 /// Watches for the backups of deleted caches, and deletes them when they expire. Never returns.
@@ -90,15 +114,15 @@ pub(crate) async fn collect(ctx: Arc<Context>) {
 }
 
 /// Whether a deleted cache's backup Secret must be kept even after the grace period: other backups
-/// use its master key, or the cache's volumes were orphaned and a new `Cache` may adopt them.
+/// need its archives or its master key, or a new `Cache` may adopt the orphaned volumes.
 fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
     let name = stored.secret.name_any();
     let namespace = &stored.secret.metadata.namespace;
 
-    let neighbors = records.iter().filter(|other| {
+    let mut neighbors = records.iter().filter(|other| {
         other.secret.metadata.namespace == *namespace && other.record.uid != stored.record.uid
     });
-    let mut timelines = neighbors.flat_map(|other| &other.record.timelines);
+    let mut timelines = neighbors.clone().flat_map(|other| &other.record.timelines);
     let names_key = |cache: &Cache| {
         let key = cache
             .spec
@@ -114,6 +138,7 @@ fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
     };
 
     timelines.any(|timeline| timeline.source.master_key_secret == name)
+        || neighbors.any(|other| needs_shard(&other.record, &stored.record, now_ms()))
         || ctx.stores.caches.find(names_key).is_some()
         || ctx.stores.claims.find(is_orphan).is_some()
 }
@@ -148,7 +173,7 @@ async fn run_step(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result
             tracing::info!(
                 namespace,
                 cache,
-                "keeping a deleted cache's backups for seven days"
+                "keeping a deleted cache's backups for at least seven days"
             );
         }
         Some(Step::Delete) => {

@@ -93,9 +93,9 @@ pub(super) struct Job {
 }
 
 /// An archive that is open for writing.
-struct OpenArchive {
+pub(super) struct OpenArchive {
     repository: Repository,
-    source: ArchiveSource,
+    pub source: ArchiveSource,
 }
 
 impl Job {
@@ -114,10 +114,12 @@ impl Job {
 
     async fn back_up(&self) -> Result<(), Error> {
         let log_permit = LOGS.acquire().await.ok();
-        let archive = match self.open().await? {
-            Some(archive) => archive,
-            None => self.branch_off().await?,
+        let opener = Opener {
+            task: &self.task,
+            id: &self.cluster.id,
+            job: Some(self),
         };
+        let archive = opener.open_or_branch().await?;
 
         let job = backup::job::Job {
             repository: &archive.repository,
@@ -133,6 +135,51 @@ impl Job {
         job.run(&mut recorder, log_permit).await.map(drop)
     }
 
+    /// Connects to the nodes that a backup can be taken from. Returns at least one client, in order
+    /// of preference: caught-up standbys come before the primary.
+    async fn sources(&self) -> Result<Vec<backup::Client>, Error> {
+        let Cluster {
+            credentials,
+            topology,
+            ..
+        } = &self.cluster;
+
+        // Use each node's last status regardless of its age, because this job may have been queued
+        // since the nodes were polled.
+        let connected = topology.nodes.iter().filter(|(_, node)| node.connected);
+        let statuses = connected.filter_map(|(id, node)| Some((*id, node.status.as_ref()?)));
+        let committed = statuses.clone().map(|(_, s)| s.committed).max();
+        let lag = |applied| committed.unwrap_or(0).saturating_sub(applied);
+        let ranked = ranked_sources(statuses.map(|(id, s)| (id, s.role.as_str(), lag(s.applied))));
+
+        let connect = |id| {
+            let addr = &topology.nodes[&id].address.peer;
+            grpc::connect(credentials, addr, Some(id), CONNECT_TIMEOUT)
+        };
+        let attempts = ranked.into_iter().map(connect).collect();
+        Ok(connect_sources(attempts)
+            .await
+            .map_err(backup::Error::Node)?)
+    }
+}
+
+/// Opens the archive of a cache's current cluster for writing.
+pub(super) struct Opener<'a> {
+    pub task: &'a TaskContext,
+    /// The cluster's ID.
+    pub id: &'a str,
+    /// The job whose nodes must continue the archive; `None` if they have stopped.
+    pub job: Option<&'a Job>,
+}
+
+impl Opener<'_> {
+    pub(super) async fn open_or_branch(&self) -> Result<OpenArchive, Error> {
+        match self.open().await? {
+            Some(archive) => Ok(archive),
+            None => self.branch_off().await,
+        }
+    }
+
     /// Starts a new archive under another path, because the existing one belongs to another copy of
     /// the cluster. The existing archive is not changed.
     async fn branch_off(&self) -> Result<OpenArchive, Error> {
@@ -144,7 +191,7 @@ impl Job {
         let text = format!(
             "the archive of {} has another writer or another history, as after a recovery from \
              copied volumes, and is left as it is; new backups go to {}",
-            self.cluster.id, archive.source.store
+            self.id, archive.source.store
         );
         self.task.warn(reason::PROBLEM, text).await;
         Ok(archive)
@@ -153,8 +200,8 @@ impl Job {
     /// Opens the archive that the spec names, and makes it the current timeline. Returns `None` if
     /// another cache created that archive, or if the cluster's log has diverged from it.
     async fn open(&self) -> Result<Option<OpenArchive>, Error> {
-        let task = &self.task;
-        let id = self.cluster.id.as_str();
+        let task = self.task;
+        let id = self.id;
         let no_store = || Error::Other("spec.backup is not set".into());
         let source = destination(&task.cache, id).ok_or_else(no_store)?;
         let stored = task.update(|s| s.follow(&task.cache, Some(id))).await?;
@@ -213,12 +260,17 @@ impl Job {
         let manifests = task.shared.manifests(&source);
         let repository = repository.of_console(*RUN).knowing(manifests);
         let chain = Inventory::read(&repository, source.seen).await?.manifests;
-        if backup::continuity::diverges(&repository, &chain, &self.sources().await?).await? {
+        if let Some(job) = self.job
+            && backup::continuity::diverges(&repository, &chain, &job.sources().await?).await?
+        {
             return Ok(None);
         }
 
         task.update(|s| s.record.begin(&source)).await?;
-        self.record_archives(&repository).await?;
+        // During a deletion, the record of which shards exist may be gone.
+        if self.job.is_some() || source.seen == 0 {
+            self.record_archives(&repository).await?;
+        }
         if !task.shared.is_swept.swap(true, Relaxed)
             && let Err(error) = repository.remove_unfinished(source.seen).await
         {
@@ -233,12 +285,12 @@ impl Job {
     /// If the cache is a shard, stores the names of all shards' archives in its `repository`. A
     /// shard whose `Cache` is missing keeps the name that it has there.
     async fn record_archives(&self, repository: &Repository) -> Result<(), Error> {
-        let task = &self.task;
+        let task = self.task;
         let stored = backup::shards::read(repository).await.ok().flatten();
         let Some(own) = task.cache.shard() else {
-            let alone = std::slice::from_ref(&self.cluster.id);
+            let alone = [self.id.to_string()];
             return match stored {
-                Some(_) => Ok(backup::shards::record(repository, alone).await?),
+                Some(_) => Ok(backup::shards::record(repository, &alone).await?),
                 None => Ok(()),
             };
         };
@@ -250,39 +302,12 @@ impl Job {
                 name.clone_from(&status.cluster_id);
             }
         }
-        names[usize::from(own.number)].clone_from(&self.cluster.id);
+        names[usize::from(own.number)] = self.id.into();
         // A shard that is being added may have no cluster yet.
         while names.last().is_some_and(String::is_empty) {
             names.pop();
         }
         Ok(backup::shards::record(repository, &names).await?)
-    }
-
-    /// Connects to the nodes that a backup can be taken from. Returns at least one client, in order
-    /// of preference: caught-up standbys come before the primary.
-    async fn sources(&self) -> Result<Vec<backup::Client>, Error> {
-        let Cluster {
-            credentials,
-            topology,
-            ..
-        } = &self.cluster;
-
-        // Use each node's last status regardless of its age, because this job may have been queued
-        // since the nodes were polled.
-        let connected = topology.nodes.iter().filter(|(_, node)| node.connected);
-        let statuses = connected.filter_map(|(id, node)| Some((*id, node.status.as_ref()?)));
-        let committed = statuses.clone().map(|(_, s)| s.committed).max();
-        let lag = |applied| committed.unwrap_or(0).saturating_sub(applied);
-        let ranked = ranked_sources(statuses.map(|(id, s)| (id, s.role.as_str(), lag(s.applied))));
-
-        let connect = |id| {
-            let addr = &topology.nodes[&id].address.peer;
-            grpc::connect(credentials, addr, Some(id), CONNECT_TIMEOUT)
-        };
-        let attempts = ranked.into_iter().map(connect).collect();
-        Ok(connect_sources(attempts)
-            .await
-            .map_err(backup::Error::Node)?)
     }
 }
 

@@ -11,17 +11,14 @@ use serde::{Deserialize, Serialize};
 use pontoon_backup::history::{self, Fate, History};
 use pontoon_backup::manifest::{Coverage, Kind, Manifest};
 use pontoon_backup::retention::Period;
-use pontoon_backup::schedule::DAY_MS;
 use pontoon_common::time::stamp;
+pub(crate) use pontoon_control::deletion::GRACE_MS;
 use pontoon_kube::CacheSpec;
 use pontoon_kube::launch::{ArchiveSource, Target};
 use pontoon_kube::status::{BackupFile, RequestReport};
 
 /// The version of the record's format. Fields can be added within a version.
 pub(super) const VERSION: u32 = 1;
-/// How long backups are kept after their cache is deleted, and how long a cluster's backups and
-/// unarchived volume are kept after a restore replaces it.
-pub(crate) const GRACE_MS: u64 = 7 * DAY_MS;
 /// Maximum number of backup files listed in the record and in the cache's status.
 pub(super) const FILES_MAX: usize = 64;
 const BRANCH_PREFIX: &str = "recovered-";

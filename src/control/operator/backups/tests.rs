@@ -15,7 +15,7 @@ use pontoon_kube::launch::{ArchiveSource, Verified};
 use pontoon_kube::names::request;
 
 use super::choose::{choose, needs_log};
-use super::collect::{Step, step};
+use super::collect::{Step, needs_shard, step};
 use super::ledger::{secret_name, value_of};
 use super::record::{FILES_MAX, RestorePoint, VERSION, canonical};
 use super::*;
@@ -250,6 +250,25 @@ fn an_old_timeline_expires_after_the_retention_period_and_a_verification() {
 }
 
 #[test]
+fn the_backups_of_a_removed_shard_follow_the_retention_of_its_cache() {
+    let removed_ms = time_of(1000);
+    let mut service = record();
+    service.retention_days = 30;
+    let mut shard = record();
+    shard.cache = format!("{}-shard-1", service.cache);
+    shard.gone_ms = Some(removed_ms);
+
+    let day = |count: u64| removed_ms + count * DAY_MS;
+    assert!(needs_shard(&service, &shard, day(29)));
+    assert!(!needs_shard(&service, &shard, day(30)));
+    assert!(!needs_shard(&shard, &shard, day(1)));
+
+    service.gone_ms = Some(day(29));
+    assert!(needs_shard(&service, &shard, day(35)));
+    assert!(!needs_shard(&service, &shard, day(36)));
+}
+
+#[test]
 fn the_backups_of_a_deleted_cache_are_kept_for_seven_days() {
     let mut record = record();
     assert_eq!(step(&record, START), Some(Step::StartGrace));
@@ -363,7 +382,7 @@ fn a_verification_ends_with_its_pod() {
             status: serde_json::from_value(status).unwrap(),
             ..Pod::default()
         };
-        verify::outcome(Some(&pod), Duration::from_secs(minutes * 60), 64 << 30)
+        verify::outcome::<Verified>(Some(&pod), Duration::from_secs(minutes * 60), 64 << 30)
     };
     let exited = |exit: Value| {
         let sidecar = json!({ "name": "mesh", "state": { "running": {} } });

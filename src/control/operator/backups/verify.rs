@@ -143,11 +143,11 @@ async fn run_pod(task: &TaskContext, name: &str, backup: &Unverified) -> Result<
 }
 
 /// The result of a pod that was created `age` ago; `None` if it has not finished.
-pub(super) fn outcome(
+pub(super) fn outcome<T: serde::de::DeserializeOwned>(
     pod: Option<&Pod>,
     age: Duration,
     backup_len: u64,
-) -> Option<Result<Verified, String>> {
+) -> Option<Result<T, String>> {
     let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else {
         return (age >= APPEAR_TIMEOUT).then(|| Err("the pod was deleted".into()));
     };
