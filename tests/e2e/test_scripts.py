@@ -74,40 +74,42 @@ SCRIPTS = [
     script("walk", "e2e/node/walk"),
     script("walk", "e2e/node/lost"),
     script("witness", "e2e/node/witness", "quiet"),
-    script("witness", "e2e/node/witness-log", "long"),
-    script("admin", "e2e/node/admin cluster"),
-    script("admin", "e2e/node/admin disk", "heavy root"),
-    script("admin", "e2e/node/admin share", "heavy"),
-    script("admin", "e2e/node/admin leader", "heavy root"),
-    script("admin", "e2e/node/admin standbys", "heavy long root"),
+    script("witness", "e2e/node/witness-log", "long broken_disk capped_log"),
+    script("admin", "e2e/node/admin cluster", "broken_disk capped_log"),
+    script("admin", "e2e/node/admin disk", "heavy root full_disk"),
+    script("admin", "e2e/node/admin share", "heavy full_disk"),
+    script("admin", "e2e/node/admin leader", "heavy root full_disk"),
+    script("admin", "e2e/node/admin standbys", "heavy long root full_disk"),
     script("settings", "e2e/node/settings"),
     script("bounds", "e2e/node/bounds", "heavy"),
     script("sessions", "e2e/node/sessions", "quiet"),
     script("transfers", "e2e/node/transfers", "alone"),
-    script("rot", "e2e/node/rot"),
+    script("rot", "e2e/node/rot", "broken_disk"),
     script("hostile", "e2e/node/hostile", "ci alone"),
     script("connections", "e2e/node/connections 1000", "heavy"),
     script("connections", "e2e/node/connections 10000", "heavy long"),
-    script("console", "e2e/console/console", "heavy"),
+    script("console", "e2e/console/console", "heavy broken_disk"),
     script("console", "e2e/console/console import", "long_lease"),
     script("dns", "e2e/console/dns", "downloads"),
-    script("losses", "e2e/console/losses", "long"),
+    script("losses", "e2e/console/losses", "long broken_disk"),
     script("acme", "e2e/console/acme"),
     script("api", "e2e/console/api", "ci heavy downloads"),
-    script("plans", "e2e/console/plans", "quiet long"),
-    script("caps", "e2e/console/log-caps", "quiet long"),
+    script("plans", "e2e/console/plans", "quiet long broken_disk"),
+    script("caps", "e2e/console/log-caps", "quiet long full_disk"),
     *(
-        script("managed", f"e2e/console/managed {case}", "quiet long", minutes=60)
+        script("managed", f"e2e/console/managed {case}", "quiet long broken_disk", minutes=60)
         for case in ("hobbyist", "premium", "forks", "killed")
     ),
     script("backup", "e2e/backup/backup"),
-    script("stores", "e2e/backup/stores --short", "ci downloads"),
-    script("stores", "e2e/backup/stores", "downloads long"),
+    script("stores", "e2e/backup/stores --short", "ci downloads broken_disk"),
+    script("stores", "e2e/backup/stores", "downloads long broken_disk"),
     script("carry", "e2e/backup/carry", "ci heavy"),
     script("compose", "e2e/docker/compose_test", "heavy downloads", minutes=25),
-    script("engines", "e2e/docker/engines", "alone downloads long root", minutes=25),
-    script("engines", "e2e/docker/engines shards", "quiet downloads long root"),
-    script("managed", "e2e/docker/engines killed", "quiet downloads long root", minutes=90),
+    script("engines", "e2e/docker/engines", "alone downloads long root broken_disk", minutes=25),
+    script("engines", "e2e/docker/engines shards", "quiet downloads long root broken_disk"),
+    script(
+        "managed", "e2e/docker/engines killed", "quiet downloads long root broken_disk", minutes=90
+    ),
     script("drivers", "compat/drivers/run", "quiet downloads"),
     script("apps", "compat/apps/run", "quiet downloads long"),
     script("simulation", "simulation/run --short", "heavy"),
@@ -116,9 +118,12 @@ SCRIPTS = [
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "quiet"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "quiet"),
     script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --nearly-full", "quiet long"),
-    script("storm", "chaos/run short --seed 11", "quiet root"),
-    script("storm", "chaos/run storm --minutes 1", "alone long root"),
-    script("storm", "chaos/run storm --minutes 1 --business", "alone long root"),
+    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --tiered", "quiet long"),
+    script("storm", "chaos/run short --seed 11", "quiet root broken_disk full_disk"),
+    script("storm", "chaos/run storm --minutes 1", "alone long root broken_disk full_disk"),
+    script(
+        "storm", "chaos/run storm --minutes 1 --business", "alone long root broken_disk full_disk"
+    ),
 ]
 
 
@@ -230,10 +235,10 @@ def test_all_features_combined(command, run):
 @pytest.mark.step(name="suite")
 @pytest.mark.alone
 @pytest.mark.long
-@pytest.mark.timeout(90 * 60)
-@pytest.mark.parametrize("profile", ["full", "managed"])
-def test_redis_suite(profile, run):
-    run(TESTS / "compat/redis-suite", REDIS_CHECKOUT, "--profile", profile)
+@pytest.mark.timeout(3 * 3600)
+@pytest.mark.parametrize("flag", ["--profile=full", "--profile=managed", "--tiered"])
+def test_redis_suite(flag, run):
+    run(TESTS / "compat/redis-suite", REDIS_CHECKOUT, flag)
 
 
 @pytest.mark.chaos
@@ -245,12 +250,14 @@ def test_redis_suite(profile, run):
 class TestInjectedBugs:
     """These build their own binaries, because no other build contains the injected bugs."""
 
+    @pytest.mark.node_errors(".")
     def test_chaos_catches_them(self, run):
         run("env", "-u", "PONTOON_BIN", "tests/chaos/run", "planted")
 
     def test_simulation_catches_them(self, run):
         run("env", "-u", "PONTOON_SIMULATION_BIN", "tests/simulation/run", "planted")
 
+    @pytest.mark.node_errors("start this node with Pontoon")
     def test_vocabulary(self, run):
         build = "cargo build --workspace --locked --features planted-bugs --bin pontoon"
         script = 'PONTOON_BIN="$CARGO_TARGET_DIR/debug/pontoon" tests/e2e/node/vocabulary'

@@ -74,6 +74,7 @@ def test_an_archive_has_one_writer(new_cluster, backup, tmp_path):
 
 
 @pytest.mark.parametrize("last", ["archive", "create"])
+@pytest.mark.broken_disk
 def test_an_archive_refuses_a_log_that_does_not_continue_it(new_cluster, backup, tmp_path, last):
     cluster = new_cluster()
     backup("create", "--dir", cluster.dir)

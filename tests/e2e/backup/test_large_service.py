@@ -194,6 +194,7 @@ def assert_values(cluster, versions):
             assert found == value(key, versions.get(key, 0)), f"key {key}"
 
 
+@pytest.mark.broken_disk
 def test_large_service(launch, tmp_path, record_property):
     flags = [f"--memory={MEMORY_MIB}", f"--disk={6 * MEMORY_MIB}"]
     flags += [f"--set=log_segment_bytes={SEGMENT_MIB * MIB}"]

@@ -159,6 +159,7 @@ def test_restore_in_place_keeps_the_current_rules(new_console):
     assert "are the current ones" in event
 
 
+@pytest.mark.broken_disk
 def test_restore_after_a_disk_loss_keeps_changes_that_were_never_archived(new_console):
     managed = Managed(new_console(), "hobbyist")
     managed.change_rules()
@@ -170,6 +171,7 @@ def test_restore_after_a_disk_loss_keeps_changes_that_were_never_archived(new_co
     managed.assert_current_rules(managed.service)
 
 
+@pytest.mark.broken_disk
 def test_restore_after_a_disk_loss_keeps_changes_made_without_the_console(new_console):
     managed = Managed(new_console(), "hobbyist")
     service = managed.service
@@ -184,6 +186,7 @@ def test_restore_after_a_disk_loss_keeps_changes_made_without_the_console(new_co
     assert [user["name"] for user in managed.call("GET", "/users")] == ["default"]
 
 
+@pytest.mark.broken_disk
 def test_recovery_from_a_disk_that_lags_keeps_the_current_rules(new_console):
     managed = Managed(new_console(), "premium")
     service = managed.service

@@ -75,6 +75,7 @@ def test_the_full_backups_restore_a_service_whose_log_is_lost(launch, backup, tm
     assert values(fork) == ["in the full backups"] * 3
 
 
+@pytest.mark.lost_slots
 def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup, tmp_path):
     service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
     write(service, "archived")

@@ -136,6 +136,7 @@ def wait_until_marked(node):
     wait_for("the corruption marker", lambda: "checksum mismatch" in marker.read_text())
 
 
+@pytest.mark.broken_disk
 def test_a_backup_passes_over_a_corrupt_standby(new_cluster, backup):
     cluster = new_cluster("business")
     standby = cluster.standby()
@@ -154,6 +155,7 @@ def test_a_backup_passes_over_a_corrupt_standby(new_cluster, backup):
     wait_until_marked(standby)
 
 
+@pytest.mark.broken_disk
 def test_a_corrupt_filter_of_a_tiered_store_fails_the_backup(new_cluster, backup, tmp_path):
     cluster = new_cluster("hobbyist", *TIERED)
     node = cluster.primary()

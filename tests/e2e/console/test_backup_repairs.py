@@ -58,6 +58,7 @@ def test_the_console_repairs_its_archives(new_console, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.broken_disk
 def test_a_standby_that_a_backup_finds_corrupt_is_replaced(new_console):
     shop = Shop(new_console(), "business")
     standby = shop.service.standby()

@@ -146,6 +146,7 @@ def test_a_fork_gets_past_a_damaged_full_backup_and_foreign_files(new_console):
     assert shop.window()["full_backups"][-1]["number"] > newest["number"]
 
 
+@pytest.mark.broken_disk
 def test_a_lost_disk_is_restored_past_a_damaged_full_backup(new_console):
     shop, _, newest = with_two_full_backups(new_console())
     damaged = shop.file(newest)
@@ -158,6 +159,7 @@ def test_a_lost_disk_is_restored_past_a_damaged_full_backup(new_console):
 
 
 @pytest.mark.parametrize("damaged", ["log", pytest.param("manifest", marks=pytest.mark.long)])
+@pytest.mark.broken_disk
 def test_the_last_point_before_a_hole_is_offered(new_console, damaged):
     shop = Shop(new_console(), "hobbyist")
     shop.back_up()

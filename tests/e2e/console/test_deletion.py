@@ -55,6 +55,7 @@ def destroy(nodes):
         shutil.rmtree(node["dir"] + "-gone")
 
 
+@pytest.mark.broken_disk
 def test_a_service_without_a_majority_is_archived_from_its_disk(new_console):
     console = new_console()
     service_id = console.create("premium")
@@ -133,6 +134,7 @@ def test_a_user_can_accept_the_loss(new_console, interface):
     assert undeleted_keys(console, service_id) == 100
 
 
+@pytest.mark.broken_disk
 def test_a_write_that_only_the_witness_still_has_is_archived(new_cluster, backup, tmp_path):
     cluster = new_cluster("business")
     primary, standby = cluster.primary(), cluster.standby()

@@ -47,6 +47,7 @@ def signal_gateways(service, number):
         os.kill(gateway["pid"], number)
 
 
+@pytest.mark.broken_disk
 def test_the_replica_uri_lasts_and_planned_stops_raise_no_problem(new_console):
     console = new_console()
     service_id = console.create("business")

@@ -11,6 +11,7 @@ from harness import wait_for
 
 @pytest.mark.quiet
 @pytest.mark.long
+@pytest.mark.broken_disk
 def test_a_primary_without_a_majority_is_offered_for_recovery(new_console):
     console = new_console()
     service_id = console.create("premium")

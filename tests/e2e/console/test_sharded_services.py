@@ -149,6 +149,8 @@ def test_shards_are_managed_and_browsed_as_one_service(new_console, tmp_path):
         assert wait_for("the URI", lambda: service.client().get(KEYS[1])) == b"typed"
 
 
+@pytest.mark.broken_disk
+@pytest.mark.lost_slots
 def test_shards_are_restored_forked_and_undeleted_to_one_time(new_console):
     console = new_console()
     service = Wide.create(console, "startup")
@@ -227,6 +229,8 @@ def test_a_service_is_converted_and_shrunk_and_forked_to_each_time(new_console):
     assert service.texts("problem") == []
 
 
+@pytest.mark.broken_disk
+@pytest.mark.lost_slots
 def test_a_shard_that_loses_its_disk_is_restored_alone(new_console):
     console = new_console()
     service = Wide.create(console, "hobbyist")
@@ -264,6 +268,8 @@ def test_a_shard_that_loses_its_disk_is_restored_alone(new_console):
     assert service.values()[::2] == ["later", "later"]
 
 
+@pytest.mark.broken_disk
+@pytest.mark.lost_slots
 def test_an_unavailable_shard_is_reported_and_blocks_no_other(new_console):
     console = new_console()
     service = Wide.create(console, "hobbyist")

@@ -21,6 +21,7 @@ def test_a_snapshot_that_is_up_to_date_is_not_waited_for(new_cluster):
 
 @pytest.mark.root
 @pytest.mark.long
+@pytest.mark.full_disk
 def test_a_timeout_is_a_failure(new_cluster):
     cluster = new_cluster()
     cluster.client().set("key", "value")

@@ -95,6 +95,7 @@ def digest(cluster):
     return report["nodes"][0]["digest"]
 
 
+@pytest.mark.broken_disk
 def test_a_full_tiered_cache_stays_up(cluster, new_cluster, tmp_path, record_property):
     master_key = tmp_path / "master.key"
     master_key.write_text(os.urandom(32).hex())

@@ -185,6 +185,8 @@ def kill_on_a_full_disk(cluster, filler):
 
 
 @pytest.mark.root
+@pytest.mark.broken_disk
+@pytest.mark.full_disk
 def test_a_node_without_a_free_byte_starts_or_says_why_not(small_disk, new_cache):
     sizes = ["disk_low_mib=16", "disk_ballast_mib=8", "log_segment_bytes=4194304"]
     cluster = new_cache(*(f"--set={size}" for size in sizes))

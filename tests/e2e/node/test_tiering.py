@@ -175,6 +175,7 @@ def damage(path, value):
     return at >= 0
 
 
+@pytest.mark.broken_disk
 def test_a_corrupt_value_is_never_a_miss(new_tiered):
     cluster = new_tiered()
     client = cluster.client()
