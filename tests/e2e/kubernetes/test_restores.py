@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from harness import REPOSITORY
-from inputs import OLD_BIN, needs_second_release
+from inputs import needs_release, release_binary
 from kube.api import wait_for
 from kube.caches import column, is_backup_record
 from kube.cluster import TAGS
@@ -147,7 +147,7 @@ def test_what_a_restore_replaces_stays_restorable_on_hobbyist(operator, namespac
     assert cache.command("GET", "key") == "only on the volume"
 
 
-@needs_second_release
+@needs_release("0.2.0")
 @pytest.mark.long
 def test_a_time_before_an_upgrade_is_restored_whole(kube, operator, namespace, tmp_path, figure):
     def install(chart, tag):
@@ -155,7 +155,7 @@ def test_a_time_before_an_upgrade_is_restored_whole(kube, operator, namespace, t
         operator.install(tag, chart=chart)
 
     kube.run("sh", "-c", 'git archive 6c20397 cluster | tar -x -C "$0"', tmp_path, cwd=REPOSITORY)
-    kube.load_pontoon(OLD_BIN, ["old"])
+    kube.load_pontoon(release_binary("0.2.0"), ["old"])
     try:
         install(tmp_path / CHART.relative_to(REPOSITORY), "old")
         cache = namespace.new_cache("cache", "premium", backup=namespace.backup_store())

@@ -1,16 +1,24 @@
-"""Inputs that the repository does not contain, and markers for the long tests that need them.
+"""Inputs that the repository does not contain, and markers for the tests that need them.
 
-Without its input a test is reported as skipped. This is the only skip that CI=true allows.
+Without its input a test is reported as skipped. CI=true allows that only for a long test.
 """
 
+import functools
 import os
+import re
 import subprocess
 
 import pytest
 
+from harness import CACHE, REPOSITORY
+
 OLD_BIN = os.environ.get("PONTOON_OLD_BIN")
 RDB_CORPUS = os.environ.get("PONTOON_RDB_CORPUS")
 REDIS_CHECKOUT = os.environ.get("REDIS_CHECKOUT")
+
+RELEASE_LIST = (REPOSITORY / "tests/e2e/releases.txt").read_text()
+RELEASE_COMMITS = dict(re.findall(r"^(\d\S+) (\w+)$", RELEASE_LIST, re.MULTILINE))
+LATEST_RELEASE = list(RELEASE_COMMITS)[-1]
 
 MISSING_INPUT = "needs an outside input"
 
@@ -19,6 +27,7 @@ def needs(is_present, what):
     return pytest.mark.skipif(not is_present, reason=f"{MISSING_INPUT}: {what}")
 
 
+@functools.cache
 def release_of(program):
     """The first three releases all report 0.1.0, and differ in their subcommands."""
     reported = subprocess.check_output([program, "--version"], text=True).split()[1]
@@ -31,14 +40,17 @@ def release_of(program):
     return "0.1.0"
 
 
+def release_binary(release):
+    """The binary that tests/build-release makes, unless PONTOON_OLD_BIN has that release."""
+    if OLD_BIN and release_of(OLD_BIN) == release:
+        return OLD_BIN
+    return str(CACHE / "releases" / RELEASE_COMMITS[release] / "pontoon")
+
+
 def needs_release(release):
-    is_present = OLD_BIN and release_of(OLD_BIN) == release
-    return needs(is_present, f"the binary of release {release} in PONTOON_OLD_BIN")
+    what = f"release {release}; run tests/build-release {RELEASE_COMMITS[release]}"
+    return needs(os.path.exists(release_binary(release)), what)
 
 
-needs_first_release = needs_release("0.1.0")
-needs_second_release = needs_release("0.2.0")
-needs_third_release = needs_release("0.3.0")
-needs_fourth_release = needs_release("0.4.0")
 needs_rdb_corpus = needs(RDB_CORPUS, "a directory of RDB files in PONTOON_RDB_CORPUS")
 needs_redis_checkout = needs(REDIS_CHECKOUT, "a checkout of Redis 7.2.6 in REDIS_CHECKOUT")

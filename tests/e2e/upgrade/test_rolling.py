@@ -13,10 +13,11 @@ import pytest
 import redis
 
 from harness import BIN, Service, pontoon, stop_process, wait_for
-from inputs import OLD_BIN, needs_first_release
+from inputs import needs_release, release_binary
 from ports import STEADY, free_port
 from release_data import MASTER_KEY, read_data, write_data
 
+OLD_BIN = release_binary("0.1.0")
 NEWEST_VERSION = 4
 REFUSAL = "this command needs a newer cluster version"
 # What release 0.1.0 says about data of a later cluster version.
@@ -107,23 +108,27 @@ def add_node(service):
 
 
 @contextlib.contextmanager
-def old_service(directory, plan, *more_flags):
+def old_service(program, directory, plan, *more_flags):
     service = Service(directory)
     flags = ["--plan", plan, "--dir", directory, "--port", str(free_port()), *more_flags]
     steady = [f"--set={setting}" for setting in STEADY]
     with contextlib.ExitStack() as stack:
         stack.callback(service.stop_nodes)
-        stack.callback(stop_process, subprocess.Popen([OLD_BIN, "dev", *flags, *steady]))
+        stack.callback(stop_process, subprocess.Popen([program, "dev", *flags, *steady]))
         service.wait_healthy()
         yield service
 
 
 @pytest.mark.alone
-@needs_first_release
+@needs_release("0.1.0")
+@pytest.mark.old_release
 @pytest.mark.long
 @pytest.mark.parametrize("plan", ["premium", "business"])
 def test_a_rolling_upgrade_loses_nothing(plan, tmp_path):
-    with old_service(tmp_path / "cluster", plan) as service, contextlib.ExitStack() as stack:
+    with (
+        old_service(OLD_BIN, tmp_path / "cluster", plan) as service,
+        contextlib.ExitStack() as stack,
+    ):
         writer = Writer(service.client(db=1))
         writer.start()
         stack.callback(writer.stop)
@@ -160,10 +165,11 @@ def test_a_rolling_upgrade_loses_nothing(plan, tmp_path):
         print(f"{len(writer.acknowledged)} writes, {len(writer.expiring)} expiring, none lost")
 
 
-@needs_first_release
+@needs_release("0.1.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_an_old_learner_holds_the_version_back(tmp_path):
-    with old_service(tmp_path / "cluster", "hobbyist") as service:
+    with old_service(OLD_BIN, tmp_path / "cluster", "hobbyist") as service:
         learner, add = add_node(service)
         pontoon(*add)
         use_program(service, "hobbyist", BIN)
@@ -181,8 +187,10 @@ def test_an_old_learner_holds_the_version_back(tmp_path):
         assert "supports cluster version 1, but" in pontoon(*add, check=False).stderr
 
 
-@needs_first_release
+@needs_release("0.1.0")
+@pytest.mark.old_release
 @pytest.mark.long
+@pytest.mark.node_errors(TOO_OLD, "openraft::core::raft_core")
 def test_the_old_release_refuses_newer_data(new_cluster, tmp_path):
     cluster = new_cluster("premium")
     cluster.client().hsetex("hash", "field", "value", ex=3600)

@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from harness import BIN, wait_for
-from inputs import needs_second_release
+from inputs import needs_release, release_binary
 from test_rolling import NEWEST_VERSION, REFUSAL, old_service, restart_with, use_program
 
 WRITES = {
@@ -42,10 +42,11 @@ def check_replies(service, expected):
 
 
 @pytest.mark.alone
-@needs_second_release
+@needs_release("0.2.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_the_new_commands_work_once_the_last_node_is_upgraded(tmp_path):
-    with old_service(tmp_path / "cluster", "premium") as service:
+    with old_service(release_binary("0.2.0"), tmp_path / "cluster", "premium") as service:
         service.client().hset("user:1", "city", "Oslo")
         first, second = service.nodes("standby")
         last = service.primary()

@@ -10,7 +10,7 @@ import pytest
 
 from cache_load import SHAPES, Load, batches, key, login, send, template, value
 from harness import BIN, wait_for
-from inputs import needs_second_release
+from inputs import needs_release, release_binary
 from release_data import READERS, edit_long_values, read_data, write_data, write_expiring_fields
 from resp import encode
 from test_rolling import NEWEST_VERSION, old_service, restart_with, use_program
@@ -64,13 +64,14 @@ def check_overwrites(service, rounds):
 
 
 @pytest.mark.alone
-@needs_second_release
+@needs_release("0.2.0")
+@pytest.mark.old_release
 @pytest.mark.long
 @pytest.mark.timeout(4 * max(PLAN_MIB, 256))
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_full_service_is_upgraded(shape, tmp_path, record_property):
     flags = [f"--memory={PLAN_MIB}", "--set=maxmemory_policy=allkeys-lru"]
-    with old_service(tmp_path / "cluster", "premium", *flags) as service:
+    with old_service(release_binary("0.2.0"), tmp_path / "cluster", "premium", *flags) as service:
         write_data(service, "old")
         write_expiring_fields(service, "old")
         service.client(db=LOAD_DB).setbit("rounds", ROUNDS_MAX, 0)

@@ -5,7 +5,7 @@ options of FT.CREATE are refused until the last node is upgraded.
 import pytest
 
 from harness import BIN, wait_for
-from inputs import needs_third_release
+from inputs import needs_release, release_binary
 from test_rolling import NEWEST_VERSION, REFUSAL, old_service, restart_with, use_program
 from test_rolling_documents import refusal
 
@@ -35,10 +35,11 @@ def check_refusals(service, text):
 
 
 @pytest.mark.alone
-@needs_third_release
+@needs_release("0.3.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_indexes_answer_throughout_and_new_options_wait(tmp_path):
-    with old_service(tmp_path / "cluster", "premium") as service:
+    with old_service(release_binary("0.3.0"), tmp_path / "cluster", "premium") as service:
         wait_for("cluster version 3", lambda: service.admin("status")["vocabulary"] == 3)
         pipeline = service.client().pipeline(transaction=False)
         pipeline.execute_command(*"FT.CREATE boats PREFIX 1 boat: SCHEMA note TEXT".split())

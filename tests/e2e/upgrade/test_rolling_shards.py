@@ -9,18 +9,19 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from harness import BIN, pontoon, wait_for
-from inputs import OLD_BIN, needs_fourth_release, needs_third_release
+from inputs import needs_release, release_binary
 from ports import free_port
 from shards import KEYS, Sharded, wait_for_shard
 from test_rolling import Writer, old_service, restart_with, use_program
 
 
 @pytest.mark.alone
-@needs_third_release
+@needs_release("0.3.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_an_upgraded_service_is_converted(tmp_path, backup, launch):
     directory = tmp_path / "cluster"
-    with old_service(directory, "premium") as service:
+    with old_service(release_binary("0.3.0"), directory, "premium") as service:
         backup("create", "--dir", directory)
         writer = Writer(service.client())
         writer.start()
@@ -52,15 +53,17 @@ def test_an_upgraded_service_is_converted(tmp_path, backup, launch):
         assert all(client.hget(f"key:{n}", "field") == b"%d" % n for n in writer.acknowledged)
 
 
-@needs_fourth_release
+@needs_release("0.4.0")
+@pytest.mark.old_release
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("supervisor", ["old", "new"])
 def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
-    service = Sharded(tmp_path / "service", "business", 2, ["--program", OLD_BIN])
+    old = release_binary("0.4.0")
+    service = Sharded(tmp_path / "service", "business", 2, ["--program", old])
     request.addfinalizer(service.stop)
     if supervisor == "old":
-        service.process = subprocess.Popen([OLD_BIN, "dev", *map(str, service.args)])
+        service.process = subprocess.Popen([old, "dev", *map(str, service.args)])
         service.wait_healthy()
     else:
         service.start()
@@ -83,7 +86,7 @@ def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
     check = ["dev", "reshard", "1", "--dir", service.dir, "--check"]
     use_program(service, "business", BIN)
     for shard in service.shards:
-        for program in (OLD_BIN, BIN):
+        for program in (old, BIN):
             subprocess.run([program, *check], check=True, timeout=120)
 
         for node in [*shard.nodes("witness"), shard.standby(), shard.primary()]:

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from harness import BIN, wait_for
-from inputs import needs_third_release
+from inputs import needs_release, release_binary
 from ports import free_port
 from test_rolling import REFUSAL, Writer, old_service, restart_with, use_program
 from tiered_data import assert_filled, assert_within_memory, fill, keys_for, local_client, tiering
@@ -17,12 +17,13 @@ MEMORY_MIB = 128
 
 
 @pytest.mark.alone
-@needs_third_release
+@needs_release("0.3.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_an_upgraded_service_becomes_tiered(tmp_path, backup, new_cluster):
     flags = ["--memory", str(MEMORY_MIB), "--unrestricted"]
     few, many = keys_for(40), keys_for(3 * MEMORY_MIB)
-    with old_service(tmp_path / "cluster", "premium", *flags) as service:
+    with old_service(release_binary("0.3.0"), tmp_path / "cluster", "premium", *flags) as service:
         fill(service.client(), few)
         backup("create", "--dir", service.dir)
         writer = Writer(service.client(db=1))

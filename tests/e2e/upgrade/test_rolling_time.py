@@ -8,17 +8,21 @@ import time
 import pytest
 
 from harness import BIN, pontoon, wait_for
-from inputs import needs_third_release
+from inputs import needs_release, release_binary
 from test_rolling import NEWEST_VERSION, REFUSAL, Writer, old_service, restart_with, use_program
 
 TTL_S = 3600
 
 
 @pytest.mark.alone
-@needs_third_release
+@needs_release("0.3.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_ttls_and_writes_survive_primaries_of_both_releases(tmp_path):
-    with old_service(tmp_path / "cluster", "premium") as service, contextlib.ExitStack() as stack:
+    with (
+        old_service(release_binary("0.3.0"), tmp_path / "cluster", "premium") as service,
+        contextlib.ExitStack() as stack,
+    ):
         service.client().set("lock", 1, ex=TTL_S)
         deadline = time.monotonic() + TTL_S
         writer = Writer(service.client(db=1))

@@ -3,14 +3,15 @@
 import pytest
 
 from harness import BIN
-from inputs import needs_third_release
+from inputs import needs_release, release_binary
 from test_rolling import old_service, restart_with, use_program
 
 
-@needs_third_release
+@needs_release("0.3.0")
+@pytest.mark.old_release
 @pytest.mark.long
 def test_wait_counts_old_and_new_standbys(tmp_path):
-    with old_service(tmp_path / "cluster", "premium") as service:
+    with old_service(release_binary("0.3.0"), tmp_path / "cluster", "premium") as service:
         use_program(service, "premium", BIN)
         first, second = (restart_with(service, n["id"], BIN) for n in service.nodes("standby"))
         writer = service.client()

@@ -6,6 +6,7 @@ import tomllib
 import yaml
 
 from harness import REPOSITORY, metrics, pontoon
+from inputs import RELEASE_COMMITS
 from release_data import RELEASES
 
 VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
@@ -48,5 +49,6 @@ def test_the_version_is_newer_than_every_recorded_release():
     upcoming, *released = re.findall(r"^## (.*)", changelog, re.MULTILINE)
 
     assert upcoming == f"{VERSION} (unreleased)"
-    assert len(released) == len(list(RELEASES.iterdir()))
+    assert released[::-1] == list(RELEASE_COMMITS)
+    assert {path.name for path in RELEASES.iterdir()} == set(RELEASE_COMMITS.values())
     assert numbers(VERSION) > max(map(numbers, released))
