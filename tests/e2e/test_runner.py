@@ -4,6 +4,7 @@ They run in a small Git repository, with sample tests and with stand-ins for car
 """
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -41,7 +42,9 @@ def server():
     yield
     log("teardown")
 
-@pytest.mark.parametrize("name", ["a", "b", pytest.param("c", marks=pytest.mark.docker)])
+@pytest.mark.parametrize("name", [
+    "a", pytest.param("b", marks=pytest.mark.console), pytest.param("c", marks=pytest.mark.docker)
+])
 def test(name, server):
     log(f"test {name}")
     if (CONTROL / f"skip-{name}").exists():
@@ -59,12 +62,17 @@ cd tests/e2e && exec "$PYTHON" -m pytest --basetemp "$CONTROL/temp" "$@"
 CARGO = """#!/bin/sh
 case "$*" in *--version) exit ;; esac
 echo "cargo $1" >>"$CONTROL/calls"
+echo "cargo $*"
 case "$*" in *--doc*) echo "doc tests" >>"$CONTROL/calls" ;; esac
 [ ! -e "$CONTROL/fail-$1" ]
 """
+CARGO_DENY = """#!/bin/sh
+echo cargo-deny 0.19.0
+case "$*" in *advisories) [ ! -e "$CONTROL/fail-advisories" ] ;; esac
+"""
 PROGRAMS = {
     "cargo": CARGO,
-    "cargo-deny": "#!/bin/sh\necho cargo-deny 0.19.0\n",
+    "cargo-deny": CARGO_DENY,
     "apt-get": "#!/bin/sh\nexit 1\n",
     "dpkg-query": "#!/bin/sh\necho install ok installed\n",
 }
@@ -88,6 +96,8 @@ class Checkout:
         write(self.dir / "tests/e2e/run", PYTEST)
         write(self.dir / "tests/e2e/conftest.py", SAMPLE_CONFTEST)
         write(self.dir / "tests/e2e/test_sample.py", SAMPLE_TESTS)
+        write(self.dir / "tests/e2e/quick.txt", "# A comment.\n\ntest_sample.py::test[a]\n")
+        write(self.dir / "tests/build-release", "#!/bin/sh\n")
         write(self.dir / "cluster/build-env", "")
         write(self.dir / "src/lib.rs", "//! ```text\n//! A diagram.\n//! ```\n")
         shutil.copy(REPOSITORY / "tests/e2e/pytest.ini", self.dir / "tests/e2e")
@@ -98,7 +108,7 @@ class Checkout:
         for name, text in PROGRAMS.items():
             write(top / "cache/tools/bin" / name, text)
         harnesses = ("chaos", "differential", "simulation")
-        for name in ("pontoon", "terraform-provider-pontoon", *harnesses):
+        for name in ("pontoon", "pontoon-reduced", "terraform-provider-pontoon", *harnesses):
             write(top / "cache/target/debug" / name, "")
         self.control.mkdir()
         self.variables = {
@@ -149,15 +159,49 @@ def checkout(tmp_path):
 
 
 def test_a_plain_run_names_what_ci_adds(checkout):
-    calls = checkout.run()
-    assert {"cargo build", "cargo nextest", "test a", "test b"} <= calls
-    assert not calls & {*LINTS, "test c", "doc tests"}
+    assert checkout.run() == {"cargo build", "test a", "teardown"}
+    assert "cargo build --workspace --locked --bin pontoon-reduced" in checkout.output
+    assert "left out: the Rust tests; add --ci" in checkout.output
     assert "left out: the lints (fmt clippy ruff deny); add --ci" in checkout.output
     assert "left out: the Docker, Kubernetes and browser tests; add --ci" in checkout.output
 
     write(checkout.dir / "src/example.rs", "/// ```\n/// run();\n/// ```\n")
-    assert checkout.run("--ci") >= {*LINTS, *ALL_TESTS, "doc tests"}
+    assert checkout.run("--ci") >= {*LINTS, *ALL_TESTS, "cargo nextest", "doc tests"}
+    assert "releases: ok" in checkout.output
     assert "add --ci" not in checkout.output
+
+
+def test_every_quick_test_exists():
+    directory = REPOSITORY / "tests/e2e"
+    names = re.findall(r"^[a-z].*", (directory / "quick.txt").read_text(), re.MULTILINE)
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--assert=plain", *names]
+    subprocess.run(command, cwd=directory, check=True)
+
+
+def test_changes_select_their_planes(checkout):
+    write(checkout.dir / "docs/page.md", "")
+    assert checkout.run("--changed") == {"cargo build", "cargo nextest"}
+
+    write(checkout.dir / "src/console/web/Cargo.toml", 'name = "web"\n')
+    checkout.commit()
+    assert checkout.run("--changed=HEAD~") & ALL_TESTS == {"test b"}
+    assert "nextest run -p pontoon -p web --locked" in checkout.output
+    assert "areas that ran: backup console upgrade" in checkout.output
+
+    write(checkout.dir / "src/base/net/lib.rs", "")
+    assert checkout.run("--changed") & ALL_TESTS == {"test a", "test b"}
+    assert "nextest run --workspace" in checkout.output
+
+    assert checkout.run("--changed=no-such-commit", status=2) == set()
+
+
+def test_advisories_are_checked_where_their_database_is(checkout, tmp_path):
+    checkout.run("--only", "deny", faults=["fail-advisories"])
+    assert "  SKIPPED: advisories" in checkout.output
+
+    (tmp_path / ".cargo/advisory-dbs/db/crates").mkdir(parents=True)
+    checkout.run("--only", "deny")
+    checkout.run("--only", "deny", faults=["fail-advisories"], status=1)
 
 
 def test_a_later_run_repeats_only_what_has_not_passed(checkout):
