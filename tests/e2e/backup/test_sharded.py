@@ -114,13 +114,11 @@ def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup
 
 def test_a_service_is_restored_to_times_with_other_numbers_of_shards(launch, backup, tmp_path):
     service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
-    archive = ["--service", service.status()["cluster_id"]]
+    backup("create", "--dir", service.dir)
     moments = {}
     for count in (1, 3, 2):
-        removed = service.reshard(count).get("removed", [])
-        for cluster_id in removed:
-            backup("archive", "--dir", service.dir, "--replaced", cluster_id)
-        backup("create", "--dir", service.dir)
+        # The command archives the new and the removed shards by itself.
+        service.reshard(count)
         write(service, f"{count} shards")
         moments[count] = next_second(service)
         write(service, "later")
@@ -128,13 +126,38 @@ def test_a_service_is_restored_to_times_with_other_numbers_of_shards(launch, bac
 
     for count, moment in moments.items():
         fork = tmp_path / f"fork-{count}"
-        backup(
-            "restore", *archive, "--to", fork, "--port", free_ports_in_a_row(3), "--time", moment
-        )
+        backup("restore", "--to", fork, "--port", free_ports_in_a_row(3), "--time", moment)
         restored = launch(Sharded, "hobbyist", count, directory=fork)
         assert values(restored) == [f"{count} shards"] * 3
         assert restored.client().dbsize() == 3
         restored.stop()
+
+
+@pytest.mark.long
+def test_the_latest_state_is_restored_right_after_a_change(launch, backup, tmp_path):
+    service = launch(Sharded, "hobbyist", 1)
+    backup("create", "--dir", service.dir)
+    for count in (3, 1):
+        write(service, f"before {count}")
+        assert service.reshard(count)["archived"]
+
+        fork = tmp_path / f"fork-{count}"
+        done = backup("restore", "--to", fork, "--port", free_ports_in_a_row(3))
+        assert "warning" not in done.stderr
+        assert values(launch(Sharded, "hobbyist", count, directory=fork)) == [f"before {count}"] * 3
+
+
+def test_a_change_without_its_store_warns_and_is_archived_later(launch, backup, tmp_path):
+    service = launch(Sharded, "hobbyist", 1)
+    backup("create", "--dir", service.dir)
+    away = (tmp_path / "archive").rename(tmp_path / "away")
+    done = pontoon("dev", "reshard", 2, "--dir", service.dir, "--observe", 0)
+    service.set_count(2)
+    assert "may not be restorable" in done.stderr
+
+    away.rename(tmp_path / "archive")
+    backup("archive", "--dir", service.dir)
+    assert backup("verify").stdout.count("checksum matches") == 2
 
 
 def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_path):
