@@ -13,6 +13,7 @@ pub mod model;
 pub mod plan;
 pub mod planner;
 pub mod resharding;
+pub mod restore;
 pub mod shards;
 #[cfg(test)]
 mod testing;

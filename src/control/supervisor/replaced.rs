@@ -91,6 +91,12 @@ pub fn path(dir: &Path, cluster: &str) -> PathBuf {
     dir.join(DIR).join(cluster)
 }
 
+/// Whether `kept`, a directory below `replaced/`, is the whole directory of a removed shard. Only
+/// that has a link to the service's CA.
+pub fn is_removed_shard(kept: &Path) -> bool {
+    kept.join("ca.pem").is_symlink()
+}
+
 /// The replaced clusters in the cluster directory `dir`.
 pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
     let parent = dir.join(DIR);
@@ -156,7 +162,13 @@ fn try_tidy(dir: &Path) -> anyhow::Result<()> {
     let is_unused = |id: &u64| current.iter().all(|node| node.id != *id);
 
     for old in list(dir)? {
-        for id in old.spec.nodes.iter().map(|node| node.id).filter(is_unused) {
+        // A removed shard has numbered its nodes by itself.
+        let own = old
+            .spec
+            .nodes
+            .iter()
+            .filter(|_| !is_removed_shard(&old.dir));
+        for id in own.map(|node| node.id).filter(is_unused) {
             let from = node_dir(dir, id);
             unless_missing(std::fs::rename(&from, old.node_dir(id)), &from)?;
             remove_node_files(dir, id);

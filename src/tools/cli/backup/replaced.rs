@@ -24,15 +24,17 @@ pub(super) async fn archive(
     is_single: bool,
 ) -> anyhow::Result<()> {
     let dir = args.target.dir().context("--replaced requires --dir")?;
-    let dirs = supervisor::shards::dirs(dir)?;
+    let is_removed = replaced::is_removed_shard(&replaced::path(dir, cluster_id));
     let mut results = Vec::new();
-    if dirs.len() > 1 && !is_single {
-        let repository = args.place.open_repository(cluster_id, false).await?;
-        let names = pontoon_backup::shards::read(&repository)
-            .await?
-            .unwrap_or_default();
-        for (number, (dir, name)) in (0..).zip(dirs.iter().zip(&names)) {
-            if replaced::path(dir, name).exists() {
+    if supervisor::shards::has_had_shards(dir) && !is_single && !is_removed {
+        // A cluster that was replaced before its first backup has no archive yet.
+        let is_here = replaced::path(dir, cluster_id).exists();
+        let repository = args.place.open_repository(cluster_id, is_here).await?;
+        let names = pontoon_backup::shards::read(&repository).await?;
+        for (number, name) in (0..).zip(names.iter().flatten()) {
+            // A shard that the restore removed is kept in the service's directory.
+            let places = [supervisor::shards::dir_of(dir, number), dir.into()];
+            if let Some(dir) = places.iter().find(|dir| replaced::path(dir, name).exists()) {
                 results.push((number, archive_one(&args.with_dir(dir), dir, name).await));
             }
         }
@@ -47,7 +49,11 @@ pub(super) async fn archive(
     shards::report(args.place.output, results)
 }
 
-async fn archive_one(args: &SourceArgs, dir: &Path, cluster_id: &str) -> anyhow::Result<Printout> {
+pub(super) async fn archive_one(
+    args: &SourceArgs,
+    dir: &Path,
+    cluster_id: &str,
+) -> anyhow::Result<Printout> {
     let all = replaced::list(dir)?;
     let found = all.iter().find(|old| old.spec.cluster_id == cluster_id);
     let cluster = found.with_context(|| {

@@ -5,7 +5,6 @@
 //! unchanged.
 
 mod service;
-mod slots;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -126,6 +125,9 @@ pub(super) struct RestoreArgs {
     /// The archive and the restore point of each shard, as a console has chosen them
     #[arg(long, hide = true, value_name = "JSON", conflicts_with = "shard")]
     shard_sources: Option<String>,
+    /// The port of each shard, as a console has assigned them
+    #[arg(long = "shard-port", hide = true, value_name = "PORT")]
+    shard_ports: Vec<u16>,
 }
 
 /// The source and options of the restore of one cluster, which may be a shard.
@@ -190,9 +192,9 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
                 name: args.name.unwrap_or_default(),
                 ..SpecOverrides::default()
             };
-            service::create(&jobs, &dir, &overrides).await?
+            service::create(&mut jobs, &dir, &overrides).await?
         }
-        (_, Some(dir), _) => service::replace(&mut jobs, &dir).await?,
+        (_, Some(dir), _) => service::replace(&mut jobs, &dir, &args.shard_ports).await?,
         (.., Some(file)) => match &jobs[..] {
             [job] => vec![job.create_node(file.as_deref()).await?],
             _ => bail!("the service has shards; pass --shard with --node"),
@@ -420,7 +422,7 @@ impl Job {
 
         let result = self.restore(&staging, &node).await.and_then(|restored| {
             if self.archive.shard.is_none() {
-                slots::check(&[&restored])?;
+                service::check_slots([&restored])?;
             }
             Ok(restored)
         });
@@ -525,7 +527,7 @@ mod tests {
         };
 
         runtime.block_on(async {
-            let jobs = [Job {
+            let mut jobs = [Job {
                 archive: Archive {
                     repository,
                     shard: None,
@@ -539,7 +541,7 @@ mod tests {
                 new_password: false,
                 source_memory_mib: None,
             }];
-            let mut restore = pin!(service::create(&jobs, &to, &overrides));
+            let mut restore = pin!(service::create(&mut jobs, &to, &overrides));
             let polled = poll_fn(|cx| Poll::Ready(restore.as_mut().poll(cx))).await;
             assert!(polled.is_pending());
         });

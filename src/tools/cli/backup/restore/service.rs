@@ -1,34 +1,86 @@
-//! Restores into cluster directories: a new service, or a stopped one in place. There is one job
-//! for each shard, or a single one for a service without shards.
+//! Performs the steps of [`pontoon_control::restore`] in cluster directories: those of a new
+//! service, or of a stopped one. There is one job for each shard that has a backup.
 //!
-//! Invariant: no shard is replaced until the data of all has been restored.
+//! Invariant: an interrupted restore is repeated from its start. If it has replaced only some
+//! shards, the service does not start until then.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
 use pontoon_backup::rules::{Report, SavedRules};
+use pontoon_backup::shards::coverage::{self, Layout, RestoredShard};
 use pontoon_backup::target::Target;
 use pontoon_common::time::stamp;
+use pontoon_control::restore::{self, Observed, Stage, Step, Task, Verdict};
+use pontoon_keyspace::shard::SlotMap;
 use pontoon_node::stopped::StoppedNode;
-use pontoon_supervisor::{
-    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced, shards,
-};
+use pontoon_supervisor::shards::{self, resize};
+use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 
 use super::super::shards::Printout;
 use super::super::{discard, rules};
-use super::slots;
 use super::{Job, NodeRestored, Outcome, RESTORE_GAP_MAX_MS, is_unused, remove_leftovers};
+
+/// What a restore writes to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    NewService,
+    AllShards,
+    OneShard,
+}
+
+struct Shard {
+    dir: PathBuf,
+    /// Holds the directory's lock until the shard has ended.
+    cluster: Option<ClusterDir>,
+    stage: Stage,
+    loaded: Option<Loaded>,
+}
+
+/// A restored node that is ready to replace the nodes of its cluster.
+struct Loaded {
+    node: NodeSpec,
+    cluster_id: String,
+    restored: NodeRestored,
+    /// Whether the latest state was asked for, and the cluster had it already.
+    is_unchanged: bool,
+}
+
+struct Restore<'a> {
+    jobs: &'a mut [Job],
+    root: &'a Path,
+    scope: Scope,
+    /// The ports that a console has assigned to the shards.
+    ports: &'a [u16],
+    shards: Vec<Shard>,
+    outcomes: Vec<Outcome>,
+}
+
+impl Shard {
+    fn new((dir, cluster): (PathBuf, ClusterDir)) -> Shard {
+        Shard {
+            dir,
+            cluster: Some(cluster),
+            stage: Stage::Pending,
+            loaded: None,
+        }
+    }
+
+    fn hold(dir: &Path) -> anyhow::Result<Shard> {
+        Ok(Shard::new((dir.into(), supervisor::hold(dir)?)))
+    }
+}
 
 /// The number of shards of the service that was backed up.
 fn shard_count(jobs: &[Job]) -> u16 {
     jobs[0].archive.shard.map_or(1, |shard| shard.count)
 }
 
-/// Creates a service in `dir`. It has its own CA and cluster IDs, so it cannot reach the original.
+/// Creates a service in `root`. It has its own CA and cluster IDs, so it cannot reach the original.
 pub(super) async fn create(
-    jobs: &[Job],
-    dir: &Path,
+    jobs: &mut [Job],
+    root: &Path,
     overrides: &SpecOverrides,
 ) -> anyhow::Result<Vec<Outcome>> {
     let count = shard_count(jobs);
@@ -37,154 +89,277 @@ pub(super) async fn create(
         "a new service needs all shards; omit --shard"
     );
     ensure!(
-        is_unused(dir)?,
+        is_unused(root)?,
         "{} is not empty; choose a new directory",
-        dir.display()
+        root.display()
     );
 
-    let mut clusters = shards::open(dir, Some(count), overrides)?;
+    let clusters = shards::open(root, Some(count), overrides)?;
     if count > 1 {
-        shards::begin_restore(dir)?;
+        shards::begin_restore(root)?;
     }
-    let mut nodes = Vec::new();
-    for cluster in &mut clusters {
-        let node = cluster.spec.nodes.first().cloned();
-        let node = node.context("the cluster directory lists no node")?;
-        // Mark the cluster as initialized before restoring. After an interrupted restore, the node
-        // then counts as having lost its disk, instead of starting a new, empty cluster.
-        cluster.set_formed(&[node.id])?;
-        nodes.push(node);
-    }
-
-    let mut all = Vec::new();
-    for ((job, cluster), node) in jobs.iter().zip(&clusters).zip(&nodes) {
-        let result = job
-            .restore_supervised(cluster, node, &cluster.spec.cluster_id)
-            .await;
-        all.push(result.inspect_err(|_| discard(dir))?);
-    }
-    let layout = slots::check(&Vec::from_iter(&all)).inspect_err(|_| discard(dir))?;
-
-    let mut outcomes = Vec::new();
-    for ((restored, cluster), own_dir) in all.into_iter().zip(clusters).zip(shards::dirs(dir)?) {
-        outcomes.push(finish(dir, &own_dir, &cluster.spec.cluster_id, restored));
-    }
-    outcomes.truncate(layout.count.into());
-    slots::apply(&layout, dir).await?;
-    shards::end_restore(dir)?;
-    Ok(outcomes)
-}
-
-/// A restored node that is ready to replace the nodes of its cluster.
-struct Prepared {
-    cluster: ClusterDir,
-    node: NodeSpec,
-    new_id: String,
-    restored: NodeRestored,
-    /// Whether the latest state was asked for, and the cluster had it already.
-    is_unchanged: bool,
+    let held = shards::dirs(root)?.into_iter().zip(clusters);
+    let restore = Restore {
+        jobs,
+        root,
+        scope: Scope::NewService,
+        ports: &[],
+        shards: held.map(Shard::new).collect(),
+        outcomes: Vec::new(),
+    };
+    restore.run().await.inspect_err(|_| discard(root))
 }
 
 /// Restores in place, replacing the nodes of each stopped cluster with one restored node.
-pub(super) async fn replace(jobs: &mut [Job], root: &Path) -> anyhow::Result<Vec<Outcome>> {
-    let is_whole = jobs.len() == usize::from(shard_count(jobs));
-    let dirs = dirs_to_replace(jobs, root)?;
-    let clusters = dirs.iter().map(|dir| supervisor::hold(dir));
-    let clusters: Vec<ClusterDir> = clusters.collect::<anyhow::Result<_>>()?;
-    // Shards that the service did not have at that time must be stopped too.
-    let further = shards::dirs(root)?
-        .into_iter()
-        .skip(jobs.len())
-        .filter(|_| is_whole);
-    let further: Vec<ClusterDir> = further
-        .map(|dir| supervisor::hold(&dir))
-        .collect::<anyhow::Result<_>>()?;
-    let has_several = dirs.len() + further.len() > 1;
-    drop(further);
+pub(super) async fn replace(
+    jobs: &mut [Job],
+    root: &Path,
+    ports: &[u16],
+) -> anyhow::Result<Vec<Outcome>> {
+    shards::refuse_shard(root, "--shard and --in-place")?;
+    let count = shard_count(jobs);
+    let mut dirs = shards::dirs(root)?;
+    let is_whole = jobs.len() == usize::from(count);
+    // A console must know the shards of its services.
+    let can_change = !ports.is_empty() || shards::has_had_shards(root) && !shards::is_managed(root);
+    ensure!(
+        dirs.len() == usize::from(count) || is_whole && can_change,
+        "the backup has --shards {count}, but the service in {} has --shards {}; restore into a \
+         new directory with --to",
+        root.display(),
+        dirs.len()
+    );
 
-    for (job, cluster) in jobs.iter_mut().zip(&clusters) {
-        if job.rules.is_none() {
-            job.rules = current_rules(root, cluster, &clusters).await?;
+    let mut scope = Scope::AllShards;
+    if !is_whole {
+        scope = Scope::OneShard;
+        dirs = vec![dirs.swap_remove(jobs[0].shard_number())];
+    }
+    let held = dirs.iter().map(|dir| Shard::hold(dir));
+    let restore = Restore {
+        jobs,
+        root,
+        scope,
+        ports,
+        shards: held.collect::<anyhow::Result<_>>()?,
+        outcomes: Vec::new(),
+    };
+    restore.run().await
+}
+
+impl Restore<'_> {
+    async fn run(mut self) -> anyhow::Result<Vec<Outcome>> {
+        let mut layout = Layout {
+            count: shards::count(self.root)?,
+            goal: resize::goal(self.root),
+        };
+        let mut verdict = None;
+        let mut result: anyhow::Result<()> = Ok(());
+
+        loop {
+            let observed = Observed {
+                sources: self.jobs.len().try_into()?,
+                stages: self.shards.iter().map(|shard| shard.stage).collect(),
+                has_failed: result.is_err(),
+                verdict,
+            };
+            match restore::next(&observed) {
+                Step::AddShards => result = self.add_shards(observed.sources).await,
+                Step::Tasks(tasks) if verdict.is_some() => self.perform(&tasks).await?,
+                Step::Tasks(tasks) => result = self.perform(&tasks).await,
+                Step::Check => {
+                    result = self.check().map(|restored| {
+                        layout = restored;
+                        verdict = Some(Verdict::Accepted {
+                            count: layout.count,
+                        });
+                    });
+                }
+                Step::Reject => verdict = Some(Verdict::Rejected),
+                Step::Finish => return self.finish(&layout).await.map(|()| self.outcomes),
+                Step::Abort => {
+                    let removed = self.remove_added_shards(&layout).await;
+                    return result.and(removed).map(|()| Vec::new());
+                }
+            }
         }
     }
 
-    let mut all: Vec<Prepared> = Vec::new();
-    for (job, cluster) in jobs.iter_mut().zip(clusters) {
-        let discard_all = || {
-            all.iter()
-                .for_each(|p| discard(&p.cluster.node_dir(p.node.id)))
+    async fn add_shards(&mut self, count: u16) -> anyhow::Result<()> {
+        // An interrupted restore may have left the directories of removed shards.
+        resize::retire(self.root).await?;
+        let port_of = |number: u16| self.ports.get(usize::from(number)).copied();
+        resize::begin(self.root, count, !self.ports.is_empty(), port_of)?;
+
+        for dir in shards::dirs(self.root)?.split_off(self.shards.len()) {
+            self.shards.push(Shard::hold(&dir)?);
+        }
+        Ok(())
+    }
+
+    async fn remove_added_shards(&self, before: &Layout) -> anyhow::Result<()> {
+        if self.jobs.len() <= usize::from(before.count) {
+            return Ok(());
+        }
+
+        resize::shrink(self.root, before.count)?;
+        resize::retire(self.root).await?;
+        match before.goal {
+            Some(goal) => resize::begin(self.root, goal, false, |_| None),
+            None => resize::end(self.root, None),
+        }
+    }
+
+    async fn perform(&mut self, tasks: &[(u16, Task)]) -> anyhow::Result<()> {
+        for &(number, task) in tasks {
+            let at = usize::from(number);
+            let stage = match task {
+                Task::Prepare => self.prepare(at).await.map(|()| Stage::Prepared),
+                Task::Load => self.load(at).await.map(|()| Stage::Loaded),
+                Task::Switch | Task::Retire | Task::Discard => {
+                    self.end(at, task).map(|()| Stage::Ended)
+                }
+            };
+            self.shards[at].stage = stage?;
+        }
+        Ok(())
+    }
+
+    async fn prepare(&mut self, at: usize) -> anyhow::Result<()> {
+        let lacks_rules = self.jobs.get(at).is_some_and(|job| job.rules.is_none());
+        if lacks_rules && self.scope != Scope::NewService {
+            let held = Vec::from_iter(self.shards.iter().filter_map(|s| s.cluster.as_ref()));
+            self.jobs[at].rules = current_rules(self.root, held[at], &held).await?;
+        }
+        Ok(())
+    }
+
+    async fn load(&mut self, at: usize) -> anyhow::Result<()> {
+        let shard = &mut self.shards[at];
+        if let Some((job, cluster)) = self.jobs.get_mut(at).zip(shard.cluster.as_mut()) {
+            shard.loaded = Some(match self.scope {
+                Scope::NewService => load_first_node(job, cluster).await?,
+                Scope::AllShards | Scope::OneShard => load_further_node(job, cluster).await?,
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether the restore decides which shards the service has.
+    fn sets_layout(&self) -> bool {
+        match self.scope {
+            Scope::NewService => true,
+            Scope::AllShards => self.shards.len() > 1 || shards::has_had_shards(self.root),
+            Scope::OneShard => false,
+        }
+    }
+
+    fn check(&self) -> anyhow::Result<Layout> {
+        let loaded = Vec::from_iter(self.shards.iter().filter_map(|s| s.loaded.as_ref()));
+        let layout = if self.scope == Scope::OneShard {
+            let count = shards::count(self.root)?;
+            warn_if_outdated(&loaded[0].restored, count);
+            Layout { count, goal: None }
+        } else {
+            check_slots(loaded.iter().map(|shard| &shard.restored))?
         };
-        let prepared = prepare(job, cluster).await.inspect_err(|_| discard_all())?;
-        all.push(prepared);
-    }
-    let discard_from = |all: &mut Vec<Prepared>, count: usize| {
-        all.drain(count..)
-            .for_each(|p| discard(&p.cluster.node_dir(p.node.id)));
-    };
-    let restored: Vec<_> = all.iter().map(|prepared| &prepared.restored).collect();
-    let layout = is_whole.then(|| slots::check(&restored)).transpose();
-    let layout = layout.inspect_err(|_| discard_from(&mut all, 0))?;
-    match &layout {
-        Some(layout) => discard_from(&mut all, layout.count.into()),
-        None => slots::warn_if_outdated(&all[0].restored, shards::count(root)?),
+
+        if loaded.iter().all(|shard| shard.is_unchanged) {
+            eprintln!(
+                "warning: this restore changes nothing, because the archive ends with the data that \
+                 the cluster already had; to go back, pass --full-backup, --time or --index"
+            );
+        }
+        if self.sets_layout() {
+            shards::begin_restore(self.root)?;
+        }
+        Ok(layout)
     }
 
-    if all.iter().all(|prepared| prepared.is_unchanged) {
-        eprintln!(
-            "warning: this restore changes nothing, because the archive ends with the data that \
-             the cluster already had; to go back, pass --full-backup, --time or --index"
+    fn end(&mut self, at: usize, task: Task) -> anyhow::Result<()> {
+        let shard = &mut self.shards[at];
+        let Some((cluster, loaded)) = shard.cluster.take().zip(shard.loaded.take()) else {
+            return Ok(());
+        };
+        if task != Task::Switch {
+            discard(&cluster.node_dir(loaded.node.id));
+            return Ok(());
+        }
+
+        let mut replaced = None;
+        if self.scope != Scope::NewService {
+            replaced = Some(cluster.spec.cluster_id.clone());
+            cluster.become_restored(loaded.node, &loaded.cluster_id)?;
+        }
+
+        let ((restored, installed, inventory), _) = loaded.restored;
+        let saved = SavedRules::installed(
+            &loaded.cluster_id,
+            restored.term,
+            restored.index,
+            &installed,
         );
-    }
+        rules::save(&shard.dir, &saved);
 
-    // The restore of one shard neither leaves nor repairs a mixture of old and restored shards.
-    if has_several {
-        shards::begin_restore(root)?;
-    }
-
-    let mut outcomes = Vec::new();
-    for (prepared, dir) in all.into_iter().zip(&dirs) {
-        let old_id = prepared.cluster.spec.cluster_id.clone();
-        prepared
-            .cluster
-            .become_restored(prepared.node, &prepared.new_id)?;
-        outcomes.push(Outcome {
-            replaced: Some(old_id),
-            ..finish(root, dir, &prepared.new_id, prepared.restored)
+        let command = format!("pontoon cluster start --dir {}", self.root.display());
+        self.outcomes.push(Outcome {
+            restored,
+            installed,
+            inventory,
+            dir: shard.dir.clone(),
+            next_step: format!("start the cluster with: {command}"),
+            replaced,
         });
+        Ok(())
     }
 
-    if let Some(layout) = layout.filter(|_| has_several) {
-        slots::apply(&layout, root).await?;
-        shards::end_restore(root)?;
+    async fn finish(&self, layout: &Layout) -> anyhow::Result<()> {
+        if !self.sets_layout() {
+            return Ok(());
+        }
+
+        resize::shrink(self.root, layout.count)?;
+        resize::retire(self.root).await?;
+        resize::end(self.root, layout.goal)?;
+        if let Some(goal) = layout.goal {
+            eprintln!(
+                "warning: the service was being changed to {goal} shards at that time; start it, and \
+                 finish with `pontoon cluster reshard {goal}`"
+            );
+        }
+        shards::end_restore(self.root)
     }
-    Ok(outcomes)
 }
 
-/// Returns the directory that each job restores into, and adds those of shards that the service has
-/// lost since the backup.
-fn dirs_to_replace(jobs: &[Job], root: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    shards::refuse_shard(root, "--shard and --in-place")?;
-    let count = shard_count(jobs);
-    let current = shards::count(root)?;
-    let can_change = jobs.len() == usize::from(count)
-        && shards::has_had_shards(root)
-        && !shards::is_managed(root);
-    ensure!(
-        current == count || can_change,
-        "the backup has --shards {count}, but the service in {} has --shards {current}; restore into \
-         a new directory with --to",
-        root.display()
-    );
-    if current < count {
-        let _stopped = supervisor::hold(root)?;
-        shards::resize::begin(root, count, false, |_| None)?;
-    }
+/// Returns the layout of a service whose shards, by number, are the `restored` ones.
+pub(super) fn check_slots<'a>(
+    restored: impl IntoIterator<Item = &'a NodeRestored>,
+) -> anyhow::Result<Layout> {
+    let shards = restored
+        .into_iter()
+        .map(|((point, ..), slots)| RestoredShard {
+            own: slots.own.clone(),
+            has_keys: slots.has_keys,
+            time_ms: point.time_ms,
+        });
+    let shards = Vec::from_iter(shards);
+    let layout = coverage::check(&shards)?;
 
-    let dirs = shards::dirs(root)?;
-    Ok(jobs
-        .iter()
-        .map(|job| dirs[job.shard_number()].clone())
-        .collect())
+    if let Some(warning) = coverage::stale_copy_warning(&shards) {
+        eprintln!("warning: {warning}");
+    }
+    Ok(layout)
+}
+
+/// Warns if one shard, which is restored alone, lacks slots that it has among `count` shards.
+fn warn_if_outdated((_, slots): &NodeRestored, count: u16) {
+    let current = SlotMap::even(count, 0);
+    if let Some(missing @ 1..) = slots.own.as_ref().map(|own| own.missing_slots(&current)) {
+        eprintln!(
+            "warning: {missing} slots moved to this shard after the restored time, and will be empty; \
+             to get their keys back, restore all shards to one time"
+        );
+    }
 }
 
 /// Returns the current users and settings for `own`, one of the `held` clusters. If its disks are
@@ -192,7 +367,7 @@ fn dirs_to_replace(jobs: &[Job], root: &Path) -> anyhow::Result<Vec<PathBuf>> {
 async fn current_rules(
     root: &Path,
     own: &ClusterDir,
-    held: &[ClusterDir],
+    held: &[&ClusterDir],
 ) -> anyhow::Result<Option<SavedRules>> {
     let mut found = rules::on_disks(own).await;
 
@@ -214,7 +389,24 @@ async fn current_rules(
     Ok(found.into_iter().max_by_key(SavedRules::position))
 }
 
-async fn prepare(job: &mut Job, mut cluster: ClusterDir) -> anyhow::Result<Prepared> {
+async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<Loaded> {
+    let node = cluster.spec.nodes.first().cloned();
+    let node = node.context("the cluster directory lists no node")?;
+    // After an interrupted restore, the node then counts as having lost its disk, instead of
+    // starting a new, empty cluster.
+    cluster.set_formed(&[node.id])?;
+
+    let cluster_id = cluster.spec.cluster_id.clone();
+    let restored = job.restore_supervised(cluster, &node, &cluster_id).await?;
+    Ok(Loaded {
+        node,
+        cluster_id,
+        restored,
+        is_unchanged: false,
+    })
+}
+
+async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::Result<Loaded> {
     let is_newest = job.request.target == Target::Newest;
     if is_newest && job.archive.repository.service() == cluster.spec.cluster_id {
         job.source_memory_mib.get_or_insert(cluster.spec.memory_mib);
@@ -223,16 +415,15 @@ async fn prepare(job: &mut Job, mut cluster: ClusterDir) -> anyhow::Result<Prepa
     let node = cluster.prepare_node()?;
     let node_dir = cluster.node_dir(node.id);
     remove_leftovers(&node_dir.join("data"))?;
-    let new_id = supervisor::new_cluster_id();
-    let result = job.restore_supervised(&cluster, &node, &new_id).await;
+    let cluster_id = supervisor::new_cluster_id();
+    let result = job.restore_supervised(cluster, &node, &cluster_id).await;
     let restored = result.inspect_err(|_| discard(&node_dir))?;
 
-    let has_same_data = || has_same_data(&cluster, node.id, &new_id);
-    Ok(Prepared {
+    let has_same_data = || has_same_data(cluster, node.id, &cluster_id);
+    Ok(Loaded {
         is_unchanged: is_newest && tokio::task::block_in_place(has_same_data),
-        cluster,
         node,
-        new_id,
+        cluster_id,
         restored,
     })
 }
@@ -251,24 +442,6 @@ fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
         .filter_map(|old| read(old.id, &spec.cluster_id))
         .max();
     furthest.is_some_and(|(_, old)| read(node, new_id).is_some_and(|(_, new)| new == old))
-}
-
-/// Saves a restored cluster's users, allow-list and settings in its `dir`, and builds the result to
-/// print.
-fn finish(root: &Path, dir: &Path, cluster_id: &str, result: NodeRestored) -> Outcome {
-    let ((restored, installed, inventory), _) = result;
-    let saved = SavedRules::installed(cluster_id, restored.term, restored.index, &installed);
-    rules::save(dir, &saved);
-
-    let command = format!("pontoon cluster start --dir {}", root.display());
-    Outcome {
-        restored,
-        installed,
-        inventory,
-        dir: dir.into(),
-        next_step: format!("start the cluster with: {command}"),
-        replaced: None,
-    }
 }
 
 /// Describes the `outcomes` of the `jobs`.
