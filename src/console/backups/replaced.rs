@@ -84,7 +84,8 @@ impl Backups {
 
     /// Returns the IDs of the nodes that restores replaced, newest first. Their text logs are kept.
     pub fn replaced_nodes(&self, id: &str) -> anyhow::Result<Vec<u64>> {
-        let clusters = replaced::list(&self.cluster_dir(id)?)?;
+        let mut clusters = replaced::list(&self.cluster_dir(id)?)?;
+        clusters.retain(|cluster| !replaced::is_removed_shard(&cluster.dir));
         let nodes = clusters.iter().flat_map(|cluster| &cluster.spec.nodes);
 
         let mut ids: Vec<u64> = nodes.map(|node| node.id).collect();
@@ -130,7 +131,8 @@ impl Backups {
         let mut result = Ok(());
 
         for cluster in replaced::list(&dir)? {
-            if only.is_some_and(|timeline| timeline != cluster.spec.cluster_id) {
+            let is_other = only.is_some_and(|timeline| timeline != cluster.spec.cluster_id);
+            if is_other && !replaced::is_removed_shard(&cluster.dir) {
                 continue;
             }
             let _guard = self.locks.of(&lock_name(id)).await;
@@ -153,10 +155,18 @@ impl Backups {
             "--single-shard".into(),
         ];
         watched(&args, stalled).await?;
+        if !replaced::is_removed_shard(&cluster.dir) {
+            self.record_last_writes(id, &timeline).await?;
+        }
 
+        let deleted = tokio::task::spawn_blocking(move || cluster.delete_data()).await;
+        Ok(deleted.map_err(anyhow::Error::from)??)
+    }
+
+    async fn record_last_writes(&self, id: &str, timeline: &str) -> Result<(), Error> {
         // A timeline that had no backup before the restore is not in the database yet. Collect the
         // timelines that came after it, so that it is inserted in the right order.
-        let replaced_ms = self.replaced_ms(id, &timeline)?;
+        let replaced_ms = self.replaced_ms(id, timeline)?;
         let mut later = Vec::new();
         for (other, _) in self.store.timelines(id)?.into_iter().rev() {
             if replaced_ms.is_some() && self.replaced_ms(id, &other)? > replaced_ms {
@@ -165,15 +175,13 @@ impl Backups {
         }
         later.extend(self.services.cluster_of(id));
 
-        let chain = self.inventory(id, &timeline, 0).await?.manifests;
+        let chain = self.inventory(id, timeline, 0).await?.manifests;
         let newest = chain.last().context("the disks hold no data")?;
-        self.store.insert_timeline(id, &timeline, &later)?;
-        self.store.archived(id, &timeline, newest.number)?;
+        self.store.insert_timeline(id, timeline, &later)?;
+        self.store.archived(id, timeline, newest.number)?;
         let text = format!("archived the last writes of the replaced timeline {timeline}");
         self.events.note(Some(id), ARCHIVED, &text);
-
-        let deleted = tokio::task::spawn_blocking(move || cluster.delete_data()).await;
-        Ok(deleted.map_err(anyhow::Error::from)??)
+        Ok(())
     }
 }
 

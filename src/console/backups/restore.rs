@@ -1,4 +1,5 @@
-//! Restores a service in place.
+//! Chooses the sources of a restore in place, and records its results. `pontoon backup restore`
+//! performs the steps of [`pontoon_control::restore`] in between.
 //!
 //! Invariant: a restore that fails leaves the service with its data and its timeline.
 
@@ -42,69 +43,59 @@ impl Backups {
         })
     }
 
-    /// Requests a restore in place, which the reconciler performs. Returns a warning if the result
-    /// may not be what the user expects.
+    /// Archives the latest writes, and checks a request to restore in place. Returns the number of
+    /// shards that the console must provide, and a warning if the result may surprise the user.
     ///
     /// # Errors
     /// Fails if the service is not powered on, or if no backup covers the chosen state.
-    pub async fn restore(
+    pub async fn prepare_restore(
         &self,
         service: &Service,
         Resolved { choice, .. }: &Resolved,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<(u16, Option<String>), Error> {
         let id = service.id.as_str();
         ensure_on(service)?;
-        let shards = self.store.shards(id)?;
-        if shards.len() > 1 && shards.iter().any(|shard| !shard.restore.is_empty()) {
-            return Err(Error::Conflict(
-                "a restore is already in progress; try again when it has finished".into(),
-            ));
-        }
-        self.check_same_shards(id, choice)?;
-
+        self.store.check_restorable(id)?;
         let mut warning = self.unchanged_warning(id, choice).await;
 
         if let Some(remote) = self.services.remotes.of(id) {
             remote.check_reach(&choice.target.moment).await?;
             remote.confirm_restore()?;
-        } else {
-            self.check_all_present(id)?;
-            let started_ms = now_ms();
-            let archived = self.back_up_service(id, Base::No).await;
-            if let Err(error) = &archived {
-                let text = format!(
-                    "cannot archive the latest log before the restore, so the last writes remain \
-                     only on the old nodes' disks for now: {error}"
-                );
-                self.events.note(Some(id), "problem", &text);
-                warning = Some(pontoon_common::secret::redact(&text));
-            }
-            warning = self.check_complete(id, choice, started_ms)?.or(warning);
-            let sources = self.sources(&self.store.shard_ids(id)?, choice).await?;
-            if archived.is_ok() {
-                for (shard, source) in shards.iter().zip(&sources) {
-                    self.check_fits(shard, source).await?;
-                }
-            }
+            return Ok((self.services.shard_count(id)?, warning));
         }
 
-        self.store.set_joint_restore(id, &choice.name())?;
-        self.services.status_cache.wake(id);
-        Ok(warning)
-    }
+        self.check_all_present(id)?;
+        let started_ms = now_ms();
+        let archived = self.back_up_service(id, Base::No).await;
+        if let Err(error) = &archived {
+            let text = format!(
+                "cannot archive the latest log before the restore, so the last writes remain \
+                 only on the old nodes' disks for now: {error}"
+            );
+            self.events.note(Some(id), "problem", &text);
+            warning = Some(pontoon_common::secret::redact(&text));
+        }
+        warning = self.check_complete(id, choice, started_ms)?.or(warning);
 
-    /// Fails if the service `id` may have had other shards in the chosen state.
-    pub fn check_same_shards(&self, id: &str, choice: &RestoreChoice) -> Result<(), Error> {
-        if self.store.resharding(id)?.is_some()
-            || self.time_before_resharding(id, choice)?.is_some()
-        {
+        let shards = self.store.shards(id)?;
+        let sources = self.sources_of_service(id, choice).await?;
+        if archived.is_ok() {
+            for (shard, source) in shards.iter().zip(&sources) {
+                self.check_fits(shard, source).await?;
+            }
+        } else if sources.len() < shards.len() && self.has_containers(id)? {
             return Err(Error::Conflict(
-                "the number of shards has changed since then, or is changing; fork the service \
-                 to get that state"
+                "this restore would delete the volumes of shards whose last writes cannot be \
+                 archived; correct that, or fork the service"
                     .into(),
             ));
         }
-        Ok(())
+        Ok((sources.len() as u16, warning))
+    }
+
+    fn has_containers(&self, id: &str) -> anyhow::Result<bool> {
+        let deployment = self.services.provider.place(id)?;
+        Ok(deployment.is_some_and(|deployment| deployment.is_of_containers()))
     }
 
     /// Refuses data that is known to be too large for the service, whose log was just archived.
@@ -128,12 +119,8 @@ impl Backups {
     /// If the restore fails, the service keeps its current data.
     pub async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
         let id = service.id.as_str();
-        let ids: Vec<String> = self
-            .store
-            .restored_with(id)?
-            .into_iter()
-            .map(|s| s.id)
-            .collect();
+        let shards = self.store.restored_with(id)?;
+        let ids: Vec<String> = shards.iter().map(|shard| shard.id.clone()).collect();
         let clusters: Vec<_> = ids.iter().map(|id| self.services.cluster_of(id)).collect();
         let started_ms = now_ms();
         for (id, cluster) in ids.iter().zip(&clusters) {
@@ -145,9 +132,13 @@ impl Backups {
             return self.recover_from_disk(service, disk).await;
         }
 
-        let sources = self
-            .sources(&ids, &RestoreChoice::named(&service.restore)?)
-            .await?;
+        let choice = RestoreChoice::named(&service.restore)?;
+        let is_whole = ids == self.store.shard_ids(id)?;
+        let sources = if is_whole {
+            self.sources_of_service(id, &choice).await?
+        } else {
+            vec![self.timeline(id, &choice).await?]
+        };
 
         // The restored data may contain passwords that have expired since. This is recorded first,
         // because the restore runs to completion even if the console is killed.
@@ -155,16 +146,20 @@ impl Backups {
         let was_stale = self.store.setting(&stale_key)?.unwrap_or_default();
         self.store.set(&stale_key, "yes")?;
         let mut restored_before = Vec::new();
-        for id in &ids {
+        for id in ids.iter().take(sources.len()) {
             let key = format!("{RESTORED}/{id}");
             restored_before.push(self.store.setting(&key)?.unwrap_or_default());
             self.store.set(&key, &now_ms().to_string())?;
         }
 
-        let result = self.run_restore(id, &sources).await;
+        let may_reshard = is_whole && self.time_before_resharding(id, &choice)?.is_some();
+        let result = self.run_restore(id, &shards, &sources).await;
+        if may_reshard {
+            self.store.mark_resharded(id, now_ms())?;
+        }
+
         let mut summaries = Vec::new();
-        for (number, id) in ids.iter().enumerate() {
-            let source = &sources[number];
+        for (number, (id, source)) in ids.iter().zip(&sources).enumerate() {
             let damage = self.review_damage(id, &source.timeline.0).await;
             let Some(point) = result.as_ref().ok().and_then(|points| points.get(number)) else {
                 if self.services.cluster_of(id) == clusters[number] {
@@ -196,25 +191,36 @@ impl Backups {
         Ok(format!("{}{rules}", summaries[0]))
     }
 
-    /// Replaces the data of `id` and, if there are several `sources`, of its other shards.
-    async fn run_restore(&self, id: &str, sources: &[Source]) -> anyhow::Result<Vec<RestorePoint>> {
+    /// Replaces the data of the `shards`, of which `id` is the first.
+    async fn run_restore(
+        &self,
+        id: &str,
+        shards: &[Service],
+        sources: &[Source],
+    ) -> anyhow::Result<Vec<RestorePoint>> {
         let provider = &*self.services.provider;
         let first = sources.first().context("the service was deleted")?;
         let mut request = self.restore_request(id, &first.timeline, &first.target)?;
         // A restore can read the current users and settings from the nodes' disks, but for a
         // container it would have to copy the whole volume. Pass the console's copy instead.
-        if provider.place(id)?.is_some_and(|p| p.is_of_containers()) {
+        if self.has_containers(id)? {
             request.rules = self.rules.path(id);
         }
 
         // An archive lists removed shards for a while longer, which the restore must not follow.
         let had_shards =
             self.store.resharded_ms(id)?.is_some() && self.store.shards(id)?.len() == 1;
-        if sources.len() == 1 && !had_shards {
+        if shards.len() == 1 && !had_shards {
             return Ok(vec![provider.restore_backup(id, &request).await?]);
         }
         let sources: Vec<_> = sources.iter().map(Source::of_shard).collect();
-        let args = [request.to_args(), vec![sources_flag(&sources)]].concat();
+        let mut args = request.to_args();
+        args.push(sources_flag(&sources));
+        args.extend(
+            shards
+                .iter()
+                .map(|shard| format!("--shard-port={}", shard.port)),
+        );
         let restored = sharding_of(provider)?.restore_all(id, &args);
         restored.await
     }

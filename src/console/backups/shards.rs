@@ -251,7 +251,7 @@ impl Backups {
     }
 
     /// The time that `choice` stands for, if the service `id` may then have had other shards.
-    pub fn time_before_resharding(
+    pub(crate) fn time_before_resharding(
         &self,
         id: &str,
         choice: &RestoreChoice,
@@ -271,8 +271,8 @@ impl Backups {
         Ok(time.filter(|ms| Some(*ms) < resharded))
     }
 
-    /// Like [`Backups::sources`], for the shards that the service `id` had at the chosen time.
-    pub async fn sources_of_fork(
+    /// Finds the archive and the point of each shard that the service `id` had in the chosen state.
+    pub async fn sources_of_service(
         &self,
         id: &str,
         choice: &RestoreChoice,
@@ -282,6 +282,11 @@ impl Backups {
         };
 
         let first = self.timeline(id, choice).await?;
+        if matches!(choice.target.moment, PointInTime::Index(_)) {
+            // An index names no point in another shard. The restore fails if it needs one.
+            return Ok(vec![first]);
+        }
+
         let open = async |name: String| Ok(self.open_repository(id, &name, false).await?);
         let names = shards::at_time(&open(first.timeline.0.clone()).await?, ms, &open).await?;
 
@@ -297,11 +302,7 @@ impl Backups {
 
     /// Finds the archive and the point for each of the shards `ids`. A timeline in `choice` is that
     /// of the first, and stands for those that the others had when it ended.
-    pub async fn sources(
-        &self,
-        ids: &[String],
-        choice: &RestoreChoice,
-    ) -> Result<Vec<Source>, Error> {
+    async fn sources(&self, ids: &[String], choice: &RestoreChoice) -> Result<Vec<Source>, Error> {
         let mut sources = Vec::new();
         for (number, id) in ids.iter().enumerate() {
             let choice = match number {

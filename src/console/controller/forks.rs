@@ -467,7 +467,7 @@ impl Forks {
             warning = self.backups.check_complete(id, choice, started_ms)?;
         }
 
-        let mut sources = self.backups.sources_of_fork(id, choice).await?;
+        let mut sources = self.backups.sources_of_service(id, choice).await?;
         for source in &mut sources {
             if source.target.moment == PointInTime::Newest {
                 source.target.moment = PointInTime::Index(source.end);

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::provider::sharding_of;
-use pontoon_control::model::Service;
+use pontoon_control::model::{DesiredState, Service};
 use pontoon_supervisor::shards::resize;
 
 use crate::control_loop::LoopContext;
@@ -47,7 +47,7 @@ impl Launcher {
     }
 
     /// Starts the control loops of a service that is in the database, one for each shard.
-    pub(crate) fn start(&self, id: &str) -> anyhow::Result<()> {
+    pub(crate) fn start(self: &Arc<Self>, id: &str) -> anyhow::Result<()> {
         let store = &self.context.store;
         for shard in store.shards(id)? {
             self.start_shard(shard)?;
@@ -58,10 +58,17 @@ impl Launcher {
         if store.is_in_kubernetes(id)? {
             return Ok(());
         }
+        self.resume_resharding(id)
+    }
 
-        // A fork of a service whose slots were moving goes on with that.
+    /// Goes on with a recorded change, or with one that was in progress at a restored time.
+    fn resume_resharding(self: &Arc<Self>, id: &str) -> anyhow::Result<()> {
+        let store = &self.context.store;
+        let is_busy =
+            |shard: &Service| !shard.restore.is_empty() || shard.wanted == DesiredState::Gone;
+        let may_begin = !store.shards(id)?.iter().any(is_busy);
         let dir = self.context.backups.cluster_dir(id).ok();
-        let unfinished = dir.and_then(|dir| resize::goal(&dir));
+        let unfinished = dir.and_then(|dir| resize::goal(&dir)).filter(|_| may_begin);
         match (store.resharding(id)?, unfinished) {
             (Some(_), _) => self.resharding.start(self.context.clone(), id),
             (None, Some(goal)) => self.reshard(
@@ -76,7 +83,7 @@ impl Launcher {
         Ok(())
     }
 
-    fn start_shard(&self, shard: Service) -> anyhow::Result<()> {
+    fn start_shard(self: &Arc<Self>, shard: Service) -> anyhow::Result<()> {
         let LoopContext {
             store, services, ..
         } = &*self.context;
@@ -91,12 +98,14 @@ impl Launcher {
         let has_name = deployment.is_some_and(|deployment| !deployment.name.is_empty());
         let needs_name = has_name || store.shards(&shard.id)?.len() == 1;
         let dns_name = self.dns_name(&shard.id).filter(|_| needs_name);
-        reconciler::start(self.context.clone(), shard, dns_name);
+        let launcher = self.clone();
+        let resume = Box::new(move |id: &str| launcher.resume_resharding(id));
+        reconciler::start(self.context.clone(), resume, shard, dns_name);
         Ok(())
     }
 
     /// Records a change of the number of shards, and starts the new ones.
-    pub(crate) fn reshard(&self, id: &str, change: Resharding) -> Result<(), Error> {
+    pub(crate) fn reshard(self: &Arc<Self>, id: &str, change: Resharding) -> Result<(), Error> {
         let store = &self.context.store;
         let is_local = !store.is_in_kubernetes(id)?;
         let port = |taken: &[u16]| {
@@ -111,6 +120,17 @@ impl Launcher {
         self.observers.start(self.context.clone(), id);
         if is_local {
             self.resharding.start(self.context.clone(), id);
+        }
+        self.context.services.status_cache.wake(id);
+        Ok(())
+    }
+
+    /// Records a restore in place that needs `count` shards, and starts the loops of the new ones.
+    pub(crate) fn restore(self: &Arc<Self>, id: &str, to: &str, count: u16) -> Result<(), Error> {
+        let store = &self.context.store;
+        let port = |taken: &[u16]| self.free_ports(taken, 1, |_, _| {}).map(Some);
+        for added in store.begin_restore(id, to, count, port)? {
+            self.start_shard(store.existing_service(&added)?)?;
         }
         self.context.services.status_cache.wake(id);
         Ok(())

@@ -50,9 +50,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// tight loop.
 const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
 
+/// Makes the service with this ID go on with the change of its shards that a restore has left.
+pub(crate) type Resume = Box<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
+
 /// Spawns the reconciler and the backup task of a service. `dns_name` is the service's name in the
 /// console's DNS zone, if there is one.
-pub(crate) fn start(context: Arc<LoopContext>, service: Service, dns_name: Option<String>) {
+pub(crate) fn start(
+    context: Arc<LoopContext>,
+    resume_resharding: Resume,
+    service: Service,
+    dns_name: Option<String>,
+) {
     let id = service.id.clone();
     let wakeup = context.services.status_cache.register(&id);
     tokio::spawn(schedule::keep(context.backups.clone(), id));
@@ -61,6 +69,7 @@ pub(crate) fn start(context: Arc<LoopContext>, service: Service, dns_name: Optio
         let id = service.id.clone();
         let mut reconciler = Reconciler {
             context: context.clone(),
+            resume_resharding,
             service,
             dns_name,
             wakeup,
@@ -94,6 +103,7 @@ pub(crate) fn start(context: Arc<LoopContext>, service: Service, dns_name: Optio
 
 struct Reconciler {
     context: Arc<LoopContext>,
+    resume_resharding: Resume,
     service: Service,
     dns_name: Option<String>,
     wakeup: Arc<Notify>,

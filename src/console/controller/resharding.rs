@@ -208,7 +208,11 @@ impl Task {
 }
 
 /// Removes all but the first `count` of a service's `shards` from the database.
-fn forget_shards(context: &LoopContext, shards: &[Service], count: u16) -> anyhow::Result<()> {
+pub(crate) fn forget_shards(
+    context: &LoopContext,
+    shards: &[Service],
+    count: u16,
+) -> anyhow::Result<()> {
     let first = &shards[0];
     for shard in shards.iter().skip(count.into()) {
         context.backups.retain_removed_shard(&first.id, &shard.id)?;
@@ -222,7 +226,11 @@ fn forget_shards(context: &LoopContext, shards: &[Service], count: u16) -> anyho
 }
 
 /// Stops and deletes the forgotten shards of a `service` that now has `count`.
-async fn delete_shards(context: &LoopContext, service: &str, count: u16) -> anyhow::Result<()> {
+pub(crate) async fn delete_shards(
+    context: &LoopContext,
+    service: &str,
+    count: u16,
+) -> anyhow::Result<()> {
     let services = &context.services;
     for id in (count..SHARDS_MAX).map(|number| id_of(service, number)) {
         // Its reconciler would start it again.

@@ -3,6 +3,8 @@
 //! Invariant: while the record exists, the service has a row for each shard that it runs or is
 //! about to run. Once shards are being removed, the goal no longer changes.
 
+use std::ops::Range;
+
 use anyhow::Context;
 use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
@@ -31,7 +33,7 @@ pub struct Resharding {
     pub is_ending: bool,
 }
 
-fn read(db: &Connection, id: &str) -> anyhow::Result<Option<Resharding>> {
+pub(crate) fn read(db: &Connection, id: &str) -> anyhow::Result<Option<Resharding>> {
     let sql = "SELECT value FROM settings WHERE name = ?";
     let text = db.query_row(sql, [format!("{RESHARDING}/{id}")], |row| {
         row.get::<_, String>(0)
@@ -73,6 +75,22 @@ fn add_shard(db: &Connection, id: &str, number: u16, port: Option<u16>) -> anyho
     Ok(shard)
 }
 
+/// Adds the shards with these `numbers`, and returns their IDs. `port` chooses a port that is not
+/// among the given ones, or none in Kubernetes.
+pub(crate) fn add_shards(
+    db: &Connection,
+    id: &str,
+    numbers: Range<u16>,
+    port: impl Fn(&[u16]) -> anyhow::Result<Option<u16>>,
+) -> anyhow::Result<Vec<String>> {
+    let add = |number| {
+        let mut query = db.prepare("SELECT port FROM services WHERE port > 0")?;
+        let taken: Result<Vec<u16>, _> = query.query_map([], |row| row.get(0))?.collect();
+        add_shard(db, id, number, port(&taken?)?)
+    };
+    numbers.map(add).collect()
+}
+
 impl Store {
     /// The unfinished change of the service to which `id` belongs.
     pub fn resharding(&self, id: &str) -> anyhow::Result<Option<Resharding>> {
@@ -85,6 +103,11 @@ impl Store {
             Some(_) => Ok(Some(u64::MAX)),
             None => self.json(&format!("{RESHARDED}/{id}")),
         }
+    }
+
+    /// Records that a restore may have given the service `id` other shards at `now_ms`.
+    pub fn mark_resharded(&self, id: &str, now_ms: i64) -> anyhow::Result<()> {
+        self.set_json(&format!("{RESHARDED}/{id}"), &now_ms)
     }
 
     /// Records a `change`, and adds the shards that it needs. Returns their IDs. `port` chooses a
@@ -111,13 +134,7 @@ impl Store {
             return Err(Error::Conflict(reason.into()));
         }
 
-        let add = |number| {
-            let mut query = tx.prepare("SELECT port FROM services WHERE port > 0")?;
-            let taken: Result<Vec<u16>, _> = query.query_map([], |row| row.get(0))?.collect();
-            add_shard(&tx, id, number, port(&taken?)?)
-        };
-        let added = (shards.len() as u16..change.goal).map(add);
-        let added = added.collect::<anyhow::Result<_>>()?;
+        let added = add_shards(&tx, id, shards.len() as u16..change.goal, port)?;
         let from = read(&tx, id)?.map_or(Some(shards.len() as u16), |earlier| earlier.from);
         write(&tx, id, Resharding { from, ..change })?;
         tx.commit().map_err(anyhow::Error::from)?;

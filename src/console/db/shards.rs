@@ -8,9 +8,11 @@
 
 use rusqlite::Connection;
 
+use pontoon_console_provisioning::Error;
 use pontoon_control::model::Service;
 use pontoon_control::shards;
 
+use crate::resharding;
 use crate::store::{Store, service};
 
 /// The SQL condition for the row with the ID `?1` and, if that is shard 0, those of the other
@@ -29,6 +31,21 @@ pub(crate) fn shards_in(db: &Connection, id: &str) -> rusqlite::Result<Vec<Servi
     let mut query = db.prepare(&sql)?;
     let rows = query.query_map([shards::service_of(id)], service)?;
     rows.collect()
+}
+
+/// Returns the number of shards of the service `id`, unless it is too busy to restore `count`.
+fn check_restorable(db: &Connection, id: &str, count: u16) -> Result<u16, Error> {
+    let shards = shards_in(db, id).map_err(anyhow::Error::from)?;
+    let existing = shards.len() as u16;
+
+    let obstacle = if resharding::read(db, id)?.is_some() {
+        "the number of shards is changing; fork the service, or try again when that has finished"
+    } else if existing.max(count) > 1 && shards.iter().any(|shard| !shard.restore.is_empty()) {
+        "a restore is already in progress; try again when it has finished"
+    } else {
+        return Ok(existing);
+    };
+    Err(Error::Conflict(obstacle.into()))
 }
 
 impl Store {
@@ -53,12 +70,32 @@ impl Store {
         Ok((self.shard_ids(id)?.len() > 1).then(|| shards::split(id).1))
     }
 
-    /// Sets the target of a pending restore of the whole service `id`.
-    pub fn set_joint_restore(&self, id: &str, to: &str) -> anyhow::Result<()> {
+    /// Fails if the whole service `id` cannot be restored in place at the moment.
+    pub fn check_restorable(&self, id: &str) -> Result<(), Error> {
+        check_restorable(&self.reader.lock(), id, 1).map(drop)
+    }
+
+    /// Sets the target of a pending restore of the whole service `id`, and adds shards until it has
+    /// `count`. Returns their IDs. `port` chooses a port that is not among the given ones.
+    pub fn begin_restore(
+        &self,
+        id: &str,
+        to: &str,
+        count: u16,
+        port: impl Fn(&[u16]) -> anyhow::Result<Option<u16>>,
+    ) -> Result<Vec<String>, Error> {
+        let mut db = self.writer.lock();
+        let tx = db.transaction().map_err(anyhow::Error::from)?;
+        let existing = check_restorable(&tx, id, count)?;
+        let added = resharding::add_shards(&tx, id, existing..count, port)?;
+
         let marker = format!("{JOINT_RESTORE}{:016x}", rand::random::<u64>());
         let sql = format!("UPDATE services SET restore = iif(id = ?1, ?2, ?3) WHERE {ALL_SHARDS}");
-        self.writer.lock().execute(&sql, [id, to, &marker])?;
-        Ok(())
+        let updated = tx.execute(&sql, [id, to, &marker]);
+        updated
+            .and_then(|_| tx.commit())
+            .map_err(anyhow::Error::from)?;
+        Ok(added)
     }
 
     /// The shards that a restore of `id` replaces: all, or only that one.
@@ -117,7 +154,12 @@ mod tests {
 
         store.set_restore("s-1", "newest").unwrap();
         assert_eq!(store.restored_with("s-1").unwrap().len(), 1);
-        store.set_joint_restore("s-1", "index=1").unwrap();
+        let begin = |count| store.begin_restore("s-1", "index=1", count, |_| Ok(Some(7012)));
+        assert!(begin(1).is_err());
+        store.end_restore("s-1", "newest").unwrap();
+        assert_eq!(begin(13).unwrap(), ["s-1-shard-12"]);
+        assert!(is_in_joint_restore(&store.shards("s-1").unwrap()[12]));
+        store.remove_shards("s-1", 12, 9).unwrap();
         store.end_restore("s-1", "newest").unwrap();
         assert_eq!(store.restored_with("s-1").unwrap().len(), 12);
         store.end_restore("s-1", "index=1").unwrap();

@@ -205,9 +205,7 @@ async fn confirmation(
 ) -> Result<Response, Error> {
     let state = caller.operations.resolve(&service.id, choice).await?;
     let console = caller.console();
-    console
-        .backups
-        .check_same_shards(&service.id, &state.choice)?;
+    console.store.check_restorable(&service.id)?;
     let warning = console
         .backups
         .unchanged_warning(&service.id, &state.choice)
@@ -256,7 +254,6 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
     let overview = caller.operations.overview(id)?;
     let restorable = caller.operations.restorable_states(id).await;
     let window = restorable.as_ref().map(|states| &states.window);
-    let fork_only_before_ms = restorable.as_ref().ok().and_then(|s| s.fork_only_before_ms);
     // Restores and forks cover the whole service, so only its own page offers them.
     let may_change = service_of(id) == id
         && caller.operations.may(Role::Operator).is_ok()
@@ -288,12 +285,6 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
                 @match window {
                     Ok(window) => { (history::timeline(window)) }
                     Err(error) => { (unavailable(error)) }
-                }
-                @if let Some(ms) = fork_only_before_ms {
-                    p.hint {
-                        "Times before " (point::utc(ms.next_multiple_of(1000))) " can only be "
-                        "forked, because the number of shards has changed since."
-                    }
                 }
             }
             @if may_change && has_history { (point::slider()) }

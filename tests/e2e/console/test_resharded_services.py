@@ -43,6 +43,7 @@ def test_a_fork_within_a_shrink_keeps_its_shards_until_their_slots_have_moved(ne
     with unavailable_archive(service.console):
         start_move(service, 1)
         moment = time.time()
+        assert "is changing" in service.call("POST", "/restore", {}, 409)["message"]
 
     assert assert_fork_is_whole(service, moment).call("GET")["shards"] == []
 
@@ -65,7 +66,7 @@ def test_a_growing_service_reports_what_its_shards_have_now(new_console):
     service.console.wait_running(service.id)
     assert service.call("GET")["resharding"] is None
     window = service.call("GET", "/recovery-window")
-    assert window["from_ms"] == start_ms < window["fork_only_before_ms"]
+    assert window["from_ms"] == start_ms
 
     def limit(query):
         series = service.call("GET", "/metrics" + query)["series"]

@@ -219,8 +219,6 @@ def test_a_service_is_converted_and_shrunk_and_forked_to_each_time(new_console):
     assert service.values() == ["later"] * 3 and not service.shards[2].dir.exists()
     assert service.client().sunion("one", "slot", "is", "not", "needed") == set()
 
-    refusal = service.call("POST", "/restore", {"time": moments[3]}, 409)
-    assert "fork the service" in refusal["message"]
     for count, moment in moments.items():
         request = {"name": f"fork-{count}", "plan": "startup", "time": moment}
         fork = Wide(console, service.call("POST", "/fork", request, 201)["service"]["id"])

@@ -25,9 +25,6 @@ pub struct Restorable {
     pub window: RecoveryWindow,
     /// The latest state, the newest full backup, and what recent restores replaced; newest first.
     pub restore_options: Vec<RestoreOption>,
-    /// Earlier times can be forked but not restored in place, because the number of shards has
-    /// changed since. In Unix milliseconds; null if the window has no such times.
-    pub fork_only_before_ms: Option<u64>,
 }
 
 /// A service whose restore has been requested.
@@ -61,7 +58,18 @@ impl Operations {
         let service = self.authorize_change(id)?;
         self.check_managed_here(id, "stop it and restore it from the command line")?;
         let state = self.console.backups.resolve(&service, choice).await?;
-        let warning = self.console.backups.restore(&service, &state).await?;
+        let (needed, warning) = self
+            .console
+            .backups
+            .prepare_restore(&service, &state)
+            .await?;
+        let count = self.console.services.shard_count(id)?;
+        if needed > count {
+            self.check_room_for_shards(&service, count, needed)?;
+        }
+        self.console
+            .launcher
+            .restore(id, &state.choice.name(), needed)?;
 
         let mut text = format!("restore to {} requested", state.description);
         if choice.target.shift_expiry {
@@ -146,12 +154,7 @@ impl Operations {
         // Only the whole service can be restored.
         restore_options.retain(|_| service_of(id) == id);
 
-        let resharded_ms = self.console.store.resharded_ms(service_of(id))?;
-        let fork_only_before_ms = resharded_ms
-            .map(|ms| ms.min(now_ms().cast_unsigned()))
-            .filter(|ms| window.point_in_time && window.from_ms.is_some_and(|from| from < *ms));
         Ok(Restorable {
-            fork_only_before_ms,
             window,
             restore_options,
         })

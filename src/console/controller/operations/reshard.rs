@@ -126,7 +126,12 @@ impl Operations {
         })
     }
 
-    fn check_room_for_shards(&self, service: &Service, count: u16, goal: u16) -> Result<(), Error> {
+    pub(super) fn check_room_for_shards(
+        &self,
+        service: &Service,
+        count: u16,
+        goal: u16,
+    ) -> Result<(), Error> {
         if service.wanted != DesiredState::On {
             return Err(conflict("the service is not powered on"));
         }

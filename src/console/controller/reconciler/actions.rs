@@ -165,8 +165,10 @@ impl Reconciler {
         }
 
         let restored = self.stop_shards_and_restore().await;
+        self.forget_removed_shards().await?;
         // Clear the request even after a failure, so that the service restarts with its old data.
         self.context.store.end_restore(id, &self.service.restore)?;
+        (self.resume_resharding)(pontoon_control::shards::service_of(id))?;
         if let Err(error) = &restored {
             self.fail_restore(format!("{error:#}"));
         }
@@ -184,8 +186,11 @@ impl Reconciler {
             .iter()
             .skip(1)
         {
-            self.provider().stop(&shard.id).await?;
-            responders.extend(self.provider().stand_in(&shard.id).await.ok());
+            // The restore creates the directories of the shards that it adds.
+            if self.context.services.cluster_of(&shard.id).is_some() {
+                self.provider().stop(&shard.id).await?;
+                responders.extend(self.provider().stand_in(&shard.id).await.ok());
+            }
         }
         self.context.backups.restore_now(&self.service).await
     }

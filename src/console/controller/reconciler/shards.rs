@@ -19,6 +19,7 @@ use pontoon_control::planner::{self, Action};
 use pontoon_control::shards::{self, Placement, SPREAD_DELAY, service_of};
 
 use super::Reconciler;
+use crate::resharding::{delete_shards, forget_shards};
 
 /// How long the primaries of a service stay where they are after a user's switchover.
 const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
@@ -105,6 +106,19 @@ impl Reconciler {
             .iter()
             .filter(|shard| is_taken_over(shard))
             .all(has_noticed))
+    }
+
+    /// Forgets the shards that a restore of the whole service has removed, or has failed to add.
+    pub(super) async fn forget_removed_shards(&self) -> anyhow::Result<()> {
+        let id = &self.service.id;
+        let shards = self.context.store.restored_with(id)?;
+        if shards.len() < 2 || self.context.services.cluster_of(id).is_none() {
+            return Ok(());
+        }
+
+        let count = pontoon_supervisor::shards::count(&self.context.backups.cluster_dir(id)?)?;
+        forget_shards(&self.context, &shards, count)?;
+        delete_shards(&self.context, id, count).await
     }
 
     /// Prepares the directory of a new service with shards.

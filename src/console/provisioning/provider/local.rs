@@ -579,7 +579,8 @@ impl Provider for Local {
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String> {
         let mut dir = self.service_dir(id).join(format!("node-{node}"));
         if !dir.exists() {
-            let clusters = replaced::list(&self.service_dir(id))?;
+            let mut clusters = replaced::list(&self.service_dir(id))?;
+            clusters.retain(|cluster| !replaced::is_removed_shard(&cluster.dir));
             let mut saved = clusters.iter().map(|cluster| cluster.node_dir(node));
             dir = saved.find(|dir| dir.exists()).unwrap_or(dir);
         }

@@ -106,11 +106,7 @@ pub(super) fn format_window(window: &Json) -> String {
 
     // Round the start up and the end down to whole seconds, so that both are valid for --time.
     let from = to_the_second(from.next_multiple_of(1000).min(to));
-    let mut text = format!("{from} to {}", to_the_second(to));
-    if let Some(ms) = window["fork_only_before_ms"].as_u64() {
-        let time = to_the_second(ms.next_multiple_of(1000));
-        text += &format!("; times before {time} can only be forked");
-    }
+    let text = format!("{from} to {}", to_the_second(to));
     match window["grace_until_ms"].as_u64().map(to_the_second) {
         Some(until) => format!("{text}; the previous plan's history is kept until {until}"),
         None => text,
