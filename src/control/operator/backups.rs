@@ -49,7 +49,7 @@ pub(crate) use collect::collect;
 pub(crate) use error::RestoreError;
 pub(crate) use record::GRACE_MS;
 pub(crate) use report::Archiving;
-pub(crate) use restore::{check_covered, source_of};
+pub(crate) use restore::{shards_at, source_of};
 
 use crate::context::Context;
 use crate::observe::Cluster;
@@ -255,10 +255,36 @@ impl Backups {
     ) -> Result<Restore, RestoreError> {
         let task = self.task_context(ctx, cache);
         restore::check_request(&task, point)?;
+        self.stop_writers().await;
+        restore::in_place(&task, cluster, point, None).await
+    }
+
+    /// Like [`Backups::prepare_restore`], for a shard that is restored with all others. Without a
+    /// `point`, it only archives.
+    pub(crate) async fn prepare_shard(
+        &mut self,
+        ctx: &Arc<Context>,
+        cache: &Arc<Cache>,
+        cluster: &Cluster,
+        point: Option<&Point>,
+    ) -> Result<Option<Restore>, RestoreError> {
+        let task = self.task_context(ctx, cache);
+        self.stop_writers().await;
+        let Some(point) = point else {
+            restore::archive_latest(&task, cluster).await;
+            return Ok(None);
+        };
+
+        let former = restore::former_shard(ctx, cache, restore::target_of(point)?);
+        restore::in_place(&task, cluster, point, former.as_ref())
+            .await
+            .map(Some)
+    }
+
+    async fn stop_writers(&mut self) {
         for activity in [&mut self.upkeep, &mut self.backup, &mut self.prune] {
             activity.slot.stop().await;
         }
-        restore::in_place(&task, cluster, point).await
     }
 
     fn stored(&self, ctx: &Context, cache: &Cache) -> Option<Arc<Stored>> {

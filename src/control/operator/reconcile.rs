@@ -203,7 +203,9 @@ impl Pass<'_> {
         self.is_configured =
             self.state.configured == self.state.cluster && (has_password || is_derived);
         self.ensure_shards().await?;
-        if !self.ensure_shard_directory().await? {
+        let restore = self.observe_joint_restore();
+        let is_mixed = restore.as_ref().is_some_and(|restore| restore.is_mixed);
+        if !is_mixed && !self.ensure_shard_directory().await? {
             return Ok(());
         }
 
@@ -233,8 +235,18 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        if let Some(restore) = &restore
+            && self.advance_joint_restore(restore).await?
+        {
+            self.observed = Observed::default();
+            return Ok(());
+        }
+
         self.ensure_budget().await?;
         self.remove_leftovers().await?;
+        if is_mixed {
+            return Ok(());
+        }
 
         // Neither a pod that cannot be created nor a rejected command may block a repair.
         let mut result = self.ensure_nodes().await;
@@ -244,6 +256,10 @@ impl Pass<'_> {
         result = result.and(self.guard_volumes().await);
         result = result.and(self.divert_clients().await);
         result = result.and(self.record_releases().await);
+        if restore.is_some() {
+            return result;
+        }
+
         if self.observed.primary().is_some() && is_derived {
             // Its primary copies the users and settings from shard 0.
             self.state.configured = self.state.cluster.clone();
@@ -398,7 +414,7 @@ impl Pass<'_> {
 
         // A state that was rebuilt from the claims may list an older cluster's volumes. They are no
         // longer needed now that this cluster has a primary.
-        self.state.previous = None;
+        self.state.release_previous();
         let Some(old) = self.state.primary.replace(new) else {
             return self
                 .commit(reason::SERVING, format!("node {new} is the primary"))

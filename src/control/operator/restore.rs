@@ -19,6 +19,7 @@ use kube::runtime::reflector::ObjectRef;
 
 use pontoon_backup::now_ms;
 use pontoon_common::time::stamp;
+use pontoon_control::restore::Stage;
 use pontoon_kube::launch::{Origin, Restore, Target, exit};
 use pontoon_kube::names::reason;
 use pontoon_kube::spec::{Point, RestoreFrom, RestoreInPlace};
@@ -28,6 +29,7 @@ use crate::backups::{self, RestoreError};
 use crate::context::names;
 use crate::limits::KEPT_VOLUMES_MAX;
 use crate::reconcile::Pass;
+use crate::shards::{SlotCheck, is_derived};
 use crate::state::{KeptVolume, NodeRecord, Previous, State};
 
 /// How long to wait after the loss of a majority before assuming that the surviving nodes' logs can
@@ -62,7 +64,7 @@ impl Pass<'_> {
 
         let text = describe(&restore);
         self.report_restore(None);
-        self.plan_slot_check(true);
+        self.state.slot_check = (!is_derived(self.cache)).then_some(SlotCheck::Due);
         self.state.start_cluster();
         let volume = self.volume();
         self.state
@@ -114,17 +116,19 @@ impl Pass<'_> {
     pub(crate) async fn start_restore(&mut self, survivor: Option<u64>) -> anyhow::Result<()> {
         let request = self.restore_request().cloned();
         let survivor = request.as_ref().map_or(survivor, |request| request.node);
-        let mut shard_restores = Vec::new();
+        let point = request.clone().unwrap_or_default().point;
         let origin = match (survivor, &request) {
             (Some(id), _) => self.recovery_of(id),
-            (None, Some(request)) => match self.plan_shard_restores(request) {
-                Ok(planned) => {
-                    shard_restores = planned;
-                    self.restore_of(&request.point).await
+            (None, Some(request)) if self.is_joint(request) => {
+                match self.begin_joint_restore(request).await {
+                    Ok(()) => {
+                        self.report_restore(None);
+                        return self.save().await;
+                    }
+                    Err(error) => Err(error),
                 }
-                Err(error) => Err(error),
-            },
-            (None, None) => self.restore_of(&Point::default()).await,
+            }
+            (None, _) => self.restore_of(&point).await.map(Origin::Restore),
         };
         let origin = match origin {
             Ok(origin) => origin,
@@ -145,18 +149,28 @@ impl Pass<'_> {
             Err(error) => bail!("cannot restore the backup: {error}"),
         };
 
+        self.state.slot_check = None;
+        self.replace_cluster(origin, survivor, request.is_some())
+            .await
+    }
+
+    /// Starts a new cluster from `origin`, and keeps the volumes of the current one.
+    pub(crate) async fn replace_cluster(
+        &mut self,
+        origin: Origin,
+        survivor: Option<u64>,
+        is_requested: bool,
+    ) -> anyhow::Result<()> {
         self.report_restore(None);
-        self.plan_slot_check(!shard_restores.is_empty());
-        self.state.shard_restores.extend(shard_restores);
         let is_intact = |node: &&NodeRecord| {
             let loss = &self.observed.objects[&node.id].loss;
-            request.is_some() || loss.is_none()
+            is_requested || loss.is_none()
         };
         let mut previous = Previous {
             cluster: self.state.cluster.clone(),
             nodes: self.state.nodes.iter().filter(is_intact).cloned().collect(),
             namespace: self.state.namespace.clone(),
-            is_requested: request.is_some(),
+            is_requested,
         };
         let losses = self.losses();
         // If an earlier restore is still unfinished, keep the volumes of the original cluster,
@@ -187,6 +201,10 @@ impl Pass<'_> {
                 self.state.add_node(false, origin, &volume, None);
                 text
             }
+            (Origin::Bootstrap, _) => {
+                self.state.bootstrap(self.plan, &self.volume());
+                "emptying this shard, which had no slots at the restored time".into()
+            }
             (_, survivor) => {
                 let survivor =
                     survivor.ok_or_else(|| anyhow!("the node to recover from is unknown"))?;
@@ -196,7 +214,7 @@ impl Pass<'_> {
             }
         };
 
-        if request.is_none() {
+        if !is_requested {
             text += &format!(", because {losses}");
         }
         text.extend(kept);
@@ -288,14 +306,17 @@ impl Pass<'_> {
         }
     }
 
-    async fn restore_of(&mut self, point: &Point) -> Result<Origin, RestoreError> {
-        let unobserved = || RestoreError::Retry("the nodes have not been observed yet".into());
-        let cluster = self.observed.cluster.as_ref().ok_or_else(unobserved)?;
+    pub(crate) async fn restore_of(&mut self, point: &Point) -> Result<Restore, RestoreError> {
+        let cluster = self
+            .observed
+            .cluster
+            .as_ref()
+            .ok_or_else(RestoreError::unobserved)?;
         let prepared = self
             .memory
             .backups
             .prepare_restore(self.ctx, self.cache, cluster, point);
-        prepared.await.map(Origin::Restore)
+        prepared.await
     }
 
     fn recovery_of(&self, id: u64) -> Result<Origin, RestoreError> {
@@ -331,7 +352,7 @@ impl Pass<'_> {
 
     /// Records that a restore has completed, and returns the message for the `Restored` event.
     pub(crate) fn finish_restore(&mut self) -> String {
-        self.state.previous = None;
+        self.state.release_previous();
         let restored = self.endpoints.restored.as_ref();
         let time = restored.filter(|r| r.time_ms > 0).map(|r| stamp(r.time_ms));
         let report = self.state.restore.get_or_insert_default();
@@ -372,7 +393,9 @@ impl Pass<'_> {
         let request = self.cache.spec.restore_in_place.clone();
         let is_named =
             |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
-        let is_withdrawn = request.is_none() && self.state.previous.iter().any(|p| p.is_requested);
+        let is_withdrawn = request.is_none()
+            && self.state.restore_part.is_none()
+            && self.state.previous.iter().any(|p| p.is_requested);
         let is_recovery = self.state.nodes.iter().any(NodeRecord::has_data);
         // Removing `spec.restoreInPlace` cancels a restore only if it uses none of the previous
         // cluster's volumes, because a recovery may already have modified the volume that it runs
@@ -411,6 +434,13 @@ impl Pass<'_> {
             None => return Ok(false),
         };
         self.state.restore.get_or_insert_default().error = Some(why.clone());
+        if let Some(part) = &mut self.state.restore_part {
+            // All shards go back together. An earlier restore's pod may be failing too.
+            if part.stage == Stage::Loading {
+                part.error = Some(why);
+            }
+            return Ok(false);
+        }
 
         let Some(previous) = self
             .state
@@ -420,11 +450,7 @@ impl Pass<'_> {
             self.report_failed_attempt(&why).await?;
             return Ok(false);
         };
-        self.state.cluster = previous.cluster;
-        self.state.nodes = previous.nodes;
-        self.state.namespace = previous.namespace;
-        self.state.memory_mib = self.state.memory_mib.max(self.state.needed_mib);
-        self.state.has_served = true;
+        self.state.return_to(previous);
         self.state.failed_request = request;
         self.save().await?;
 

@@ -5,7 +5,7 @@
 //! - `directory` gives the nodes the addresses of all shards.
 //! - `diversion` keeps the service URI available while shard 0 has no primary.
 //! - `reshard` changes their number.
-//! - `restore` restores all shards in place.
+//! - `restore` restores all shards in place, and `legacy_restore` finishes what 0.4.0 began.
 //! - `report` combines their statuses.
 //! - `spread` spreads their primaries over machines.
 //!
@@ -15,6 +15,7 @@
 mod coverage;
 mod directory;
 mod diversion;
+mod legacy_restore;
 mod report;
 mod reshard;
 mod restore;
@@ -31,8 +32,9 @@ use pontoon_kube::Cache;
 use pontoon_kube::names::{INITIAL_ALLOW_LIST, Names, label, request};
 
 pub(crate) use self::coverage::SlotCheck;
+pub(crate) use self::legacy_restore::ShardRestore;
 pub(crate) use self::reshard::{Layout, Memory, Primary, as_it_exists};
-pub(crate) use self::restore::ShardRestore;
+pub(crate) use self::restore::{JointRestore, RestorePart};
 use crate::context::{Context, names};
 use crate::owned::{self, Kind, OwnSecret, data_of};
 use crate::reconcile::Pass;

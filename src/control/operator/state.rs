@@ -23,7 +23,7 @@ use pontoon_kube::status::RestoreReport;
 
 use crate::context::{Context, names};
 use crate::owned::{self, Kind};
-use crate::shards::{Layout, ShardRestore};
+use crate::shards::{JointRestore, Layout, RestorePart, ShardRestore};
 
 const VERSION: u32 = 1;
 pub(crate) const KEY: &str = "state.json";
@@ -73,10 +73,16 @@ pub(crate) struct State {
     /// At shard 0, the shards that exist.
     #[serde(skip_serializing_if = "Layout::is_default")]
     pub layout: Layout,
-    /// At shard 0, the restores of other shards that have not finished.
+    /// At shard 0, the restore of all shards that is in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joint_restore: Option<JointRestore>,
+    /// This shard's part in it. Meanwhile, only its verdict ends `previous`, and no backup starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_part: Option<RestorePart>,
+    /// At shard 0, the unfinished restores of other shards that release 0.4.0 has requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shard_restores: Vec<ShardRestore>,
-    /// Why the last restore in place has left out another shard.
+    /// Why the last restore of all shards has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard_failure: Option<String>,
     /// Set until the restored shards are known to cover all slots.
@@ -152,6 +158,27 @@ impl NodeRecord {
 }
 
 impl State {
+    /// The state of `cache` as the watch last saw it.
+    pub(crate) fn watched(ctx: &Context, cache: &Cache) -> Option<State> {
+        let object = ctx.watched(cache, Kind::ConfigMap, &names(cache).state())?;
+        serde_json::from_str(object.data["data"][KEY].as_str()?).ok()
+    }
+
+    /// Gives up the cluster that a restore has replaced, unless other shards may still fail.
+    pub(crate) fn release_previous(&mut self) {
+        self.previous.take_if(|_| self.restore_part.is_none());
+    }
+
+    /// Goes back to the cluster that a failed restore was to replace.
+    pub(crate) fn return_to(&mut self, previous: Previous) {
+        self.cluster = previous.cluster;
+        self.nodes = previous.nodes;
+        self.namespace = previous.namespace;
+        self.memory_mib = self.memory_mib.max(self.needed_mib);
+        self.has_served = true;
+        self.primary = None;
+    }
+
     /// Starts a new cluster without nodes.
     pub(crate) fn start_cluster(&mut self) {
         self.cluster = format!("c-{:012x}", rand::random::<u64>() >> 16);

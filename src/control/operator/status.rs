@@ -63,6 +63,7 @@ impl Pass<'_> {
         let state = &self.state;
         let serves = |id: &str| state.has_served && self.should_run() && id == state.cluster;
         let cluster = self.observed.cluster.as_ref().filter(|c| serves(&c.id));
+        let cluster = cluster.filter(|_| state.restore_part.is_none());
         let (backup, archiving) = match cache.spec.unreadable {
             Some(_) => (
                 old.backup.clone(),

@@ -41,6 +41,12 @@ pub(crate) enum RestoreError {
     Retry(String),
 }
 
+impl RestoreError {
+    pub(crate) fn unobserved() -> RestoreError {
+        RestoreError::Retry("the nodes have not been observed yet".into())
+    }
+}
+
 impl From<Error> for RestoreError {
     fn from(error: Error) -> RestoreError {
         use backup::Error::{Io, Node, Store};

@@ -173,6 +173,16 @@ pub(super) fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Er
     secret.map(|s| Stored::decode((*s).clone())).transpose()
 }
 
+/// The watched records of all caches, existing or deleted, with this `name` beside `neighbor`.
+pub(super) fn all_named(ctx: &Context, neighbor: &Cache, name: &str) -> Vec<Stored> {
+    let secrets = ctx.stores.secrets.state_filter(|secret| {
+        secret.metadata.namespace == neighbor.metadata.namespace
+            && secret.labels().get(BACKUPS_OF).is_some_and(|of| of == name)
+    });
+    let decode = |secret: &Arc<Secret>| Stored::decode((**secret).clone()).ok();
+    secrets.iter().filter_map(decode).collect()
+}
+
 /// Finds the newest backup record left by an earlier `Cache` resource with the same name, among the
 /// records whose cluster ID satisfies `is_own`.
 pub(super) fn predecessor(
@@ -180,14 +190,8 @@ pub(super) fn predecessor(
     cache: &Cache,
     is_own: impl Fn(&str) -> bool,
 ) -> Option<Stored> {
-    let secrets = ctx.stores.secrets.state_filter(|secret| {
-        secret.metadata.namespace == cache.metadata.namespace
-            && secret.labels().get(BACKUPS_OF) == cache.metadata.name.as_ref()
-    });
-    let records = secrets
-        .iter()
-        .filter_map(|secret| Stored::decode((**secret).clone()).ok());
-    records
+    all_named(ctx, cache, &cache.name_any())
+        .into_iter()
         .filter(|stored| Some(&stored.record.uid) != cache.metadata.uid.as_ref())
         .filter(|stored| is_own(&stored.record.cluster) && !stored.record.timelines.is_empty())
         .max_by_key(|stored| (stored.last_backup_ms(), stored.secret.creation_timestamp()))

@@ -17,6 +17,7 @@ use pontoon_backup::inventory::Inventory;
 use pontoon_backup::schedule::Base;
 use pontoon_backup::{self as backup, chain, check_restore_time, data_size, now_ms};
 use pontoon_common::time::{millis, stamp};
+use pontoon_control::shards::{SHARDS_MAX, id_of};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Restore, Target};
 use pontoon_kube::names::reason;
@@ -70,24 +71,39 @@ pub(super) fn check_request(task: &TaskContext, point: &Point) -> Result<(), Res
     check_offered(&record, target).map_err(Refused)
 }
 
-/// Refuses a `point` that the backups of `cache` clearly do not cover, even after its log has been
-/// archived.
-pub(crate) fn check_covered(
-    ctx: &Context,
-    cache: &Cache,
-    point: &Point,
-) -> Result<(), RestoreError> {
-    let target = target_of(point)?;
-    let stored = ledger::watched(ctx, cache)?.filter(|stored| stored.record.has_backups());
-    let stored = stored.ok_or_else(|| no_backups(&cache.name_any()))?;
+/// Whether the backups in `stored` cover the time `ms`.
+fn covers(stored: &Stored, ms: u64) -> bool {
+    let mut windows = stored.record.restorable();
+    windows.any(|(_, window)| (window.from_ms..=window.to_ms).contains(&ms))
+}
 
-    let has_primary = cache.status.iter().any(|status| status.primary.is_some());
-    if has_primary && needs_log(&stored.record, target) {
-        return check_offered(&stored.record, target).map_err(Refused);
-    }
-    choose(&stored.record, target, false)
-        .map(drop)
-        .map_err(Refused)
+/// The number of shards of `cache` that have backups of the time `ms`, or will have once they have
+/// archived. A shard has its first backup before its first slots.
+pub(crate) fn shards_at(ctx: &Context, cache: &Cache, ms: u64) -> u16 {
+    let has_backup = |number: &u16| {
+        let name = id_of(&cache.name_any(), *number);
+        let live = live_cache(ctx, cache, &name).and_then(|live| live.uid());
+        ledger::all_named(ctx, cache, &name).iter().any(|stored| {
+            let record = &stored.record;
+            let current = record.furthest(&record.cluster);
+            let has_begun = current.is_some_and(|(_, window)| window.has_time(ms));
+            covers(stored, ms) || has_begun && live.as_ref() == Some(&record.uid)
+        })
+    };
+    (1..SHARDS_MAX)
+        .find(|number| !has_backup(number))
+        .unwrap_or(SHARDS_MAX)
+}
+
+/// The record of the removed shard that had the name of `shard` at the time of `target`.
+pub(super) fn former_shard(ctx: &Context, shard: &Cache, target: Target) -> Option<Stored> {
+    let is_own = |stored: &Stored| Some(&stored.record.uid) == shard.metadata.uid.as_ref();
+    let mut records = ledger::all_named(ctx, shard, &shard.name_any());
+    records.retain(|stored| matches!(target, Target::Time(ms) if covers(stored, ms)));
+    records
+        .into_iter()
+        .max_by_key(is_own)
+        .filter(|stored| !is_own(stored))
 }
 
 /// Returns the timeline for `cache` among those that were backed up together with `source`. Refuses
@@ -119,6 +135,14 @@ async fn own_timeline(
     Ok(names.swap_remove(number.into()))
 }
 
+fn access<'a>(ctx: &Context, cache: &'a Cache, stored: Option<&'a Stored>) -> Access<'a> {
+    Access {
+        secrets: ctx.api(cache),
+        own: stored.map(|stored| &stored.secret),
+        account: cache.spec.service_account_name.as_deref(),
+    }
+}
+
 fn no_backups(name: &str) -> RestoreError {
     Refused(format!(
         "cache {name} has no backups; they are taken only with spec.backup, and kept for seven \
@@ -126,38 +150,48 @@ fn no_backups(name: &str) -> RestoreError {
     ))
 }
 
-/// Prepares an in-place restore of `cluster`. No other backup job of the cache may be running.
+/// Archives the log of `cluster` if it can, and returns whether it has.
+pub(super) async fn archive_latest(task: &TaskContext, cluster: &Cluster) -> bool {
+    if cluster.topology.primary.is_none() || task.cache.spec.backup.is_none() {
+        return false;
+    }
+
+    let job = Job {
+        task: task.clone(),
+        cluster: cluster.clone(),
+        base: Base::Never,
+        requests: Requests::default(),
+    };
+    let result = timeout(ARCHIVE_TIMEOUT, job.run()).await;
+    let Err(error) = result.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) else {
+        return true;
+    };
+    let text = format!("cannot archive the latest log before the restore: {error}");
+    task.warn(reason::BACKUP_FAILED, text).await;
+    false
+}
+
+/// Prepares an in-place restore of `cluster`, from its own backups or those of a `former` shard. No
+/// other backup job of the cache may be running.
 pub(super) async fn in_place(
     task: &TaskContext,
     cluster: &Cluster,
     point: &Point,
+    former: Option<&Stored>,
 ) -> Result<Restore, RestoreError> {
     let target = target_of(point)?;
-    let mut is_archived = false;
-    if cluster.topology.primary.is_some() && task.cache.spec.backup.is_some() {
-        let job = Job {
-            task: task.clone(),
-            cluster: cluster.clone(),
-            base: Base::Never,
-            requests: Requests::default(),
-        };
-        let result = timeout(ARCHIVE_TIMEOUT, job.run()).await;
-        let result = result.unwrap_or_else(|_| Err(Error::Other("timed out".into())));
-        is_archived = result.is_ok();
-        if let Err(error) = result {
-            let text = format!("cannot archive the latest log before the restore: {error}");
-            task.warn(reason::BACKUP_FAILED, text).await;
-        } else if target == Target::Newest
-            && point.full_backup != Some(true)
-            && point.timeline.is_none()
-        {
-            let text = format!(
-                "this restore changes nothing, because the newest state is the current one; to go \
-                 back, restore with {{timeline: {}, fullBackup: true}}",
-                cluster.id
-            );
-            task.warn(reason::PROBLEM, text).await;
-        }
+    let is_archived = archive_latest(task, cluster).await;
+    if is_archived
+        && target == Target::Newest
+        && point.full_backup != Some(true)
+        && point.timeline.is_none()
+    {
+        let text = format!(
+            "this restore changes nothing, because the newest state is the current one; to go \
+             back, restore with {{timeline: {}, fullBackup: true}}",
+            cluster.id
+        );
+        task.warn(reason::PROBLEM, text).await;
     }
 
     let rules = RulesCopy::read(cluster).await.ok().flatten();
@@ -169,7 +203,8 @@ pub(super) async fn in_place(
     };
     let stored = task.update(refresh).await?;
 
-    let restore = from_record(&task.ctx, &task.cache, &stored, target, point).await?;
+    let source = former.unwrap_or(stored.as_ref());
+    let restore = from_record(&task.ctx, &task.cache, source, target, point).await?;
     if is_archived {
         check_fits(task, &stored, &restore).await?;
     }
@@ -189,11 +224,7 @@ async fn check_fits(task: &TaskContext, stored: &Stored, restore: &Restore) -> R
     let Ok(newest) = choose(&stored.record, Target::Newest, false) else {
         return Ok(());
     };
-    let access = Access {
-        secrets: task.ctx.api(&task.cache),
-        own: Some(&stored.secret),
-        account: task.cache.spec.service_account_name.as_deref(),
-    };
+    let access = access(&task.ctx, &task.cache, Some(stored));
 
     let check = async {
         let current = access.open(&newest.source).await?;
@@ -222,11 +253,7 @@ pub(crate) async fn source_of(
                 timeline: archive.timeline.clone(),
                 seen: 0,
             };
-            let access = Access {
-                secrets: ctx.api(cache),
-                own: None,
-                account: cache.spec.service_account_name.as_deref(),
-            };
+            let access = access(ctx, cache, None);
 
             source.timeline = own_timeline(&access, &source, cache).await?;
             let inventory = read_inventory(&access, &source).await?;
@@ -253,6 +280,14 @@ async fn fork(
     point: &Point,
 ) -> Result<Restore, RestoreError> {
     let live = live_cache(ctx, cache, name).filter(|live| live.uid() != cache.uid());
+    if live
+        .iter()
+        .any(|live| live.metadata.deletion_timestamp.is_some())
+    {
+        // Its last writes are still being archived.
+        return Err(Retry(format!("waiting for the deletion of cache {name}")));
+    }
+
     let mut failure = None;
     if let Some(live) = &live
         && live.spec.backup.is_some()
@@ -277,6 +312,9 @@ async fn fork(
     let stored = stored.ok_or_else(|| no_backups(name))?;
 
     let restore = from_record(ctx, cache, &stored, target, point).await;
+    if let Ok(restore) = &restore {
+        own_timeline(&access(ctx, cache, Some(&stored)), &restore.source, cache).await?;
+    }
     match (restore, failure) {
         (Err(Refused(why)), Some(failure)) => {
             // The requested point may be in the log that could not be archived, so ask again.
@@ -333,11 +371,7 @@ async fn from_record(
     target: Target,
     point: &Point,
 ) -> Result<Restore, RestoreError> {
-    let access = Access {
-        secrets: ctx.api(cache),
-        own: Some(&stored.secret),
-        account: cache.spec.service_account_name.as_deref(),
-    };
+    let access = access(ctx, cache, Some(stored));
 
     let mut record = stored.record.clone();
     // An operator may have been killed after storing the first full backup but before recording it.
@@ -382,9 +416,6 @@ async fn from_record(
     }
 
     let inventory = inventory?;
-    if Some(&record.uid) != cache.metadata.uid.as_ref() {
-        own_timeline(&access, &restore.source, cache).await?;
-    }
     restore.target = resolve(&inventory, restore.target, point)?;
     // After a rollback, only a point that does not depend on the missing manifests gets here.
     restore.source.seen = inventory.newest;

@@ -1,15 +1,15 @@
 //! Checks that the shards of a restored cache have the keys of all slots.
 //!
-//! Invariant: a restore of all shards is reported as finished only after this check. If that fails,
-//! the cache is not ready, and no slot moves, until it is restored again.
+//! Invariant: a restore of all shards is reported as finished only after this check. If it fails
+//! for a new cache, that is not ready, and no slot moves, until it is restored again.
 
+use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::shards::coverage::{self, RestoredShard};
 use pontoon_kube::names::reason;
 use pontoon_kube::status::RestoreReport;
 
-use super::is_derived;
 use crate::reconcile::Pass;
 
 /// A check that has not succeeded.
@@ -31,19 +31,11 @@ impl Pass<'_> {
         };
         self.state.slot_check = None;
 
-        // A cache without shards, a failed restore and a pod of an earlier release report no slots.
-        let decode = |report: &RestoreReport| RestoredShard::decode(report.slots.as_ref()?);
-        let restored: Option<Vec<_>> = reports.iter().map(decode).collect();
-        match restored.as_deref().map(coverage::check) {
-            None => {}
-            Some(Ok(_)) => {
-                self.state.layout.expect_slot_map();
-                if let Some(text) = restored.as_deref().and_then(coverage::stale_copy_warning) {
-                    self.ctx.warn(self.cache, reason::PROBLEM, text).await;
-                }
-            }
-            Some(Err(error)) => {
-                let text = format!("the restored shards do not cover all slots: {error}");
+        match self.check_slots(&reports).await {
+            Ok(None) => {}
+            Ok(Some(_)) => self.state.layout.expect_slot_map(),
+            Err(error) => {
+                let text = format!("{error:#}");
                 self.state.slot_check = Some(SlotCheck::Failed(text.clone()));
                 self.warn_of_failure(text).await;
             }
@@ -51,9 +43,23 @@ impl Pass<'_> {
         self.save().await
     }
 
-    /// Makes the check due if the restore that is starting covers the whole cache.
-    pub(crate) fn plan_slot_check(&mut self, is_whole: bool) {
-        self.state.slot_check = (is_whole && !is_derived(self.cache)).then_some(SlotCheck::Due);
+    /// Returns the number of shards that the restored slot maps need, or why keys are missing.
+    pub(super) async fn check_slots(
+        &self,
+        reports: &[RestoreReport],
+    ) -> anyhow::Result<Option<u16>> {
+        // A cache without shards, a failed restore and a pod of an earlier release report no slots.
+        let decode = |report: &RestoreReport| RestoredShard::decode(report.slots.as_ref()?);
+        let Some(restored) = reports.iter().map(decode).collect::<Option<Vec<_>>>() else {
+            return Ok(None);
+        };
+
+        let layout =
+            coverage::check(&restored).context("the restored shards do not cover all slots")?;
+        if let Some(text) = coverage::stale_copy_warning(&restored) {
+            self.ctx.warn(self.cache, reason::PROBLEM, text).await;
+        }
+        Ok(Some(layout.count))
     }
 
     /// The reports of all shards by number; `None` while one is being restored.

@@ -39,7 +39,12 @@ impl Pass<'_> {
             self.merge_shards(own, status);
         }
 
-        if let Some(SlotCheck::Failed(why)) = &self.state.slot_check {
+        if self.state.joint_restore.is_some() {
+            status.phase = "Restoring".into();
+            let restore = status.restore.get_or_insert_default();
+            restore.index = None;
+            restore.error = None;
+        } else if let Some(SlotCheck::Failed(why)) = &self.state.slot_check {
             let restore = status.restore.get_or_insert_default();
             restore.index = None;
             restore.error.get_or_insert_with(|| why.clone());

@@ -158,9 +158,37 @@ impl Layout {
             .is_some_and(|change| number >= change.established)
     }
 
-    /// Whether the cache may have had other shards at `time_ms`, or now if that is `None`.
-    pub(super) fn may_have_differed_at(&self, time_ms: Option<u64>) -> bool {
-        self.change.is_some() || time_ms.is_some_and(|ms| Some(ms) < self.changed_ms)
+    /// Whether the cache may have had other shards at `time_ms`.
+    pub(super) fn may_have_differed_at(&self, time_ms: u64) -> bool {
+        self.change.is_some() || Some(time_ms) < self.changed_ms
+    }
+
+    /// Whether [`Layout::include`] would add no shard that is still being deleted.
+    pub(super) fn can_include(&self, count: u16) -> bool {
+        count <= self.count() || self.change.is_none_or(|change| change.moved_ms.is_none())
+    }
+
+    /// Provides at least `count` shards for a restore, whose data may be from before a conversion.
+    pub(super) fn include(&mut self, count: u16) {
+        self.change = Some(Change {
+            goal: self.goal().unwrap_or(self.count()),
+            established: self
+                .change
+                .map_or(u16::MAX, |change| change.established)
+                .min(self.count()),
+            is_converted: true,
+            moved_ms: None,
+        });
+        self.others = self.count().max(count) - 1;
+    }
+
+    /// After a restore, moves the slots from wherever they are to the `wanted` number of shards.
+    pub(super) fn redistribute(&mut self, wanted: u16) {
+        let count = self.count();
+        if let Some(change) = &mut self.change {
+            change.goal = wanted.min(count);
+            change.established = count;
+        }
     }
 }
 
@@ -192,7 +220,8 @@ impl Pass<'_> {
         let goal = layout.goal().unwrap_or(layout.count());
         let is_idle = layout.change.is_none() && goal == self.wanted_shards;
         let lacks_slots = matches!(self.state.slot_check, Some(SlotCheck::Failed(_)));
-        if is_derived(self.cache) || is_idle || lacks_slots || !self.should_run() {
+        let is_restoring = self.state.joint_restore.is_some();
+        if is_derived(self.cache) || is_idle || lacks_slots || is_restoring || !self.should_run() {
             self.memory.resharding = Memory::default();
             return Ok(());
         }

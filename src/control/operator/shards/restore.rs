@@ -1,164 +1,328 @@
-//! Restores all shards in place. Shard 0 passes its request on to the others, and waits for them.
+//! Performs the steps of [`pontoon_control::restore`] for a cache that has or has had shards. Each
+//! shard reads the states of all, and performs its own tasks. Shard 0 performs the other steps.
 //!
-//! Invariants: no shard is restored if the backups of one clearly lack the requested time. The
-//! requests for the other shards are recorded in the same write that starts shard 0's restore, and
-//! each names the cluster that it replaces, so none is lost or carried out twice.
+//! Invariants: each step is one write to one shard's state. Stages and verdicts are never taken
+//! back, so an outdated copy of another shard's state only delays a step.
 
-use kube::ResourceExt;
+use std::sync::Arc;
+
+use anyhow::anyhow;
+use kube::runtime::reflector::ObjectRef;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use pontoon_common::time::millis;
+use pontoon_control::restore::{self, Stage, Step, Task, Verdict};
 use pontoon_kube::Cache;
-use pontoon_kube::names::reason;
+use pontoon_kube::launch::{Origin, Restore};
 use pontoon_kube::spec::RestoreInPlace;
-use pontoon_kube::status::condition;
 
-use super::is_derived;
+use super::{Memory, is_derived};
 use crate::backups::{self, RestoreError};
-use crate::owned::Kind;
+use crate::context::names;
+use crate::owned::data_of;
 use crate::reconcile::Pass;
+use crate::state::{NodeRecord, State};
 
-/// The unfinished restore of another shard.
+/// A restore of all shards, as shard 0 records it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ShardRestore {
-    number: usize,
+pub(crate) struct JointRestore {
+    id: u32,
     request: RestoreInPlace,
-    /// The generation of the shard's `Cache` before the request.
-    after: Option<i64>,
+    /// The number of shards that have a backup of the requested point.
+    sources: u16,
+    verdict: Option<Verdict>,
 }
 
-impl ShardRestore {
-    /// The result of the restore of `shard`; `None` until it has one.
-    fn outcome(&self, shard: &Cache) -> Option<Result<(), String>> {
-        let status = shard.status.as_ref()?;
-        let replaced = &self.request.cluster_id;
-        let is_replaced = status.cluster_id != *replaced && status.is(condition::READY);
-        let report = status.restore.as_ref();
+/// One shard's part in the [`JointRestore`] with the same `id`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RestorePart {
+    id: u32,
+    pub stage: Stage,
+    source: Option<Restore>,
+    pub error: Option<String>,
+}
 
-        match report.filter(|r| r.replaced_cluster_id == *replaced && r.generation > self.after) {
-            Some(report) => report
-                .error
-                .clone()
-                .map(Err)
-                .or(is_replaced.then_some(Ok(()))),
-            None => is_replaced.then(|| Err("its data was replaced by another restore".into())),
-        }
-    }
+/// A joint restore, as one pass finds it.
+pub(crate) struct View {
+    joint: JointRestore,
+    observed: restore::Observed,
+    /// The state of each shard that exists.
+    states: Vec<Option<State>>,
+    failure: Option<String>,
+    /// Whether the list of shards would have both restored and previous clusters.
+    pub is_mixed: bool,
 }
 
 impl Pass<'_> {
-    /// Returns the restores of the other shards that belong to `request`, if it covers them.
-    pub(crate) fn plan_shard_restores(
-        &self,
-        request: &RestoreInPlace,
-    ) -> Result<Vec<ShardRestore>, RestoreError> {
-        if is_derived(self.cache) || request.node.is_some() || request.single_shard == Some(true) {
-            return Ok(Vec::new());
-        }
-        let time = request
-            .point
-            .time
-            .as_ref()
-            .and_then(|text| millis(text).ok());
-        if self.state.layout.may_have_differed_at(time) {
-            return Err(RestoreError::Refused(
-                "the number of shards has changed since then, or is changing; create another Cache \
-                 with spec.restore to get that state"
-                    .into(),
-            ));
-        }
-        if !self.state.shard_restores.is_empty() {
-            return Err(RestoreError::Retry(
-                "other shards are still being restored".into(),
-            ));
-        }
-
-        let mut restores = Vec::new();
-        for (number, shard) in self.ctx.shards_of(self.cache).iter().enumerate().skip(1) {
-            let refused = |why: String| RestoreError::Refused(format!("shard {number}: {why}"));
-            let shard = shard
-                .as_ref()
-                .ok_or_else(|| refused("its Cache is missing".into()))?;
-            let status = shard.status.clone().unwrap_or_default();
-            if status.cluster_id.is_empty() || status.phase == "Restoring" {
-                return Err(RestoreError::Retry(format!(
-                    "shard {number} is not ready for it"
-                )));
-            }
-            match backups::check_covered(self.ctx, shard, &request.point) {
-                Err(RestoreError::Refused(why)) => return Err(refused(why)),
-                result => result?,
-            }
-
-            restores.push(ShardRestore {
-                number,
-                request: RestoreInPlace {
-                    cluster_id: status.cluster_id,
-                    ..request.clone()
-                },
-                after: shard.metadata.generation,
-            });
-        }
-        Ok(restores)
+    /// Whether `request` restores all shards of a cache that has or has had any.
+    pub(crate) fn is_joint(&self, request: &RestoreInPlace) -> bool {
+        let is_whole = request.node.is_none() && request.single_shard != Some(true);
+        is_whole && self.state.layout.has_had_shards()
     }
 
-    /// Passes the recorded requests on to the other shards, and records their results.
-    pub(super) async fn advance_shard_restores(&mut self) -> anyhow::Result<()> {
-        let shards = self.ctx.shards_of(self.cache);
-        for restore in self.state.shard_restores.clone() {
-            let shard = shards.get(restore.number).cloned().flatten();
-            let outcome = match &shard {
-                Some(shard) => restore.outcome(shard),
-                None => Some(Err("its Cache is missing".into())),
-            };
-
-            // A finished request is removed, because a shard does not repeat one that has failed.
-            let wanted = outcome.is_none().then_some(&restore.request);
-            if let Some(shard) = shard.filter(|s| s.spec.restore_in_place.as_ref() != wanted) {
-                let patch = json!({ "spec": { "restoreInPlace": wanted.map(with_all_fields) } });
-                self.ctx
-                    .patch(self.cache, Kind::Cache, &shard.name_any(), patch)
-                    .await?;
-            }
-            if let Some(outcome) = outcome {
-                self.finish_shard_restore(restore.number, outcome).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn finish_shard_restore(
+    /// Prepares shard 0 for the `request`, and adds the joint restore to its state. The others thus
+    /// archive later, and cover the time at which its replaced timeline ends.
+    pub(crate) async fn begin_joint_restore(
         &mut self,
-        number: usize,
-        outcome: Result<(), String>,
-    ) -> anyhow::Result<()> {
-        self.state
-            .shard_restores
-            .retain(|other| other.number != number);
-        let Err(why) = outcome else {
-            return self.save().await;
+        request: &RestoreInPlace,
+    ) -> Result<(), RestoreError> {
+        let layout = &self.state.layout;
+        let point = &request.point;
+        let is_of_one_shard =
+            point.index.is_some() || point.timeline.is_some() || point.full_backup == Some(true);
+        let sources = match point.time.as_ref().and_then(|text| millis(text).ok()) {
+            Some(ms) if layout.may_have_differed_at(ms) => {
+                backups::shards_at(self.ctx, self.cache, ms)
+            }
+            _ if is_of_one_shard => 1,
+            _ => layout.serving(),
         };
 
-        let text = format!(
-            "shard {number} was not restored, so the shards have data of different times; correct \
-             the cause and repeat the restore: {why}"
-        );
-        self.state.shard_failure = Some(text.clone());
-        self.save().await?;
-        self.ctx
-            .warn(self.cache, reason::RESTORE_FAILED, text)
-            .await;
+        if !self.state.shard_restores.is_empty() || !layout.can_include(sources) {
+            return Err(RestoreError::Retry(
+                "other shards are still being restored or removed".into(),
+            ));
+        }
+        if let Some(number) = self.all_shards().iter().position(Option::is_none) {
+            return Err(RestoreError::Refused(format!(
+                "shard {number}: its Cache is missing"
+            )));
+        }
+
+        let id = rand::random();
+        self.state.restore_part = Some(RestorePart {
+            id,
+            stage: Stage::Prepared,
+            source: Some(self.restore_of(point).await?),
+            error: None,
+        });
+        self.state.joint_restore = Some(JointRestore {
+            id,
+            request: request.clone(),
+            sources,
+            verdict: None,
+        });
+        self.state.layout.include(1);
+        self.memory.resharding = Memory::default();
         Ok(())
     }
-}
 
-/// A merge patch that leaves no field of an earlier request.
-fn with_all_fields(request: &RestoreInPlace) -> Value {
-    let mut fields = json!(request);
-    for name in ["fullBackup", "timeline", "singleShard"] {
-        fields[name] = fields[name].take();
+    fn all_shards(&self) -> Vec<Option<Arc<Cache>>> {
+        match self.cache.shard() {
+            Some(_) => self.ctx.shards_of(self.cache),
+            None => vec![Some(self.cache.clone())],
+        }
     }
-    fields
+
+    fn own_number(&self) -> u16 {
+        self.cache.shard().map_or(0, |own| own.number)
+    }
+
+    /// Returns the joint restore that is in progress, and forgets the part in one that has ended.
+    pub(crate) fn observe_joint_restore(&mut self) -> Option<View> {
+        let shards = self.all_shards();
+        let joint = if is_derived(self.cache) {
+            State::watched(self.ctx, shards[0].as_ref()?)?.joint_restore
+        } else {
+            self.state.joint_restore.clone()
+        };
+        let id = joint.as_ref().map(|joint| joint.id);
+        self.state.restore_part.take_if(|part| Some(part.id) != id);
+        let joint = joint?;
+
+        let state_of = |shard: &Option<Arc<Cache>>| State::watched(self.ctx, shard.as_ref()?);
+        let mut states: Vec<_> = shards.iter().map(state_of).collect();
+        *states.get_mut(usize::from(self.own_number()))? = Some(self.state.clone());
+
+        let mut failure = None;
+        let mut stages = Vec::new();
+        let mut is_mixed = false;
+        for (number, (shard, state)) in shards.iter().zip(&states).enumerate() {
+            let Some((shard, state)) = shard.as_ref().zip(state.as_ref()) else {
+                // This shard is being added, or was deleted and has nothing to end.
+                stages.push(joint.verdict.map_or(Stage::Pending, |_| Stage::Ended));
+                continue;
+            };
+
+            let part = state
+                .restore_part
+                .clone()
+                .filter(|part| part.id == joint.id);
+            let part = part.unwrap_or_default();
+            stages.push(match part.stage {
+                Stage::Loading if state.has_served => Stage::Loaded,
+                stage => stage,
+            });
+            failure = failure.or(part.error.map(|why| format!("shard {number}: {why}")));
+            is_mixed |= self
+                .listed_cluster(shard)
+                .is_some_and(|id| id != state.cluster);
+        }
+        if !is_derived(self.cache)
+            && self.cache.spec.restore_in_place.as_ref() != Some(&joint.request)
+        {
+            failure.get_or_insert("spec.restoreInPlace was changed or removed".into());
+        }
+
+        let observed = restore::Observed {
+            sources: joint.sources,
+            stages,
+            has_failed: failure.is_some(),
+            verdict: joint.verdict,
+        };
+        Some(View {
+            is_mixed: is_mixed || observed.is_mixed(),
+            joint,
+            observed,
+            states,
+            failure,
+        })
+    }
+
+    /// The cluster ID that the list of shards would have for `shard`.
+    fn listed_cluster(&self, shard: &Cache) -> Option<String> {
+        let key = ObjectRef::new(&names(shard).admin()).within(names(shard).namespace);
+        let admin = self.ctx.stores.secrets.get(&key)?;
+        data_of(&admin).remove("cluster-id")
+    }
+
+    /// Performs this shard's next step. Returns whether it now has another cluster or other shards.
+    pub(crate) async fn advance_joint_restore(&mut self, view: &View) -> anyhow::Result<bool> {
+        let cluster = self.state.cluster.clone();
+        self.doing = Some("restoring all shards".into());
+        self.is_busy = true;
+
+        match restore::next(&view.observed) {
+            Step::Tasks(tasks) => {
+                let shards = self.all_shards();
+                for (number, task) in tasks {
+                    if number == self.own_number() {
+                        self.perform_restore_task(task, &view.joint).await?;
+                    } else if !is_derived(self.cache)
+                        && let Some(shard) = &shards[usize::from(number)]
+                    {
+                        self.ctx.wake(shard);
+                    }
+                }
+            }
+            _ if is_derived(self.cache) => {}
+            Step::AddShards => self.state.layout.include(view.joint.sources),
+            Step::Check => {
+                let restored = view.states.iter().flatten().take(view.joint.sources.into());
+                let reports = Vec::from_iter(restored.filter_map(|state| state.restore.clone()));
+                let checked = self.check_slots(&reports).await;
+                self.record_verdict(checked.map(|count| count.unwrap_or(view.joint.sources)));
+            }
+            Step::Reject => {
+                self.record_verdict(Err(anyhow!(view.failure.clone().unwrap_or_default())))
+            }
+            Step::Finish | Step::Abort if view.is_mixed => {}
+            Step::Finish => {
+                self.state.joint_restore = None;
+                self.state.slot_check = None;
+                self.state.layout.redistribute(self.wanted_shards);
+            }
+            Step::Abort => self.abort_joint_restore().await?,
+        }
+
+        self.save().await?;
+        Ok(self.state.cluster != cluster || self.has_outdated_layout())
+    }
+
+    /// Records the number of shards that the restored cache needs, or why the restore has failed.
+    fn record_verdict(&mut self, result: anyhow::Result<u16>) {
+        if let Some(joint) = &mut self.state.joint_restore {
+            let accepted = |&count: &u16| Verdict::Accepted { count };
+            joint.verdict = Some(result.as_ref().map_or(Verdict::Rejected, accepted));
+        }
+        self.state.shard_failure = result.err().map(|error| format!("{error:#}"));
+    }
+
+    /// Ends a failed restore. Resharding removes the added shards, which are beyond its goal.
+    async fn abort_joint_restore(&mut self) -> anyhow::Result<()> {
+        let why = self.state.shard_failure.take().unwrap_or_default();
+        let text = format!("the restore failed, so all shards keep their previous data: {why}");
+        let report = self.state.restore.get_or_insert_default();
+        report.index = None;
+        report.time = None;
+        report.error = Some(why);
+
+        self.state.failed_request = self.state.joint_restore.take().map(|joint| joint.request);
+        self.save().await?;
+        self.warn_of_failure(text).await;
+        Ok(())
+    }
+
+    async fn perform_restore_task(
+        &mut self,
+        task: Task,
+        joint: &JointRestore,
+    ) -> anyhow::Result<()> {
+        let mut part = self.state.restore_part.clone().unwrap_or_default();
+        part.id = joint.id;
+
+        match task {
+            Task::Prepare => match self.prepare_part(joint).await {
+                Ok(source) => {
+                    part.source = source;
+                    part.stage = Stage::Prepared;
+                }
+                Err(RestoreError::Refused(why)) => part.error = Some(why),
+                Err(RestoreError::Retry(why)) => {
+                    self.problems.push(format!("cannot restore yet: {why}"))
+                }
+            },
+            Task::Load => {
+                let origin = part
+                    .source
+                    .clone()
+                    .map_or(Origin::Bootstrap, Origin::Restore);
+                part.stage = Stage::Loading;
+                self.state.restore_part = Some(part);
+                self.state.stopped = false;
+                return self.replace_cluster(origin, None, true).await;
+            }
+            Task::Switch | Task::Retire => {
+                // Resharding gives slots to the empty shard, or removes it.
+                if task == Task::Retire && part.source.is_some() {
+                    self.state.bootstrap(self.plan, &self.volume());
+                }
+                self.state.previous = None;
+                part.stage = Stage::Ended;
+            }
+            Task::Discard => {
+                if let Some(previous) = self
+                    .state
+                    .previous
+                    .take_if(|_| part.stage == Stage::Loading)
+                {
+                    self.state.return_to(previous);
+                    // A shard that was added for the restore may never have started.
+                    self.state.has_served = self.state.nodes.iter().any(NodeRecord::has_data);
+                }
+                part.stage = Stage::Ended;
+            }
+        }
+        self.state.restore_part = Some(part);
+        Ok(())
+    }
+
+    /// Archives this shard's last writes, and returns its backup if it has one of that time.
+    async fn prepare_part(
+        &mut self,
+        joint: &JointRestore,
+    ) -> Result<Option<Restore>, RestoreError> {
+        let point = (self.own_number() < joint.sources).then_some(&joint.request.point);
+        let cluster = self
+            .observed
+            .cluster
+            .as_ref()
+            .ok_or_else(RestoreError::unobserved)?;
+        let backups = &mut self.memory.backups;
+        backups
+            .prepare_shard(self.ctx, self.cache, cluster, point)
+            .await
+    }
 }
