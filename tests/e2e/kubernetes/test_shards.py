@@ -13,6 +13,7 @@ import pytest
 import redis
 
 import harness
+import lifecycle
 from kube.api import ApiError, wait_for
 from kube.caches import CLIENT_PORT, cache_resource
 from suspension import suspend
@@ -121,6 +122,62 @@ def wait_for_shards(cache, count):
         return max(len(status["shards"]), 1) == count and not status.get("reshardingTo")
 
     cache.wait_ready(has_them, 900)
+
+
+class Operated:
+    """The driver for support/lifecycle.py."""
+
+    def __init__(self, namespace):
+        self.namespace = namespace
+        self.cache = namespace.new_cache("wide", "startup", backup=namespace.backup_store())
+        self.client = self.cache.client
+        self.command = self.cache.command
+        self.cache.wait_ready()
+        self.cache.wait_backed_up()
+
+    def count(self):
+        return len(self.namespace.list("caches"))
+
+    def grow(self, count):
+        self.cache.change(shards=count, resharding={"force": True})
+        wait_for_shards(self.cache, count)
+
+    def restore(self, time, count):
+        # A restored Cache is resharded to whatever its spec says.
+        replaced = self.cache.status()["clusterId"]
+        self.cache.change(shards=count, restoreInPlace={"clusterId": replaced, "time": time})
+        wait_for_shards(self.cache, count)
+
+    def delete_and_undelete(self):
+        count = self.count()
+        self.namespace.delete("caches", "wide")
+        wait_for("the deletion", lambda: self.count() == 0, 300)
+        self.namespace.new_cache("wide", "startup", shards=count, restore={"cache": "wide"})
+        wait_for_shards(self.cache, count)
+
+
+@pytest.mark.long
+def test_a_cache_is_grown_restored_and_undeleted(namespace):
+    lifecycle.run(Operated(namespace))
+
+
+@pytest.mark.long
+def test_all_shards_keep_their_data_if_one_is_not_restored(namespace):
+    cache = namespace.new_cache("wide", "startup", shards=2, backup=namespace.backup_store())
+    replaced = cache.wait_ready()["clusterId"]
+    moment = write_around_a_second(cache)
+
+    # Only one shard gets a volume for its restored data.
+    quota = {"metadata": {"name": "volumes"}, "spec": {"hard": {"persistentvolumeclaims": "3"}}}
+    namespace.create("resourcequotas", quota)
+    wait_for("the quota", lambda: namespace.get("resourcequotas", "volumes")["status"]["used"])
+    cache.change(restoreInPlace={"clusterId": replaced, "time": moment})
+    wait_for("one shard", lambda: any(shard.events("Restored") for shard in shards_of(cache)))
+
+    cache.change(restoreInPlace=None)
+    assert "all shards keep their previous data" in cache.wait_event("RestoreFailed")
+    assert cache.wait_ready()["clusterId"] == replaced
+    assert values(cache) == ["after"] * 2
 
 
 @pytest.mark.long
