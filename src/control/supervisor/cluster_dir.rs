@@ -61,6 +61,7 @@ impl ClusterDir {
 
         let running = || Error::AlreadyRunning { dir: dir.clone() };
         let lock = try_lock(&dir)?.ok_or_else(running)?.with_pid()?;
+        crate::deletion::refuse_start(&dir)?;
 
         let found = read_spec(&dir)?;
         let is_new = found.is_none();

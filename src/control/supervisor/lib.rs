@@ -17,6 +17,7 @@ mod cluster;
 mod cluster_dir;
 mod container;
 mod copies;
+pub mod deletion;
 mod docker_host;
 mod error;
 mod launch;

@@ -19,7 +19,7 @@ use crate::spec::{self, Spec, read_spec, replace};
 use crate::status_file::node_dir;
 
 /// How long replaced nodes are kept.
-pub const GRACE_DAYS: u32 = 7;
+pub const GRACE_DAYS: u32 = pontoon_control::deletion::GRACE_DAYS;
 const GRACE: Duration = Duration::from_secs(GRACE_DAYS as u64 * 24 * 3600);
 const DIR: &str = "replaced";
 /// The marker file in a replaced cluster's directory which records that all of its data is

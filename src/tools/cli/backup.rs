@@ -1,5 +1,6 @@
 //! `pontoon backup`: writes a cluster's data and log to an archive, and restores a cluster from it.
 
+pub(super) mod delete;
 pub(super) mod destination;
 mod prune;
 mod replaced;
@@ -334,7 +335,9 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             cluster,
             stopped: true,
             ..
-        } => stopped::archive(&cluster).await?,
+        } => stopped::archive(&cluster)
+            .await?
+            .print(cluster.place.output),
         Action::Archive { cluster, .. } => {
             shards::for_each_cluster(&cluster, archive).await?;
             destination::record(&cluster);

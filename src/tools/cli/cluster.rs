@@ -19,6 +19,8 @@ use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime};
 use serde_json::json;
 
+use crate::backup::delete;
+
 /// Run and manage a cluster without a console
 ///
 /// A cluster is one or three nodes and a gateway at the service endpoint. Its directory holds the
@@ -272,7 +274,8 @@ Example:
         program: Option<PathBuf>,
     },
     Reshard(reshard::Args),
-    /// Delete the containers and volumes of a stopped cluster, with their data
+    Delete(delete::Args),
+    /// Delete the containers and volumes of a stopped cluster, without archiving their data
     #[command(after_help = "Example:\n  pontoon cluster purge --dir ./cluster")]
     Purge(Target),
     /// Run one node's container and exit when it exits; used by the supervisor
@@ -480,6 +483,7 @@ impl Manage {
                 target.print(text, json!({ "plan": plan.name(), "memory_mib": memory }));
             }
             Manage::Reshard(args) => reshard::run(&args).await?,
+            Manage::Delete(args) => delete::run(&args).await?,
             Manage::Purge(target) => {
                 target.cluster()?.purge().await?;
                 let text = "deleted the cluster's containers and volumes";

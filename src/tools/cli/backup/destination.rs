@@ -25,8 +25,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// A backup store, and the file with its master key.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Destination {
-    store: String,
-    master_key: PathBuf,
+    pub(super) store: String,
+    pub(super) master_key: PathBuf,
 }
 
 /// Records the destination of a backup. That has succeeded, so a failure is only a warning.

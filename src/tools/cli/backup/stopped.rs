@@ -1,5 +1,5 @@
 //! `pontoon backup archive --stopped`: archives the last writes from the disks of a cluster that
-//! the console is about to delete.
+//! is being deleted.
 //!
 //! Invariant: the command succeeds only if it has read every data node's disk that still exists.
 //! Otherwise it archives what it can, and fails.
@@ -10,8 +10,9 @@ use pontoon_node::stopped::StoppedNode;
 
 use super::SourceArgs;
 use super::replaced::open;
+use super::shards::Printout;
 
-pub(super) async fn archive(args: &SourceArgs) -> anyhow::Result<()> {
+pub(super) async fn archive(args: &SourceArgs) -> anyhow::Result<Printout> {
     let dir = args.target.dir().context("--stopped requires --dir")?;
     let cluster = pontoon_supervisor::hold(dir)?;
     let spec = &cluster.spec;
@@ -53,6 +54,5 @@ pub(super) async fn archive(args: &SourceArgs) -> anyhow::Result<()> {
     }
 
     ensure!(failures.is_empty(), "{}", failures.join("; "));
-    super::describe_manifests(&repository, &added).print(args.place.output);
-    Ok(())
+    Ok(super::describe_manifests(&repository, &added))
 }
