@@ -91,6 +91,14 @@ fn already_exists(name: &[u8]) -> String {
     format!("'{}' already exists", String::from_utf8_lossy(name))
 }
 
+fn check_library_name(name: &[u8], is_taken: bool) -> Result<(), CommandError> {
+    if is_taken {
+        let text = format!("ERR Library {}", already_exists(name));
+        return Err(CommandError::text(text));
+    }
+    Ok(())
+}
+
 /// Stores libraries in the system table and registers them in the VM, replacing those of the same
 /// name.
 fn store_libraries(
@@ -152,14 +160,7 @@ fn load(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     let replace = !options.is_empty();
     let (name, library) = with_vm(exec, |vm| {
         let (name, library) = vm.load(code, LIBRARY_LOAD_MAX, |name| {
-            if !replace && vm.libraries().contains_key(name) {
-                Err(CommandError::text(format!(
-                    "ERR Library {}",
-                    already_exists(name)
-                )))
-            } else {
-                Ok(())
-            }
+            check_library_name(name, !replace && vm.libraries().contains_key(name))
         })?;
         match vm.collision(&library, |owner| owner == name) {
             Some(f) => Err(collision_error(f)),
@@ -381,14 +382,7 @@ fn load_payload(vm: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library)>, 
         let remaining = deadline.saturating_duration_since(Instant::now());
         let is_loaded = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
         let (name, library) = vm.load(&code, remaining, |name| {
-            if is_loaded(name) {
-                Err(CommandError::text(format!(
-                    "ERR Library {}",
-                    already_exists(name)
-                )))
-            } else {
-                Ok(())
-            }
+            check_library_name(name, is_loaded(name))
         })?;
 
         let registered = |f: &&Registered| {

@@ -80,38 +80,28 @@ pub fn answer(
         return false;
     }
 
-    if session.multi.is_none() {
-        let result = match spec.full_name {
-            // WATCH needs the keyspace.
-            _ if spec.control == Control::Watch => return false,
-            "script|kill" => Some(server.scripts.kill(false, &server.engine.kill)),
-            "function|kill" => Some(server.scripts.kill(true, &server.engine.kill)),
-            "function|stats" if !running.function => Some(Err(running.busy())),
-            "function|stats" => {
-                functions::write_stats(server, Some(&running), out);
-                dispatch::suppress_reply(session, out, from);
-                return true;
-            }
-            _ => None,
-        };
-
-        match result {
-            Some(Ok(())) => {
-                out.ok();
-                dispatch::suppress_reply(session, out, from);
-                return true;
-            }
-            Some(Err(error)) => {
-                server.stats.count_error(error.as_str().as_bytes());
-                out.error(error.as_str());
-                dispatch::suppress_reply(session, out, from);
-                return true;
-            }
-            None => {}
+    let kill = |function| server.scripts.kill(function, &server.engine.kill);
+    let result = match (spec.full_name, &session.multi) {
+        // WATCH needs the keyspace.
+        (_, None) if spec.control == Control::Watch => return false,
+        ("script|kill", None) => kill(false).map(|()| out.ok()),
+        ("function|kill", None) => kill(true).map(|()| out.ok()),
+        ("function|stats", None) if !running.function => Err(running.busy()),
+        ("function|stats", None) => {
+            functions::write_stats(server, Some(&running), out);
+            Ok(())
         }
-    }
+        _ => {
+            dispatch::run(server, core, session, args, out);
+            return true;
+        }
+    };
 
-    dispatch::run(server, core, session, args, out);
+    if let Err(error) = result {
+        server.stats.count_error(error.as_str().as_bytes());
+        out.error(error.as_str());
+    }
+    dispatch::suppress_reply(session, out, from);
     true
 }
 

@@ -11,7 +11,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::tiering::{self, Forced};
 use pontoon_keyspace::evict;
-use pontoon_keyspace::types::Limits;
 use pontoon_net::allowlist::Allow;
 
 use super::{kinds, security};
@@ -72,8 +71,15 @@ fn to_u32(text: &str) -> u32 {
     u32::try_from(to_u64(text)).unwrap_or(u32::MAX)
 }
 
-fn limits<'a>(ctx: &'a mut WriteContext<'_>) -> &'a mut Limits {
-    &mut ctx.core.ks.limits
+/// The row of a number that is stored in a field of the engine's state, and converted by `$parse`.
+macro_rules! number {
+    ($name:literal, $($field:ident).+, $parse:ident) => {
+        row(
+            $name,
+            |ctx| ctx.core.$($field).+.to_string(),
+            |ctx, value| ctx.core.$($field).+ = $parse(value),
+        )
+    };
 }
 
 fn allowed_subcommands(core: &EngineState) -> &str {
@@ -94,36 +100,16 @@ pub(super) fn yes_no(yes: bool) -> String {
 
 /// The getters and setters of CONFIG parameters. Those for security parameters are in `security`.
 pub(super) static ROWS: &[Row] = &[
-    row(
-        "maxmemory",
-        |ctx| ctx.core.settings.maxmemory.to_string(),
-        |ctx, value| ctx.core.settings.maxmemory = to_u64(value),
-    ),
+    number! { "maxmemory", settings.maxmemory, to_u64 },
     row(
         "maxmemory-policy",
         |ctx| evict::policy_name(&ctx.core.ks, &ctx.core.settings.eviction).into(),
         |ctx, value| evict::select(&mut ctx.core.ks, &mut ctx.core.settings.eviction, value),
     ),
-    row(
-        "maxmemory-samples",
-        |ctx| ctx.core.settings.eviction.samples.to_string(),
-        |ctx, value| ctx.core.settings.eviction.samples = to_usize(value),
-    ),
-    row(
-        "lfu-log-factor",
-        |ctx| ctx.core.settings.eviction.lfu_log_factor.to_string(),
-        |ctx, value| ctx.core.settings.eviction.lfu_log_factor = to_u32(value),
-    ),
-    row(
-        "lfu-decay-time",
-        |ctx| ctx.core.settings.eviction.lfu_decay_minutes.to_string(),
-        |ctx, value| ctx.core.settings.eviction.lfu_decay_minutes = to_u32(value),
-    ),
-    row(
-        "min-replicas-to-write",
-        |ctx| ctx.core.settings.replicas_to_write.to_string(),
-        |ctx, value| ctx.core.settings.replicas_to_write = to_usize(value),
-    ),
+    number! { "maxmemory-samples", settings.eviction.samples, to_usize },
+    number! { "lfu-log-factor", settings.eviction.lfu_log_factor, to_u32 },
+    number! { "lfu-decay-time", settings.eviction.lfu_decay_minutes, to_u32 },
+    number! { "min-replicas-to-write", settings.replicas_to_write, to_usize },
     row(
         "notify-keyspace-events",
         |ctx| kinds::events_text(ctx.core.settings.notify),
@@ -181,11 +167,7 @@ pub(super) static ROWS: &[Row] = &[
         |ctx| ctx.server.live.busy_after_ms.load(Relaxed).to_string(),
         |ctx, value| ctx.server.live.busy_after_ms.store(to_u64(value), Relaxed),
     ),
-    row(
-        "latency-monitor-threshold",
-        |ctx| ctx.core.settings.latency_monitor_ms.to_string(),
-        |ctx, value| ctx.core.settings.latency_monitor_ms = to_u64(value),
-    ),
+    number! { "latency-monitor-threshold", settings.latency_monitor_ms, to_u64 },
     row(
         "latency-tracking",
         |ctx| yes_no(ctx.server.stats.tracking.load(Relaxed)),
@@ -227,50 +209,18 @@ pub(super) static ROWS: &[Row] = &[
         |ctx| ctx.server.live.maxclients.load(Relaxed).to_string(),
         |ctx, value| ctx.server.live.maxclients.store(to_usize(value), Relaxed),
     ),
-    row(
-        "hash-max-listpack-entries",
-        |ctx| ctx.core.ks.limits.hash_max_listpack_entries.to_string(),
-        |ctx, value| limits(ctx).hash_max_listpack_entries = to_usize(value),
-    ),
-    row(
-        "hash-max-listpack-value",
-        |ctx| ctx.core.ks.limits.hash_max_listpack_value.to_string(),
-        |ctx, value| limits(ctx).hash_max_listpack_value = to_usize(value),
-    ),
-    row(
-        "set-max-intset-entries",
-        |ctx| ctx.core.ks.limits.set_max_intset_entries.to_string(),
-        |ctx, value| limits(ctx).set_max_intset_entries = to_usize(value),
-    ),
-    row(
-        "set-max-listpack-entries",
-        |ctx| ctx.core.ks.limits.set_max_listpack_entries.to_string(),
-        |ctx, value| limits(ctx).set_max_listpack_entries = to_usize(value),
-    ),
-    row(
-        "set-max-listpack-value",
-        |ctx| ctx.core.ks.limits.set_max_listpack_value.to_string(),
-        |ctx, value| limits(ctx).set_max_listpack_value = to_usize(value),
-    ),
-    row(
-        "zset-max-listpack-entries",
-        |ctx| ctx.core.ks.limits.zset_max_listpack_entries.to_string(),
-        |ctx, value| limits(ctx).zset_max_listpack_entries = to_usize(value),
-    ),
-    row(
-        "zset-max-listpack-value",
-        |ctx| ctx.core.ks.limits.zset_max_listpack_value.to_string(),
-        |ctx, value| limits(ctx).zset_max_listpack_value = to_usize(value),
-    ),
-    row(
-        "hll-sparse-max-bytes",
-        |ctx| ctx.core.settings.hll_sparse_bytes_max.to_string(),
-        |ctx, value| ctx.core.settings.hll_sparse_bytes_max = to_usize(value),
-    ),
+    number! { "hash-max-listpack-entries", ks.limits.hash_max_listpack_entries, to_usize },
+    number! { "hash-max-listpack-value", ks.limits.hash_max_listpack_value, to_usize },
+    number! { "set-max-intset-entries", ks.limits.set_max_intset_entries, to_usize },
+    number! { "set-max-listpack-entries", ks.limits.set_max_listpack_entries, to_usize },
+    number! { "set-max-listpack-value", ks.limits.set_max_listpack_value, to_usize },
+    number! { "zset-max-listpack-entries", ks.limits.zset_max_listpack_entries, to_usize },
+    number! { "zset-max-listpack-value", ks.limits.zset_max_listpack_value, to_usize },
+    number! { "hll-sparse-max-bytes", settings.hll_sparse_bytes_max, to_usize },
     row(
         "list-max-listpack-size",
         |ctx| ctx.core.ks.limits.list_max_listpack_size.to_string(),
-        |ctx, value| limits(ctx).list_max_listpack_size = value.parse().unwrap_or(-2),
+        |ctx, value| ctx.core.ks.limits.list_max_listpack_size = value.parse().unwrap_or(-2),
     ),
     row(
         "tracking-table-max-keys",
@@ -280,16 +230,8 @@ pub(super) static ROWS: &[Row] = &[
             ctx.core.tracking.bound(&mut ctx.core.rng);
         },
     ),
-    row(
-        "stream-node-max-entries",
-        |ctx| ctx.core.ks.limits.stream_node_max_entries.to_string(),
-        |ctx, value| limits(ctx).stream_node_max_entries = to_usize(value),
-    ),
-    row(
-        "stream-node-max-bytes",
-        |ctx| ctx.core.ks.limits.stream_node_max_bytes.to_string(),
-        |ctx, value| limits(ctx).stream_node_max_bytes = to_usize(value),
-    ),
+    number! { "stream-node-max-entries", ks.limits.stream_node_max_entries, to_usize },
+    number! { "stream-node-max-bytes", ks.limits.stream_node_max_bytes, to_usize },
     // No setter is needed: the keyspace reads this setting from the system table.
     row(
         "databases",
