@@ -11,12 +11,12 @@ use anyhow::Context;
 use serde_json::json;
 
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::cluster::{self, Pontoon};
 use super::pairs::{self, Row, Schedule, Server};
 use super::stats::Spread;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::workload::Workload;
 use super::{compare, fill, restart};
 
@@ -49,17 +49,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "S", default_value_t = 31, value_parser = clap::value_parser!(u64).range(0..=600))]
     pause: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     compare::check_batch_len(&args.pipeline, args.data.value_size)?;
 
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let dir = |name| scratch.path.join(name);
     let other =
         Pontoon::start_binary(&args.binary, &dir("other"), Plan::Hobbyist, &args.pontoon).await?;
@@ -99,7 +96,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             ratio.text()
         )
     };
-    print(args.output, text, || {
+    print(args.io.output, text, || {
         json!({
             "keys": args.data.keys,
             "value_size": args.data.value_size,

@@ -85,7 +85,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let verification = run_backup_command("verify", &store, &verify_args).await?;
 
     print(
-        args.impact.output,
+        args.impact.io.output,
         || {
             format!(
                 "Full backups at half of the peak write rate: {} keys, plan {}\n\

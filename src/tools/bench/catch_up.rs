@@ -11,14 +11,14 @@ use serde_json::json;
 
 use pontoon_control::plan::Plan;
 use pontoon_proto::Empty;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::cluster::{self, Pontoon};
 use super::impact::OPERATION_TIMEOUT;
 use super::load::{Load, Shape};
 use super::process::signal_pid;
 use super::stats::{rate, rounded};
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::workload::Workload;
 use super::{fill, poll_until};
 
@@ -40,17 +40,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     outage: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 /// Maximum replication lag at which a standby counts as caught up.
 const LAG_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let dir = scratch.path.join("pontoon");
     let pontoon = &Pontoon::start(&dir, Plan::Premium, &args.pontoon).await?;
     let (leader, target) = pontoon.leader()?;
@@ -102,7 +99,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let elections = status(leader).await?.term - term;
 
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "After {} s down, the standby caught up in {seconds:.1} s\n\

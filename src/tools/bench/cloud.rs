@@ -127,7 +127,7 @@ fn parse_delay(text: &str) -> anyhow::Result<Duration> {
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.common.work_dir.scratch()?;
+    let scratch = args.common.io.scratch()?;
     let program = &args.common.valkey_server;
     let mut valkey = Redis::start_without_log(program, &scratch.create_dir("valkey")?).await?;
     valkey.add_replicas(program).await?;
@@ -168,7 +168,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         async_waits: client.info_number("async_waits").await?,
     };
     print(
-        args.common.output,
+        args.common.io.output,
         || report.text(args),
         || report.json(args),
     );

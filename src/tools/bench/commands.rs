@@ -17,14 +17,14 @@ use serde_json::json;
 use pontoon_control::plan::Plan;
 use pontoon_proto::Empty;
 use pontoon_resp::{Value, put_request};
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::client::Client;
 use super::cluster::{self, Pontoon};
 use super::process;
 use super::redis::Redis;
 use super::stats::{Spread, rounded};
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use cases::Case;
 
 /// A case is listed as slow if it takes more than this many times Valkey's time.
@@ -54,13 +54,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COMMAND,...", value_delimiter = ',')]
     only: Vec<String>,
     #[command(flatten)]
-    work_dir: WorkDir,
+    io: IoArgs,
     /// Path of the valkey-server binary
     #[arg(long, value_name = "PATH", default_value = "valkey-server")]
     valkey_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
 }
 
 /// The time, memory and disk writes that one benchmark case took on one server.
@@ -141,7 +138,7 @@ impl Row {
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let cases = select_cases(&args.only)?;
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
 
     let valkey = Redis::start(&args.valkey_server, &scratch.create_dir("valkey")?, None).await;
     let mut valkey = valkey.context("cannot start Valkey; pass its path with --valkey-server")?;
@@ -259,7 +256,7 @@ fn report(args: &Args, version: &str, rows: &[Row]) {
         let rows: Vec<_> = rows.iter().map(Row::json).collect();
         json!({ "valkey_version": version, "elements": args.elements, "rows": rows, "slow": slow })
     };
-    print(args.output, text, json);
+    print(args.io.output, text, json);
 }
 
 /// One of the two servers being compared: Pontoon or Valkey.

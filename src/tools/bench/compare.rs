@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use pontoon_common::limits::STORE_WINDOW_BYTES;
 use pontoon_control::plan::Plan;
 use pontoon_term::table;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::client::{CIPHER, Target};
 use super::cluster::{self, Pontoon};
@@ -20,7 +20,7 @@ use super::load::{Load, Shape};
 use super::redis::{self, Redis};
 use super::stats::{Spread, ms, rate, rounded};
 use super::syncs::SyncCounter;
-use super::workdir::{Scratch, WorkDir};
+use super::workdir::{IoArgs, Scratch};
 use super::workload::Workload;
 use super::{fill, noop_server, process};
 
@@ -64,16 +64,13 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["leader", "gateway"])]
     via: Vec<Via>,
     #[command(flatten)]
-    work_dir: WorkDir,
+    io: IoArgs,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
     /// Path of a valkey-server binary, to compare with both peers and with the better one
     #[arg(long, value_name = "PATH")]
     valkey_server: Option<PathBuf>,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
 }
 
 /// The Redis setup to compare with.
@@ -141,7 +138,7 @@ pub(crate) fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Res
 /// Runs the benchmark.
 pub(crate) async fn run(args: &CompareArgs) -> anyhow::Result<ExitStatus> {
     check_batch_len(&args.pipeline, args.data.value_size)?;
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
 
     let programs: Vec<_> = [&args.redis_server]
         .into_iter()
@@ -203,7 +200,7 @@ pub(crate) async fn run(args: &CompareArgs) -> anyhow::Result<ExitStatus> {
     }
 
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "Pontoon {} against redis-server {version}{valkey} ({}), {CIPHER}, {} connections, values of {} bytes, {} keys\n\n{}",

@@ -12,13 +12,13 @@ use clap::ValueEnum;
 use serde_json::{Map, Value as Json};
 
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::client::{Client, Target};
 use super::cluster::{ClusterArgs, Pontoon, READY_TIMEOUT};
 use super::load::Shape;
 use super::poll_until;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::workload::Workload;
 
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -76,10 +76,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     pontoon: ClusterArgs,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -128,7 +125,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut texts = Vec::new();
     let mut sections = Map::new();
     for part in parts {
-        let scratch = args.work_dir.scratch()?;
+        let scratch = args.io.scratch()?;
         let dir = scratch.path.join("pontoon");
         let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &options).await?;
         wait_for_modules(&pontoon.leader()?.1).await?;
@@ -143,7 +140,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     print(
-        args.output,
+        args.io.output,
         || texts.join("\n\n"),
         || Json::Object(sections),
     );

@@ -63,7 +63,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut rows = Vec::new();
     let mut version = String::new();
     for policy in &args.policy {
-        let scratch = args.common.work_dir.scratch()?;
+        let scratch = args.common.io.scratch()?;
         let mut peer = Redis::start(
             &args.common.valkey_server,
             &scratch.create_dir("peer")?,
@@ -91,7 +91,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             pairs::table(&rows, "valkey")
         )
     };
-    print(args.common.output, text, || {
+    print(args.common.io.output, text, || {
         json!({
             "valkey_version": version,
             "memory_mib": args.pontoon.memory,

@@ -66,7 +66,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let p99_ratio = impact::p99_ratio(&pairs)?;
     let leader_after = half_load.pontoon.leader()?.0;
     print(
-        args.impact.output,
+        args.impact.io.output,
         || {
             format!(
                 "Full sync to a replica at half of the peak write rate: {keys} keys, plan {}\n\

@@ -15,12 +15,12 @@ use serde_json::json;
 
 use pontoon_config as config;
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::client::{Client, Target};
 use super::cluster::{self, Pontoon};
 use super::stats::Spread;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::{poll_until, process};
 
 /// Measure how long writes are unavailable after the primary of three nodes is killed
@@ -39,10 +39,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     writers: u32,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 /// How long writes may be unavailable before the benchmark fails.
@@ -81,7 +78,7 @@ impl WriteTracker {
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeouts = timeouts(&args.pontoon.settings)?;
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, Plan::Premium, &args.pontoon).await?;
     let target = pontoon.gateway()?;
@@ -147,7 +144,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let acknowledged = tracker.acknowledged.load(Ordering::Relaxed);
     let spread = Spread::of(gaps.iter().copied()).context("nothing was measured")?;
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "Time from killing the primary of three nodes to the next acknowledged write: {} \

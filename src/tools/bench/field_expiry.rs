@@ -5,7 +5,6 @@
 //! are in one hash, that hash gets an extra field without expiry, so that a server cannot save work
 //! by deleting the whole hash.
 
-use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -14,14 +13,15 @@ use serde_json::json;
 
 use pontoon_common::clock::Clock;
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::client::{Client, Target, request};
 use super::cluster::{self, Pontoon};
+use super::probe::{self, Waits};
 use super::process::resident;
 use super::redis::Redis;
 use super::stats::rounded;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::workload::{key, value_of};
 
 /// Number of requests per pipeline when creating the fields or setting their expiry times.
@@ -65,7 +65,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
+    io: IoArgs,
     /// Path of the server to compare with: Valkey 9, Redis 8 or later
     #[arg(
         long,
@@ -74,15 +74,6 @@ pub(crate) struct Args {
         default_value = "valkey-server"
     )]
     redis_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
-}
-
-/// The maximum latencies of a GET client and a SET client, in milliseconds.
-struct Waits {
-    get_ms: f64,
-    set_ms: f64,
 }
 
 /// The results of one server.
@@ -97,7 +88,7 @@ struct Side {
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let mut peer = Redis::start(&args.redis_server, &scratch.create_dir("peer")?, None).await?;
     let pontoon = Pontoon::start(&scratch.path.join("pontoon"), args.plan, &args.pontoon).await?;
     let (leader, primary) = pontoon.leader()?;
@@ -139,12 +130,13 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         tokio::time::sleep_until((start - BASELINE).into()).await;
         // Stop the baseline measurement shortly before the first expiry, because the server's clock
         // (cluster time) can be slightly ahead of the local clock.
-        let before = measure_waits(target, async {
+        let before = probe::during(target, PROBE_INTERVAL, async {
             tokio::time::sleep(BASELINE - PROGRESS_INTERVAL).await;
             Ok(())
         });
         let before = before.await?;
-        let during = measure_waits(target, wait_all_expired(target, args.fields)).await?;
+        let expiry = wait_all_expired(target, args.fields);
+        let during = probe::during(target, PROBE_INTERVAL, expiry).await?;
         sides.push(Side {
             side,
             resident_bytes: memory[n],
@@ -249,42 +241,6 @@ async fn wait_all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
     }
 }
 
-/// Measures the maximum latency of a GET client and a SET client until `end` completes.
-async fn measure_waits(
-    target: &Target,
-    end: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<Waits> {
-    let done = Cell::new(false);
-    let reader = Client::connect(target).await?;
-    let writer = Client::connect(target).await?;
-
-    let (get_ms, set_ms, ()) = tokio::try_join!(
-        longest_wait(reader, &[b"GET", b"read"], &done),
-        longest_wait(writer, &[b"SET", b"written", b"1"], &done),
-        async {
-            end.await?;
-            done.set(true);
-            anyhow::Ok(())
-        }
-    )?;
-    Ok(Waits { get_ms, set_ms })
-}
-
-async fn longest_wait(
-    mut client: Client,
-    words: &[&[u8]],
-    done: &Cell<bool>,
-) -> anyhow::Result<f64> {
-    let mut longest = Duration::ZERO;
-    while !done.get() {
-        let sent = Instant::now();
-        client.ask(words).await?;
-        longest = longest.max(sent.elapsed());
-        tokio::time::sleep(PROBE_INTERVAL).await;
-    }
-    Ok(rounded(longest.as_secs_f64() * 1000.0))
-}
-
 fn report(args: &Args, sides: &[Side]) {
     let ratio = |side: &Side| side.resident_bytes as f64 / sides[0].resident_bytes as f64;
     let header = [
@@ -343,5 +299,5 @@ fn report(args: &Args, sides: &[Side]) {
             "sides": sides.iter().map(side).collect::<Vec<_>>(),
         })
     };
-    print(args.output, text, document);
+    print(args.io.output, text, document);
 }

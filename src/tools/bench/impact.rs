@@ -11,7 +11,6 @@ use anyhow::Context;
 use serde_json::{Value as Json, json};
 
 use pontoon_control::plan::Plan;
-use pontoon_term::Output;
 use pontoon_term::table;
 
 use super::client::Target;
@@ -19,7 +18,7 @@ use super::cluster::{self, Pontoon};
 use super::fill;
 use super::load::{Load, Measurement, Shape};
 use super::stats::{Spread, ms, rounded};
-use super::workdir::{Scratch, WorkDir};
+use super::workdir::{IoArgs, Scratch};
 use super::workload::Workload;
 
 /// The measured load's rate, as a fraction of the peak rate.
@@ -45,10 +44,7 @@ pub(crate) struct ImpactArgs {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub pairs: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    pub output: Output,
+    pub io: IoArgs,
 }
 
 /// A cluster with its data loaded, and a write load at half of its measured peak rate.
@@ -86,7 +82,7 @@ pub(crate) fn p99_ratio(pairs: &[Pair]) -> anyhow::Result<Spread> {
 impl HalfLoad {
     /// Starts a cluster, loads the data, and measures the peak write rate.
     pub(crate) async fn measure(plan: Plan, args: &ImpactArgs) -> anyhow::Result<HalfLoad> {
-        let scratch = args.work_dir.scratch()?;
+        let scratch = args.io.scratch()?;
         let dir = scratch.path.join("pontoon");
         let pontoon = Pontoon::start(&dir, plan, &args.pontoon).await?;
         let (leader, target) = pontoon.leader()?;

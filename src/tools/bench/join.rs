@@ -115,7 +115,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let p99_ratio = impact::p99_ratio(&pairs)?;
     let leader_after = pontoon.leader()?.0;
     print(
-        args.impact.output,
+        args.impact.io.output,
         || {
             format!(
                 "A fourth node joins by snapshot at half of the peak write rate: {} keys, log \

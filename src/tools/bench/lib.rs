@@ -58,6 +58,7 @@ mod noop_server;
 mod pairs;
 mod pauses;
 mod per_key;
+mod probe;
 mod process;
 mod recovery;
 mod redis;

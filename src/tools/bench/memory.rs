@@ -12,13 +12,13 @@ use serde_json::json;
 
 use pontoon_control::plan::Plan;
 use pontoon_term::table;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::cluster::{self, Pontoon};
 use super::process::{private, resident};
 use super::redis::{self, Redis};
 use super::stats::rounded;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::{client::Client, fill};
 
 /// Compare resident memory with Redis
@@ -43,13 +43,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
+    io: IoArgs,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
 }
 
 /// The memory use of one process, in bytes.
@@ -63,7 +60,7 @@ struct Side {
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, args.plan, &args.pontoon).await?;
@@ -151,7 +148,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "Resident memory, Pontoon {} and redis-server {version}, {:?}, {} keys of 16 bytes, values of {} random bytes\n\n{}",

@@ -5,7 +5,6 @@
 //! a time. Valkey runs without persistence, which spares it syncs and rewrites.
 
 mod burst;
-mod probe;
 mod scenario;
 mod side;
 
@@ -16,10 +15,10 @@ use serde_json::{Value, json};
 use pontoon_control::plan::Plan;
 use pontoon_term::{ExitStatus, print, table};
 
-use self::probe::Waits;
 use self::scenario::Scenario;
 use self::side::Side;
 use super::cluster::{self, Pontoon};
+use super::probe::Waits;
 use super::redis::Redis;
 use super::stats::Spread;
 use super::valkey_args::ValkeyArgs;
@@ -82,7 +81,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut report = Report::default();
     let mut failed = Vec::new();
     for &scenario in scenarios {
-        let scratch = args.common.work_dir.scratch()?;
+        let scratch = args.common.io.scratch()?;
         let options = cluster::ClusterArgs {
             unrestricted: true,
             ..args.pontoon.clone()
@@ -114,7 +113,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     if failed.len() < scenarios.len() {
         print(
-            args.common.output,
+            args.common.io.output,
             || report.text(args),
             || report.json(args),
         );

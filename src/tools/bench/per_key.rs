@@ -136,7 +136,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     for &shape in shapes {
         let name = format!("{shape:?}").to_lowercase();
-        let scratch = args.common.work_dir.scratch()?;
+        let scratch = args.common.io.scratch()?;
         let mut peer = Redis::start(
             &args.common.valkey_server,
             &scratch.create_dir("peer")?,
@@ -169,7 +169,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let keys = args.keys;
     print(
-        args.common.output,
+        args.common.io.output,
         || {
             format!(
                 "Bytes per key with {keys} keys, beside Valkey {version}\n\n{}",

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use pontoon_common::secret;
 use pontoon_control::plan::Plan;
 use pontoon_proto::{Empty, NodeRequest};
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::backup::run_backup_command;
 use super::cluster::{ClusterArgs, Pontoon};
@@ -24,7 +24,7 @@ use super::goal::Goal;
 use super::impact::OPERATION_TIMEOUT;
 use super::process::unused_addr;
 use super::stats::{Spread, rounded};
-use super::workdir::{Scratch, WorkDir};
+use super::workdir::{IoArgs, Scratch};
 use super::workload::value_of;
 use super::{join, poll_until};
 
@@ -49,15 +49,12 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=101))]
     rounds: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let dir = scratch.path.join("pontoon");
     let mut options = args.pontoon.clone();
     // The log is purged only once it has several segments.
@@ -116,7 +113,7 @@ fn report(args: &Args, rounds: &[[f64; STEPS.len()]]) -> anyhow::Result<ExitStat
     }
 
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "Recovery of {} MiB on an idle service\n\n{}",

@@ -14,13 +14,13 @@ use serde_json::json;
 use pontoon_control::plan::Plan;
 use pontoon_resp::Value;
 use pontoon_term::table;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::client::{Client, Target, request};
 use super::cluster::{self, Pontoon};
 use super::redis::{self, Redis};
 use super::stats::Spread;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::workload::{Random, key, value_of};
 use super::{fill, process};
 
@@ -46,13 +46,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "S", default_value_t = 31, value_parser = clap::value_parser!(u64).range(0..=600))]
     pause: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
+    io: IoArgs,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
 }
 
 /// How long a server may take to recover.
@@ -61,7 +58,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &args.pontoon).await?;
@@ -98,7 +95,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         .collect();
 
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "Time from kill -9 until {} random GETs succeed: one Pontoon node and \

@@ -10,13 +10,13 @@ use serde_json::json;
 
 use pontoon_control::plan::Plan;
 use pontoon_resp::Value;
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::client::{Client, Target};
 use super::cluster::{self, Pontoon};
 use super::redis::{self, Redis};
 use super::stats::Spread;
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 
 /// Compare the speed of Lua scripts with Redis
 #[derive(Debug, clap::Args)]
@@ -37,13 +37,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=101))]
     pairs: u32,
     #[command(flatten)]
-    work_dir: WorkDir,
+    io: IoArgs,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
 }
 
 const SETUP: &str = "local n, value = 0, string.rep('v', 100)
@@ -70,7 +67,7 @@ const LOOPS: [(&str, &str); 4] = [
 ];
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &args.pontoon).await?;
@@ -118,7 +115,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let iterations = args.iterations;
     let title = format!("Time per iteration, {iterations} in each EVAL, against Redis {version}");
     print(
-        args.output,
+        args.io.output,
         || format!("{title}\n\n{}", table(&cells)),
         || json!({ "redis_version": version, "iterations": iterations, "rows": rows }),
     );

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::client::Client;
 use super::cluster::{ClusterArgs, Pontoon};
@@ -21,7 +21,7 @@ use super::kvrocks::Kvrocks;
 use super::load::{Load, Shape};
 use super::memory_limit::{MemoryLimit, own_cgroup};
 use super::pairs::{self, Row, Schedule, Server};
-use super::workdir::{Scratch, WorkDir};
+use super::workdir::{IoArgs, Scratch};
 use super::workload::Workload;
 
 /// The keys that stay in memory take the plan's memory divided by this.
@@ -56,10 +56,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     schedule: Schedule,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 impl Args {
@@ -106,7 +103,7 @@ impl Limited {
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let data = args.data(args.pontoon.memory * args.data_percent / 100);
     let kvrocks_limit = args.limit()?;
     let launcher = kvrocks_limit.launcher(&scratch.path.join("kvrocks.sh"), &args.kvrocks)?;
@@ -160,7 +157,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             per_key.text()
         )
     };
-    print(args.output, text, || {
+    print(args.io.output, text, || {
         let with_target = |(row, goal): (&Row, &Goal)| {
             let mut json = row.json();
             json["target"] = goal.json(row.ratio.median);

@@ -133,7 +133,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     let version = {
-        let scratch = args.common.work_dir.scratch()?;
+        let scratch = args.common.io.scratch()?;
         let valkey = Redis::start_without_log(&args.common.valkey_server, &scratch.path).await?;
         valkey.version().await?
     };
@@ -150,7 +150,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             sections.join("\n\n")
         )
     };
-    print(args.common.output, text, || {
+    print(args.common.io.output, text, || {
         json!({
             "valkey_version": version,
             "policy": args.policy,
@@ -183,7 +183,7 @@ fn capacity(chosen: Option<u64>, distinct: u64) -> anyhow::Result<u64> {
 
 async fn measure<'a>(args: &Args, trace: &'a Trace, sizes: Sizes) -> anyhow::Result<Report<'a>> {
     let name = &trace.name;
-    let scratch = args.common.work_dir.scratch()?;
+    let scratch = args.common.io.scratch()?;
 
     // Find the right `maxmemory` on a separate node, so that the measured nodes start without any
     // access history.

@@ -2,14 +2,12 @@
 
 use std::path::PathBuf;
 
-use pontoon_term::Output;
-
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ValkeyArgs {
     #[command(flatten)]
-    pub work_dir: WorkDir,
+    pub io: IoArgs,
     /// Path of the server to compare with: Valkey or Redis
     #[arg(
         long,
@@ -18,7 +16,4 @@ pub(crate) struct ValkeyArgs {
         default_value = "valkey-server"
     )]
     pub valkey_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    pub output: Output,
 }

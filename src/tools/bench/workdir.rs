@@ -6,6 +6,8 @@ use anyhow::{Context, bail};
 use rand::Rng;
 use rustix::fs::{statfs, syncfs};
 
+use pontoon_term::Output;
+
 /// The `f_type` values of tmpfs and ramfs (statfs(2)).
 const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
@@ -15,15 +17,18 @@ pub(crate) struct Scratch {
     pub path: PathBuf,
 }
 
-/// The option for the location of temporary data.
+/// The options for the location of temporary data and the format of the report.
 #[derive(Debug, clap::Args)]
-pub(crate) struct WorkDir {
+pub(crate) struct IoArgs {
     /// Directory for temporary data; it must not be on tmpfs
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    pub output: Output,
 }
 
-impl WorkDir {
+impl IoArgs {
     /// Creates a scratch directory in `--dir`. See [`Scratch::on_disk`].
     pub(crate) fn scratch(&self) -> anyhow::Result<Scratch> {
         Scratch::on_disk(&self.dir)

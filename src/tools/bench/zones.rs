@@ -8,14 +8,14 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::json;
 
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::fill;
 use super::goal::Goal;
 use super::load::{Load, Shape};
 use super::nodes::{Layout, Nodes};
 use super::stats::{Spread, ms, rate};
-use super::workdir::WorkDir;
+use super::workdir::IoArgs;
 use super::workload::Workload;
 
 /// Measure write latency on three nodes with delayed links between them
@@ -40,10 +40,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=101))]
     pairs: u64,
     #[command(flatten)]
-    work_dir: WorkDir,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    io: IoArgs,
 }
 
 const CONNECTIONS: usize = 50;
@@ -51,7 +48,7 @@ const CONNECTIONS: usize = 50;
 const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.0))];
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.work_dir.scratch()?;
+    let scratch = args.io.scratch()?;
     let layout = Layout {
         round_trip: Some(Duration::from_millis(args.round_trip)),
         ..Layout::default()
@@ -122,7 +119,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     print(
-        args.output,
+        args.io.output,
         || {
             format!(
                 "SET on three nodes {} ms apart\n\n{}",

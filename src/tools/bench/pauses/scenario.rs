@@ -10,17 +10,19 @@ use clap::ValueEnum;
 use pontoon_common::clock::Clock;
 use pontoon_control::plan::Plan;
 
-use super::probe::{self, Waits};
 use super::side::Side;
 use crate::client::{Client, Target, request};
 use crate::fill::{self, DataArgs};
 use crate::impact::OPERATION_TIMEOUT;
+use crate::probe::{self, Waits};
 use crate::workload::{key, value_of};
 
 /// How long the scenario without work lasts, and how long the others go on after theirs.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// INFO takes time too, so it is not sent more often than this.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two requests of a client whose waits are measured.
+const PROBE_INTERVAL: Duration = Duration::from_millis(2);
 /// The size of the hash fields that fragment memory. Pontoon packs strings and smaller hashes so
 /// that they cannot.
 const FRAGMENTING_VALUE_LEN: usize = 2500;
@@ -122,7 +124,7 @@ async fn measure(
         tokio::time::sleep(QUIET_TIME).await;
         Ok(())
     };
-    probe::during(target, whole).await
+    probe::during(target, PROBE_INTERVAL, whole).await
 }
 
 async fn count_keys(client: &mut Client) -> anyhow::Result<u64> {

@@ -12,18 +12,16 @@ use tokio::sync::oneshot;
 use crate::client::{Client, Target};
 use crate::stats::rounded;
 
-/// The pause between a reply and the next request.
-const INTERVAL: Duration = Duration::from_millis(2);
-
 /// The longest wait of each client.
-pub(super) struct Waits {
+pub(crate) struct Waits {
     pub get_ms: f64,
     pub set_ms: f64,
 }
 
-/// Measures the waits while `work` runs.
-pub(super) async fn during(
+/// Measures the waits while `work` runs. A client pauses for `interval` after each reply.
+pub(crate) async fn during(
     target: &Target,
+    interval: Duration,
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Waits> {
     // The clients stop once this reference is dropped, also if the work fails or is interrupted.
@@ -38,7 +36,7 @@ pub(super) async fn during(
     let probing = tokio::task::spawn_blocking(move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build()?;
-        runtime.block_on(probe(&target, connected, is_working))
+        runtime.block_on(probe(&target, interval, connected, is_working))
     });
 
     if is_connected.await.is_ok() {
@@ -50,6 +48,7 @@ pub(super) async fn during(
 
 async fn probe(
     target: &Target,
+    interval: Duration,
     connected: oneshot::Sender<()>,
     is_working: impl Fn() -> bool,
 ) -> anyhow::Result<Waits> {
@@ -58,8 +57,8 @@ async fn probe(
     let _ = connected.send(());
 
     let (get_ms, set_ms) = tokio::try_join!(
-        longest_wait(reader, &[b"GET", b"read"], &is_working),
-        longest_wait(writer, &[b"SET", b"written", b"1"], &is_working),
+        longest_wait(reader, &[b"GET", b"read"], interval, &is_working),
+        longest_wait(writer, &[b"SET", b"written", b"1"], interval, &is_working),
     )?;
     Ok(Waits { get_ms, set_ms })
 }
@@ -67,6 +66,7 @@ async fn probe(
 async fn longest_wait(
     mut client: Client,
     words: &[&[u8]],
+    interval: Duration,
     is_working: impl Fn() -> bool,
 ) -> anyhow::Result<f64> {
     let mut longest = Duration::ZERO;
@@ -79,6 +79,6 @@ async fn longest_wait(
         if !is_working() {
             return Ok(rounded(longest.as_secs_f64() * 1000.0));
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(interval).await;
     }
 }
