@@ -40,3 +40,13 @@ macro_rules! forward {
         }
     )*};
 }
+
+/// Defines methods under their released names. Each calls the method that is named after its `=`.
+#[macro_export]
+macro_rules! renamed {
+    ($(fn $old:ident($($arg:ident: $type:ty),*) $(-> $result:ty)? = $new:ident;)*) => {$(
+        pub fn $old($($arg: $type),*) $(-> $result)? {
+            Self::$new($($arg),*)
+        }
+    )*};
+}

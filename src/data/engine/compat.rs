@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use pontoon_common::renamed;
 use pontoon_keyspace::Layout;
 
 use crate::apply::Applied;
@@ -71,132 +72,57 @@ impl ClockAnchor {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl ClockAnchor {
-    pub fn known(&self, boot_us: u64) -> bool {
-        self.is_recent(boot_us)
-    }
-
-    pub fn told(time_ms: u64, boot_us: u64) -> ClockAnchor {
-        Self::trusted(time_ms, boot_us)
+    renamed! {
+        fn known(self: &Self, boot_us: u64) -> bool = is_recent;
+        fn told(time_ms: u64, boot_us: u64) -> ClockAnchor = trusted;
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Engine {
-    pub fn end_script(&self) {
-        self.abort_script()
-    }
-
-    pub fn follow_role(&self) -> watch::Receiver<bool> {
-        self.watch_role()
-    }
-
-    pub fn holds_up(&self, waker: &Waker) -> bool {
-        self.is_paused(waker)
+    renamed! {
+        fn end_script(self: &Self) = abort_script;
+        fn follow_role(self: &Self) -> watch::Receiver<bool> = watch_role;
+        fn holds_up(self: &Self, waker: &Waker) -> bool = is_paused;
+        fn scripts_ended(self: &Self) -> bool = scripts_aborted;
+        fn settle(self: &Self) = wait_for_commits;
     }
 
     pub async fn locked_soon(&self) -> Option<Guard<'_>> {
         self.lock_with_timeout().await
-    }
-
-    pub fn scripts_ended(&self) -> bool {
-        self.scripts_aborted()
-    }
-
-    pub fn settle(&self) {
-        self.wait_for_commits()
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl EngineState {
-    pub fn apply_other(&mut self, index: u64, term: u64) -> Applied {
-        self.apply_internal(index, term)
-    }
-
-    pub fn end_unit(&mut self, atomic: bool) {
-        self.propagate_recorded(atomic)
-    }
-
-    pub fn gather(&mut self, on: bool) {
-        self.set_group_commit(on)
-    }
-
-    pub fn gather_no_more(&mut self) {
-        self.end_proposal_delay()
-    }
-
-    pub fn gathers(&self) -> Option<Duration> {
-        self.proposal_delay()
-    }
-
-    pub fn is_much(&self, bytes: u64, payload: &[u8]) -> bool {
-        self.is_expensive(bytes, payload)
-    }
-
-    pub fn is_turn_full(&self) -> bool {
-        self.is_batch_full()
-    }
-
-    pub fn leading_role(&self) -> bool {
-        self.is_primary()
-    }
-
-    pub fn mark(&self) -> Savepoint {
-        self.savepoint()
-    }
-
-    pub fn saved(&mut self) {
-        self.record_save()
-    }
-
-    pub fn serves(&self) -> bool {
-        self.is_serving()
-    }
-
-    pub fn set_operator(&mut self, password: &[u8]) {
-        self.set_default_password(password)
-    }
-
-    pub fn set_sink(&mut self, sink: EventSink) {
-        self.set_event_sink(sink)
-    }
-
-    pub fn settle_events(&mut self) -> u64 {
-        self.schedule_events()
-    }
-
-    pub fn take_settings(&mut self) {
-        self.refresh_settings()
+    renamed! {
+        fn apply_other(self: &mut Self, index: u64, term: u64) -> Applied = apply_internal;
+        fn end_unit(self: &mut Self, atomic: bool) = propagate_recorded;
+        fn gather(self: &mut Self, on: bool) = set_group_commit;
+        fn gather_no_more(self: &mut Self) = end_proposal_delay;
+        fn gathers(self: &Self) -> Option<Duration> = proposal_delay;
+        fn is_much(self: &Self, bytes: u64, payload: &[u8]) -> bool = is_expensive;
+        fn is_turn_full(self: &Self) -> bool = is_batch_full;
+        fn leading_role(self: &Self) -> bool = is_primary;
+        fn mark(self: &Self) -> Savepoint = savepoint;
+        fn saved(self: &mut Self) = record_save;
+        fn serves(self: &Self) -> bool = is_serving;
+        fn set_operator(self: &mut Self, password: &[u8]) = set_default_password;
+        fn set_sink(self: &mut Self, sink: EventSink) = set_event_sink;
+        fn settle_events(self: &mut Self) -> u64 = schedule_events;
+        fn take_settings(self: &mut Self) = refresh_settings;
+        fn turn_count(self: &Self) -> u64 = pending_changes;
+        fn turn_len(self: &Self) -> usize = pending_bytes;
+        fn unsettled(self: &Self) -> Option<u64> = last_uncommitted_batch;
+        fn wait(self: &mut Self, batch: u64, waker: &Waker) = wake_on_commit;
+        fn want_mark(self: &mut Self) -> u64 = force_proposal;
+        fn within_batch(self: &Self) -> bool = has_partial_batch;
     }
 
     pub fn take_version_refused(&mut self) -> bool {
         std::mem::take(&mut self.pending.mutations.version_refused)
-    }
-
-    pub fn turn_count(&self) -> u64 {
-        self.pending_changes()
-    }
-
-    pub fn turn_len(&self) -> usize {
-        self.pending_bytes()
-    }
-
-    pub fn unsettled(&self) -> Option<u64> {
-        self.last_uncommitted_batch()
-    }
-
-    pub fn wait(&mut self, batch: u64, waker: &Waker) {
-        self.wake_on_commit(batch, waker)
-    }
-
-    pub fn want_mark(&mut self) -> u64 {
-        self.force_proposal()
-    }
-
-    pub fn within_batch(&self) -> bool {
-        self.has_partial_batch()
     }
 }
 

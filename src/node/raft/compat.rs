@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 
 use pontoon_common::clock::Clock;
 use pontoon_common::disk_space::DiskSpace;
+use pontoon_common::renamed;
 use pontoon_engine::Engine;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::rules::{Installed, Replacement, Rules};
@@ -149,20 +150,14 @@ impl StateMachine {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Archive {
-    pub fn keep_behind(&self, end: u64) {
-        self.retain_after(end)
-    }
-
-    pub fn lacks(&self, complete: Option<u64>, purged: u64) -> bool {
-        self.is_behind(complete, purged)
+    renamed! {
+        fn keep_behind(self: &Self, end: u64) = retain_after;
+        fn lacks(self: &Self, complete: Option<u64>, purged: u64) -> bool = is_behind;
+        fn upto(self: &Self, purged: u64) -> u64 = purge_limit;
     }
 
     pub async fn note(&self, to: ArchivedTo) {
         self.record(to).await
-    }
-
-    pub fn upto(&self, purged: u64) -> u64 {
-        self.purge_limit(purged)
     }
 }
 
@@ -177,28 +172,19 @@ impl Factory {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Lease {
-    pub fn is_own(&self) -> bool {
-        self.is_sole_voter()
-    }
-
-    pub fn late(&self) -> bool {
-        self.awaits_renewal()
-    }
-
-    pub fn stamp(&self) -> u64 {
-        self.send_time()
+    renamed! {
+        fn is_own(self: &Self) -> bool = is_sole_voter;
+        fn late(self: &Self) -> bool = awaits_renewal;
+        fn stamp(self: &Self) -> u64 = send_time;
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Progress {
-    pub fn is_taken(&self) -> bool {
-        self.has_started()
-    }
-
-    pub fn take(&self) {
-        self.mark_started()
+    renamed! {
+        fn is_taken(self: &Self) -> bool = has_started;
+        fn take(self: &Self) = mark_started;
     }
 }
 
@@ -213,16 +199,14 @@ impl Receiver {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl<R: RaftHandle> Service<R> {
+    renamed! {
+        fn keeping_for(self: Self, archive: Arc<Archive>) -> Self = with_archive;
+        fn refusing_entries_on_a_full(self: Self, disk: Arc<DiskSpace>) -> Self = with_disk_space;
+        fn watched_by(self: Self, watchdog: Option<Arc<Watchdog>>) -> Self = with_watchdog;
+    }
+
     pub fn checking_with(self, backend: Option<Arc<dyn Backend>>) -> Self {
         self.with_snapshot_verifier(backend.map(backend::to_current))
-    }
-
-    pub fn keeping_for(self, archive: Arc<Archive>) -> Self {
-        self.with_archive(archive)
-    }
-
-    pub fn refusing_entries_on_a_full(self, disk: Arc<DiskSpace>) -> Self {
-        self.with_disk_space(disk)
     }
 
     pub fn telling(
@@ -231,25 +215,15 @@ impl<R: RaftHandle> Service<R> {
     ) -> Self {
         self.with_extent_handler(extent)
     }
-
-    pub fn watched_by(self, watchdog: Option<Arc<Watchdog>>) -> Self {
-        self.with_watchdog(watchdog)
-    }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl VoteGate {
-    pub fn is_shut(&self) -> bool {
-        self.awaits_admission()
-    }
-
-    pub fn open_now(&self) {
-        self.admit()
-    }
-
-    pub fn shut(clock: Clock) -> Self {
-        Self::unadmitted(clock)
+    renamed! {
+        fn is_shut(self: &Self) -> bool = awaits_admission;
+        fn open_now(self: &Self) = admit;
+        fn shut(clock: Clock) -> Self = unadmitted;
     }
 }
 

@@ -14,6 +14,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_common::clock::Clock;
+use pontoon_common::renamed;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::propagate::Unit;
@@ -98,6 +99,11 @@ impl Client {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Clients {
+    renamed! {
+        fn end(self: &Self, client: &Client) = disconnect;
+        fn end_late(self: &Self) = disconnect_slow_readers;
+    }
+
     pub fn add_as(
         &self,
         id: u64,
@@ -112,14 +118,6 @@ impl Clients {
     pub fn add_operator(&self, addr: String) -> Option<Arc<Client>> {
         self.add_admin(addr, 0)
     }
-
-    pub fn end(&self, client: &Client) {
-        self.disconnect(client)
-    }
-
-    pub fn end_late(&self) {
-        self.disconnect_slow_readers()
-    }
 }
 
 #[doc(hidden)]
@@ -133,56 +131,32 @@ impl Counters {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Freshness {
-    pub fn by(clock: Clock) -> Freshness {
-        Self::from(clock)
-    }
-
-    pub fn want(&self) {
-        self.request_renewal()
+    renamed! {
+        fn by(clock: Clock) -> Freshness = from;
+        fn want(self: &Self) = request_renewal;
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Monitors {
-    pub fn end(&self) {
-        self.disconnect_all()
-    }
-
-    pub fn tell(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
-        self.broadcast(at_us, db, addr, args)
-    }
-
-    pub fn watched(&self) -> bool {
-        self.is_active()
+    renamed! {
+        fn end(self: &Self) = disconnect_all;
+        fn tell(self: &Self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) = broadcast;
+        fn watched(self: &Self) -> bool = is_active;
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl PendingReplies {
-    pub fn begin_run(&mut self) -> usize {
-        self.begin_turn()
-    }
-
-    pub fn hold_back(&mut self, from: usize, era: u64, batch: u64) {
-        self.hold_until(from, era, batch)
-    }
-
-    pub fn is_cut(&self) -> bool {
-        self.has_unknown_outcome()
-    }
-
-    pub fn room(&mut self) -> usize {
-        self.retained_capacity()
-    }
-
-    pub fn sent(&mut self) {
-        self.recycle_buffer()
-    }
-
-    pub fn unproven(&self, from: usize, batch: u64) -> bool {
-        self.can_leave_before(from, batch)
+    renamed! {
+        fn begin_run(self: &mut Self) -> usize = begin_turn;
+        fn hold_back(self: &mut Self, from: usize, era: u64, batch: u64) = hold_until;
+        fn is_cut(self: &Self) -> bool = has_unknown_outcome;
+        fn room(self: &mut Self) -> usize = retained_capacity;
+        fn sent(self: &mut Self) = recycle_buffer;
+        fn unproven(self: &Self, from: usize, batch: u64) -> bool = can_leave_before;
     }
 
     pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
@@ -250,43 +224,28 @@ impl Scripts {
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Server {
-    pub fn cut_off(&self) {
-        self.disconnect_disallowed()
-    }
-
-    pub fn lets_in(&self, addr: IpAddr) -> bool {
-        self.allows_address(addr)
-    }
-
-    pub fn note_early(&self, client: &Client, early: bool) {
-        self.set_early_login(client, early)
+    renamed! {
+        fn cut_off(self: &Self) = disconnect_disallowed;
+        fn lets_in(self: &Self, addr: IpAddr) -> bool = allows_address;
+        fn note_early(self: &Self, client: &Client, early: bool) = set_early_login;
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl StateSender {
-    pub fn back(&self, blocked_request: &[u8]) {
-        self.hand_back(blocked_request)
-    }
-
-    pub fn bye(&self) {
-        self.end_session()
+    renamed! {
+        fn back(self: &Self, blocked_request: &[u8]) = hand_back;
+        fn bye(self: &Self) = end_session;
     }
 }
 
 #[doc(hidden)]
 #[cfg_attr(clippy, deprecated)]
 impl Stats {
-    pub fn error(&self, text: &[u8]) {
-        self.count_error(text)
-    }
-
-    pub fn event(&self, name: &'static str, ms: u64, now_s: u64) {
-        self.record_event(name, ms, now_s)
-    }
-
-    pub fn forget_events(&self, name: Option<&[u8]>) -> usize {
-        self.reset_events(name)
+    renamed! {
+        fn error(self: &Self, text: &[u8]) = count_error;
+        fn event(self: &Self, name: &'static str, ms: u64, now_s: u64) = record_event;
+        fn forget_events(self: &Self, name: Option<&[u8]>) -> usize = reset_events;
     }
 }
