@@ -47,6 +47,13 @@ pub enum ExitStatus {
     No,
 }
 
+impl ExitStatus {
+    /// The outcome of a command whose result can be negative.
+    pub fn yes_if(is_positive: bool) -> ExitStatus {
+        if is_positive { Self::Yes } else { Self::No }
+    }
+}
+
 /// Prints a command's result. A closed standard output is not an error.
 pub fn print(
     output: Output,

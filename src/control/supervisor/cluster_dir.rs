@@ -7,7 +7,6 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -52,11 +51,7 @@ impl ClusterDir {
     /// be written.
     pub fn open(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
         refuse_console_dir(dir)?;
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .with_context(|| format!("cannot create directory {}", dir.display()))?;
+        shards::create_dir(dir)?;
         let dir = dir.canonicalize()?;
 
         let running = || Error::AlreadyRunning { dir: dir.clone() };
@@ -127,10 +122,7 @@ impl ClusterDir {
             // Link this cluster into the bundled console's services directory, so that the console
             // lists it.
             let services = self.console_dir().join("services");
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&services)?;
+            shards::create_dir(&services)?;
             match std::os::unix::fs::symlink("../..", services.join("dev")) {
                 Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => {
                     return Err(e).with_context(|| services.display().to_string());
@@ -266,12 +258,7 @@ impl ClusterDir {
         for name in nodes.chain(["admin".to_string()]) {
             for extension in ["pem", "key"] {
                 let path = self.dir.join(format!("{name}.{extension}"));
-                match std::fs::remove_file(&path) {
-                    Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                        return Err(e).with_context(|| path.display().to_string());
-                    }
-                    _ => {}
-                }
+                replaced::unless_missing(std::fs::remove_file(&path), &path)?;
             }
         }
         Ok(())

@@ -242,12 +242,7 @@ impl Container {
             self.mark_new().await?;
         }
 
-        match std::fs::remove_dir_all(&local) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(e).with_context(|| local.display().to_string());
-            }
-            _ => {}
-        }
+        crate::replaced::unless_missing(std::fs::remove_dir_all(&local), &local)?;
 
         self.check_corruption().await?;
         crate::shards::releases::forget(&self.node_dir())?;

@@ -79,7 +79,7 @@ impl ReplacedCluster {
     }
 }
 
-fn unless_missing(result: std::io::Result<()>, path: &Path) -> anyhow::Result<()> {
+pub(crate) fn unless_missing(result: std::io::Result<()>, path: &Path) -> anyhow::Result<()> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result.with_context(|| path.display().to_string()),

@@ -374,7 +374,8 @@ pub(crate) fn sort_hosts(mut hosts: DockerHosts, dir: &Path) -> DockerHosts {
     hosts
 }
 
-fn create_dir(dir: &Path) -> anyhow::Result<()> {
+/// Creates a directory that only its owner can read.
+pub(crate) fn create_dir(dir: &Path) -> anyhow::Result<()> {
     let created = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)

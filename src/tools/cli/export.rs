@@ -130,11 +130,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             })
         },
     );
-    Ok(if report.losses.is_empty() {
-        ExitStatus::Yes
-    } else {
-        ExitStatus::No
-    })
+    Ok(ExitStatus::yes_if(report.losses.is_empty()))
 }
 
 /// Sets `stop` when a shutdown signal arrives. From now on, such signals do not kill the process.

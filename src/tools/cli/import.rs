@@ -135,7 +135,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     if args.dry_run {
         let preview = dry_run(&options, args.maxmemory)?;
         print(args.output, || preview.text(), || preview.json());
-        return Ok(exit_status(preview.is_clean()));
+        return Ok(ExitStatus::yes_if(preview.is_clean()));
     }
 
     let import = Import::connect(&options)?;
@@ -179,13 +179,5 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         changes.explain(error, existing_data, audience)
     })?;
     print(args.output, || report.text(), || report.json());
-    Ok(exit_status(report.is_clean()))
-}
-
-fn exit_status(is_complete: bool) -> ExitStatus {
-    if is_complete {
-        ExitStatus::Yes
-    } else {
-        ExitStatus::No
-    }
+    Ok(ExitStatus::yes_if(report.is_clean()))
 }

@@ -180,11 +180,7 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
         },
     );
 
-    Ok(if has_primary {
-        ExitStatus::Yes
-    } else {
-        ExitStatus::No
-    })
+    Ok(ExitStatus::yes_if(has_primary))
 }
 
 pub(super) async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
@@ -316,11 +312,7 @@ pub(super) async fn digest(
                     }).collect::<Vec<_>>() })
                 },
             );
-            return Ok(if same {
-                ExitStatus::Yes
-            } else {
-                ExitStatus::No
-            });
+            return Ok(ExitStatus::yes_if(same));
         }
 
         eprintln!(

@@ -43,11 +43,7 @@ pub(super) fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitSta
     print(output, || lines.join("\n"), || document);
 
     let has_primary = |file: &StatusFile| file.nodes.iter().any(|n| n.role == "primary");
-    Ok(if files.iter().all(has_primary) {
-        ExitStatus::Yes
-    } else {
-        ExitStatus::No
-    })
+    Ok(ExitStatus::yes_if(files.iter().all(has_primary)))
 }
 
 /// Prints the connection details of a service whose shards have all started.
