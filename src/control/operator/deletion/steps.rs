@@ -134,8 +134,8 @@ impl Shard {
                 let stopped = timeout(STEP_TIMEOUT, self.stop(&meta, leader)).await;
                 stopped.context("cannot stop the nodes")?
             }
-            Action::Archive if accepts_loss => timeout(STEP_TIMEOUT, self.archive()).await?,
-            Action::Archive => self.archive().await,
+            Action::Archive if accepts_loss => timeout(STEP_TIMEOUT, self.archive(leader)).await?,
+            Action::Archive => self.archive(leader).await,
             Action::Settle { loss } => {
                 if let Some(text) = loss {
                     ctx.warn(leader, reason::PROBLEM, text).await;
@@ -191,7 +191,7 @@ impl Shard {
         watched.is_some_and(|cache| cache.metadata.deletion_timestamp.is_none())
     }
 
-    async fn archive(&self) -> anyhow::Result<()> {
+    async fn archive(&self, leader: &Cache) -> anyhow::Result<()> {
         let Shard { ctx, cache } = self;
         let claims = self.claims().await?;
         if let Some(why) = &cache.spec.unreadable {
@@ -203,9 +203,16 @@ impl Shard {
 
         let state = read_state(ctx, cache).await?;
         let cache = as_it_exists(cache.clone(), state.as_ref());
-        let current = state
-            .unwrap_or_else(|| State::from_claims(claims.iter()))
-            .cluster;
+        let state = state.unwrap_or_else(|| State::from_claims(claims.iter()));
+
+        // The latest state must not mix restored shards with others.
+        let restore = read_state(ctx, leader)
+            .await?
+            .and_then(|first| first.joint_restore);
+        let current = match state.previous {
+            Some(previous) if restore.is_some_and(|joint| !joint.is_accepted()) => previous.cluster,
+            _ => state.cluster,
+        };
         volumes::archive(ctx, cache, &current, &claims, &self.pods().await?).await
     }
 

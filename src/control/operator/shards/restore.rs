@@ -34,6 +34,12 @@ pub(crate) struct JointRestore {
     verdict: Option<Verdict>,
 }
 
+impl JointRestore {
+    pub(crate) fn is_accepted(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Accepted { .. }))
+    }
+}
+
 /// One shard's part in the [`JointRestore`] with the same `id`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
