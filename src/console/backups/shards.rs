@@ -278,7 +278,16 @@ impl Backups {
         choice: &RestoreChoice,
     ) -> Result<Vec<Source>, Error> {
         let Some(ms) = self.time_before_resharding(id, choice)? else {
-            return self.sources(&self.store.shard_ids(id)?, choice).await;
+            let mut ids = self.store.shard_ids(id)?;
+            // A deletion archives every shard that has run. Others were still being added.
+            let is_deleted = self.store.service(id)?.is_none();
+            while is_deleted
+                && ids.len() > 1
+                && self.store.timelines(&ids[ids.len() - 1])?.is_empty()
+            {
+                ids.pop();
+            }
+            return self.sources(&ids, choice).await;
         };
 
         let first = self.timeline(id, choice).await?;

@@ -476,7 +476,9 @@ impl Forks {
 
         let first = &sources[0];
         // Unless the sources are listed, the restore expects the shards that the service has now.
-        let needs_list = sources.len() > 1 || self.store.resharded_ms(id)?.is_some();
+        let needs_list = self.store.shard_ids(id)?.len() > 1
+            || sources.len() > 1
+            || self.store.resharded_ms(id)?.is_some();
         let shards = sources.iter().filter(|_| needs_list);
         let job = ForkJob {
             aim: RestoreChoice::from(first.target.clone()).name(),
