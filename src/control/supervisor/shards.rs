@@ -232,7 +232,8 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
     Ok(count)
 }
 
-fn check_not_restoring(root: &Path) -> anyhow::Result<()> {
+/// Fails if only some shards of the service in `root` have switched to restored data.
+pub fn check_not_restoring(root: &Path) -> anyhow::Result<()> {
     ensure!(
         !root.join(RESTORING).exists(),
         "a restore of {} was interrupted, so only some shards have the restored data; repeat the \

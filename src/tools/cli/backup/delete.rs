@@ -64,6 +64,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let remaining = remaining_shards(&root)?;
     let place = args.place(&root)?;
     if !args.accept_loss && remaining.iter().any(|(_, is_settled)| !is_settled) {
+        shards::check_not_restoring(&root)?;
         let checked = args.check_store(place.as_ref(), &root).await;
         let advice = "to delete the cluster without its last writes, pass --accept-loss";
         checked.map_err(|error| anyhow!("nothing was deleted: {error:#}; {advice}"))?;
@@ -198,10 +199,16 @@ async fn archive(source: &SourceArgs, dir: &Path) -> anyhow::Result<()> {
     source.place.ensure_exists()?;
     let mut result = stopped::archive(source).await.map(drop);
 
-    for old in replaced::list(dir)? {
-        if !old.unarchived_nodes().is_empty() {
-            let archived = super::replaced::archive_one(source, dir, &old.spec.cluster_id).await;
-            result = result.and(archived.map(drop));
+    // A removed shard has brought its own replaced clusters along.
+    let mut parents = vec![dir.to_path_buf()];
+    while let Some(parent) = parents.pop() {
+        let source = source.with_dir(&parent);
+        for old in replaced::list(&parent)? {
+            if !old.unarchived_nodes().is_empty() {
+                let archived = super::replaced::archive_one(&source, &parent, &old.spec.cluster_id);
+                result = result.and(archived.await.map(drop));
+            }
+            parents.push(old.dir);
         }
     }
     result
