@@ -13,6 +13,7 @@ use pontoon_console_provisioning::provider::{Deployment, Provider};
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_state::admin_client::{self, with_timeout};
 use pontoon_control::planner::Action;
+use pontoon_control::shards::service_of;
 use pontoon_proto::{
     AddRequest, Empty, NodeRequest, PromoteRequest, ReplaceRequest, transfer_request,
 };
@@ -165,15 +166,15 @@ impl Reconciler {
         }
 
         let restored = self.stop_shards_and_restore().await;
-        self.forget_removed_shards().await?;
+        let forgotten = self.forget_removed_shards().await;
         // Clear the request even after a failure, so that the service restarts with its old data.
         self.context.store.end_restore(id, &self.service.restore)?;
-        (self.resume_resharding)(pontoon_control::shards::service_of(id))?;
+        let resumed = forgotten.and_then(|()| (self.resume_resharding)(service_of(id)));
         if let Err(error) = &restored {
             self.fail_restore(format!("{error:#}"));
         }
         self.note("restore", restored?);
-        Ok(())
+        resumed
     }
 
     async fn stop_shards_and_restore(&self) -> anyhow::Result<String> {

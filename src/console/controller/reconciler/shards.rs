@@ -116,7 +116,10 @@ impl Reconciler {
             return Ok(());
         }
 
-        let count = pontoon_supervisor::shards::count(&self.context.backups.cluster_dir(id)?)?;
+        let root = self.context.backups.cluster_dir(id)?;
+        let count = pontoon_supervisor::shards::count(&root)?;
+        // The restore may have failed before it moved their disks aside.
+        pontoon_supervisor::shards::resize::retire(&root).await?;
         forget_shards(&self.context, &shards, count)?;
         delete_shards(&self.context, id, count).await
     }

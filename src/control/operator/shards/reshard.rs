@@ -38,6 +38,10 @@ const OPTIONS: OptionNames = OptionNames {
     evict: "set spec.resharding.evict",
     force: "set spec.resharding.force",
 };
+const OPTIONS_AFTER_RESTORE: OptionNames = OptionNames {
+    evict: "remove spec.resharding.evict and set it again",
+    ..OPTIONS
+};
 
 /// The shards that a cache has.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -48,6 +52,9 @@ pub(crate) struct Layout {
     change: Option<Change>,
     /// When the last change ended.
     changed_ms: Option<u64>,
+    /// `spec.resharding.evict` has been set since before a restore, whose keys it must not evict.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_stale_evict: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -106,7 +113,7 @@ impl Layout {
         Layout {
             others: count.saturating_sub(1),
             change,
-            changed_ms: None,
+            ..Layout::default()
         }
     }
 
@@ -184,6 +191,7 @@ impl Layout {
 
     /// After a restore, moves the slots from wherever they are to the `wanted` number of shards.
     pub(super) fn redistribute(&mut self, wanted: u16) {
+        self.has_stale_evict = true;
         let count = self.count();
         if let Some(change) = &mut self.change {
             change.goal = wanted.min(count);
@@ -216,6 +224,7 @@ impl Pass<'_> {
     /// Takes the next step toward the number of shards in the spec.
     pub(crate) async fn reshard(&mut self) -> anyhow::Result<()> {
         self.publish_primary();
+        self.state.layout.has_stale_evict &= self.may_evict();
         let layout = self.state.layout.clone();
         let goal = layout.goal().unwrap_or(layout.count());
         let is_idle = layout.change.is_none() && goal == self.wanted_shards;
@@ -301,6 +310,7 @@ impl Pass<'_> {
                 .map_or(fresh, |change| Change { goal, ..change }),
         );
         layout.others = count.max(goal) - 1;
+        layout.has_stale_evict = false;
 
         let text = format!("changing the number of shards to {goal}");
         self.ctx.note(self.cache, reason::RESHARDING, text).await;
@@ -387,12 +397,18 @@ impl Pass<'_> {
         let record = resharding::Change {
             goal,
             // An option that comes with another number of shards is not meant for this change.
-            may_evict: self.may_evict() && goal == self.wanted_shards,
+            may_evict: self.may_evict()
+                && goal == self.wanted_shards
+                && !self.state.layout.has_stale_evict,
             has_archive: self.cache.spec.backup.is_some(),
             established: numbers.map(|number| number < change.established).collect(),
             has_added: change.established >= goal,
             has_moved: change.moved_ms.is_some(),
-            options: OPTIONS,
+            options: if self.state.layout.has_stale_evict {
+                OPTIONS_AFTER_RESTORE
+            } else {
+                OPTIONS
+            },
         };
         let mut sessions = self.sessions().await;
         let memory = &mut self.memory.resharding;
