@@ -19,6 +19,7 @@ use pontoon_control::resharding::{
 };
 use pontoon_control::shards::{SHARDS_MAX, id_of};
 use pontoon_kube::Cache;
+use pontoon_kube::names::deletion::ACCEPT_LOSS;
 use pontoon_kube::names::{label, reason, request};
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::slot;
@@ -490,11 +491,12 @@ impl Pass<'_> {
         if let Some((requested, value, at)) = &self.memory.resharding.archive_request
             && *requested == occasion
         {
-            if reported
-                .iter()
-                .any(|result| result.value == *value && result.error.is_none())
-            {
-                return Ok(true);
+            if let Some(result) = reported.as_ref().filter(|result| result.value == *value) {
+                let Some(why) = &result.error else {
+                    return Ok(true);
+                };
+                self.problems
+                    .push(format!("the change of the shards cannot archive: {why}"));
             }
             if at.elapsed() < ARCHIVE_RETRY_DELAY {
                 return Ok(false);
@@ -528,9 +530,22 @@ impl Pass<'_> {
                 .get(&ObjectRef::new(&name).within(own.namespace));
             match found {
                 Some(shard) if shard.spec.shard_of.as_deref() == Some(own.cache) => {
-                    self.ctx
-                        .delete(self.cache, Kind::Cache, &shard.metadata, false)
-                        .await?;
+                    if shard
+                        .annotations()
+                        .get(ACCEPT_LOSS)
+                        .is_some_and(|value| value == "true")
+                    {
+                        self.ctx
+                            .delete(self.cache, Kind::Cache, &shard.metadata, false)
+                            .await?;
+                    } else {
+                        // Its log is archived already, or it never had slots.
+                        let patch =
+                            json!({ "metadata": { "annotations": { ACCEPT_LOSS: "true" } } });
+                        self.ctx
+                            .patch(self.cache, Kind::Cache, &name, patch)
+                            .await?;
+                    }
                     remains = true;
                 }
                 // This is a separate cache with such a name.
