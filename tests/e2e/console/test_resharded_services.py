@@ -98,3 +98,28 @@ def test_each_stage_of_a_change_can_be_forked(new_console, count, goal):
     service.client().delete(*DATA)
     service.restore(time=datetime.fromtimestamp(end, UTC).isoformat())
     assert service.client().dbsize() == len(DATA)
+
+
+@pytest.mark.long
+def test_a_restore_that_removed_a_shard_can_be_undone_after_a_failed_attempt(new_console):
+    service = filled(new_console(), 1)
+    before = datetime.now(UTC).isoformat()
+    service.call("POST", "/reshard", {"shards": 2, "observe_seconds": 1})
+    service.console.wait_running(service.id)
+    service.write("later")
+    first, second = (shard.status()["cluster_id"] for shard in service.shards[:2])
+    service.restore(time=before)
+    wait_for("its last writes", (service.shards[0].dir / "replaced" / second / "archived").exists)
+
+    files = (service.console.dir / "archive" / second).glob("**/part/*-base-*")
+    intact = {file: file.read_bytes() for file in files}
+    for file in intact:
+        file.write_text("")
+    service.restore(timeline=first)
+    assert "shard 1" in str(service.texts("problem"))
+    assert service.call("GET")["shards"] == [] and service.client().dbsize() == len(DATA)
+
+    for file, content in intact.items():
+        file.write_bytes(content)
+    service.restore(timeline=first)
+    assert len(service.call("GET")["shards"]) == 2 and service.values() == ["later"] * 3
