@@ -41,7 +41,7 @@ class Dev(Local):
 
         service.set_count(self.count())
         service.start()
-        if f"finish with `pontoon cluster reshard {count}`" in warnings:
+        if f"finish with `pontoon cluster reshard {count} --dir {service.dir}`" in warnings:
             self.grow(count)
 
     def delete_and_undelete(self):

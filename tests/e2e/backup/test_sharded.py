@@ -160,6 +160,24 @@ def test_a_change_without_its_store_warns_and_is_archived_later(launch, backup, 
     assert backup("verify").stdout.count("checksum matches") == 2
 
 
+def test_the_last_writes_of_a_shard_outlast_a_restore_that_removes_it(launch, backup):
+    service = launch(Sharded, "hobbyist", 1)
+    replaced = service.status()["cluster_id"]
+    backup("create", "--dir", service.dir)
+    moment = next_second(service)
+    service.reshard(2)
+    write(service, "not archived")
+    service.stop()
+
+    restore = ["restore", "--service", replaced, "--in-place", service.dir]
+    assert "lacks the last writes" in backup(*restore).stderr
+    backup(*restore, "--time", moment)
+    backup("archive", "--dir", service.dir, "--replaced", replaced)
+    assert "cannot read the rules" not in backup(*restore).stderr
+    service.start()
+    assert values(service) == ["not archived"] * 3
+
+
 def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_path):
     source = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
     data = {f"key:{number}": str(number).encode() for number in range(500)}

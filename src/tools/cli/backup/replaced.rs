@@ -31,9 +31,11 @@ pub(super) async fn archive(
         let is_here = replaced::path(dir, cluster_id).exists();
         let repository = args.place.open_repository(cluster_id, is_here).await?;
         let names = pontoon_backup::shards::read(&repository).await?;
+
+        // A removed shard is kept in the service's directory, with the clusters that it replaced.
+        let mut places = supervisor::shards::dirs(dir)?;
+        places.extend(replaced::list(dir)?.into_iter().map(|old| old.dir));
         for (number, name) in (0..).zip(names.iter().flatten()) {
-            // A shard that the restore removed is kept in the service's directory.
-            let places = [supervisor::shards::dir_of(dir, number), dir.into()];
             if let Some(dir) = places.iter().find(|dir| replaced::path(dir, name).exists()) {
                 results.push((number, archive_one(&args.with_dir(dir), dir, name).await));
             }

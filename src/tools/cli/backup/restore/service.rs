@@ -324,7 +324,8 @@ impl Restore<'_> {
         if let Some(goal) = layout.goal {
             eprintln!(
                 "warning: the service was being changed to {goal} shards at that time; start it, and \
-                 finish with `pontoon cluster reshard {goal}`"
+                 finish with `pontoon cluster reshard {goal} --dir {}`",
+                self.root.display()
             );
         }
         shards::end_restore(self.root)
@@ -369,7 +370,12 @@ async fn current_rules(
     own: &ClusterDir,
     held: &[&ClusterDir],
 ) -> anyhow::Result<Option<SavedRules>> {
-    let mut found = rules::on_disks(own).await;
+    // A shard that the restore has added has no disks yet.
+    let mut found = if own.spec.formed {
+        rules::on_disks(own).await
+    } else {
+        Vec::new()
+    };
 
     // A console keeps a current copy, and its other shards may be running.
     let saved = rules::saved(own);
@@ -408,7 +414,8 @@ async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<
 
 async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::Result<Loaded> {
     let is_newest = job.request.target == Target::Newest;
-    if is_newest && job.archive.repository.service() == cluster.spec.cluster_id {
+    let is_own = job.archive.repository.service() == cluster.spec.cluster_id;
+    if is_newest && is_own {
         job.source_memory_mib.get_or_insert(cluster.spec.memory_mib);
     }
 
@@ -420,8 +427,19 @@ async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::R
     let restored = result.inspect_err(|_| discard(&node_dir))?;
 
     let has_same_data = || has_same_data(cluster, node.id, &cluster_id);
+    let is_same = is_newest
+        .then(|| tokio::task::block_in_place(has_same_data))
+        .flatten();
+    if is_own && is_same == Some(false) {
+        eprintln!(
+            "warning: the archive lacks the last writes on the disks in {}; to get them back, run \
+             the `archive --replaced` command below, and repeat this restore",
+            cluster.dir.display()
+        );
+    }
+
     Ok(Loaded {
-        is_unchanged: is_newest && tokio::task::block_in_place(has_same_data),
+        is_unchanged: is_same == Some(true),
         node,
         cluster_id,
         restored,
@@ -429,8 +447,8 @@ async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::R
 }
 
 /// Whether a restored node has the same data as the nodes that it replaces, judging by the disks on
-/// this machine. Performs blocking I/O.
-fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
+/// this machine; `None` if none can be read. Performs blocking I/O.
+fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> Option<bool> {
     let read = |node: u64, cluster_id: &str| {
         let disk = StoppedNode::open(&cluster.node_dir(node).join("data"), cluster_id).ok()?;
         Some((disk.last(), disk.digest().ok()??))
@@ -438,10 +456,10 @@ fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
 
     let spec = &cluster.spec;
     let old_nodes = spec.nodes.iter().filter(|old| !spec.is_witness(old));
-    let furthest = old_nodes
+    let (_, old) = old_nodes
         .filter_map(|old| read(old.id, &spec.cluster_id))
-        .max();
-    furthest.is_some_and(|(_, old)| read(node, new_id).is_some_and(|(_, new)| new == old))
+        .max()?;
+    read(node, new_id).map(|(_, new)| new == old)
 }
 
 /// Describes the `outcomes` of the `jobs`.
