@@ -62,7 +62,9 @@ pub async fn admit(
     for (number, session) in sessions.iter_mut().enumerate() {
         let status = match session {
             Some(open) => reshard::status(open).await,
-            None => Err(std::io::Error::other("no primary is reachable")),
+            None => Err(std::io::Error::other(
+                "no primary is reachable; check its nodes, and try again",
+            )),
         };
         statuses.push(match status {
             // A new shard that cannot start must not prevent the way back.
