@@ -1,5 +1,7 @@
 """`pontoon dev delete` archives the last writes, or keeps the disks until the loss is accepted."""
 
+import os
+
 from harness import pontoon
 
 
@@ -20,6 +22,8 @@ def test_a_blocked_deletion_resumes_and_loses_nothing(new_cluster, backup, tmp_p
     assert "no backup store is known" in refusal(cluster, "--yes")
     inside = ["--store", cluster.dir / "store", "--master-key", tmp_path / "key"]
     assert "would be deleted" in refusal(cluster, "--yes", *inside)
+    env = {**os.environ, "PONTOON_BACKUP_STORE": inside[1], "PONTOON_MASTER_KEY": inside[3]}
+    assert "would be deleted" in delete(cluster, "--yes", env=env, check=False).stderr
     (cluster.dir / "photos").mkdir()
     assert "photos would be deleted" in refusal(cluster, "--yes", "--accept-loss")
     (cluster.dir / "photos").rmdir()

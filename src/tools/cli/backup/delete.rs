@@ -21,8 +21,9 @@ use crate::admin::TargetArgs;
 
 /// Archive the last writes of all shards, then delete the cluster and its whole directory
 ///
-/// If the writes cannot be archived, the cluster stays stopped and keeps its disks until you repeat
-/// the command. The backups are kept. To undelete the cluster, use `pontoon backup restore`.
+/// The store is checked first, while the cluster still runs. If archiving then fails, the cluster
+/// stays stopped and keeps its disks until you repeat the command. The backups are kept. To undelete
+/// the cluster, use `pontoon backup restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  pontoon cluster delete --dir ./cluster --yes")]
 pub(crate) struct Args {
@@ -30,10 +31,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Backup store [default: that of the last backup]
-    #[arg(long, value_name = "URL", value_parser = parse_store, requires = "master_key")]
+    #[arg(long, value_name = "URL", value_parser = parse_store, env = "PONTOON_BACKUP_STORE")]
     store: Option<String>,
-    /// File that holds the master key of --store
-    #[arg(long, value_name = "FILE", requires = "store")]
+    /// File that holds the master key [default: that of the last backup]
+    #[arg(long, value_name = "FILE", env = "PONTOON_MASTER_KEY")]
     master_key: Option<PathBuf>,
     /// Confirm that the directory is deleted, with every file in it
     #[arg(long)]
@@ -114,10 +115,10 @@ fn remaining_shards(root: &Path) -> anyhow::Result<Vec<(u16, bool)>> {
 
 impl Args {
     fn place(&self, root: &Path) -> anyhow::Result<Option<ArchiveArgs>> {
-        let mut chosen = self.store.clone().zip(self.master_key.clone());
-        if chosen.is_none() {
-            chosen = Destination::of(root)?.map(|last| (last.store, last.master_key));
-        }
+        let last = Destination::of(root)?.map(|last| (last.store, last.master_key));
+        let (last_store, last_key) = last.unzip();
+        let store = self.store.clone().or(last_store);
+        let chosen = store.zip(self.master_key.clone().or(last_key));
         let Some((store, master_key)) = chosen else {
             return Ok(None);
         };
@@ -144,7 +145,10 @@ impl Args {
         let key = &place.master_key;
         ensure!(key.is_file(), "no such file: {}", key.display());
 
-        if self.store.is_none() {
+        let absolute = std::path::absolute(&place.store)?;
+        let is_last =
+            |last: Destination| last.store == place.store || Path::new(&last.store) == absolute;
+        if self.store.is_none() || Destination::of(root)?.is_some_and(is_last) {
             // A store that is not mounted looks empty, and would be given a new archive.
             place.ensure_exists()?;
             let archives = Repository::services(&place.store).await?;
