@@ -8,7 +8,7 @@
 //! Invariant: the old disks are deleted before the end of the grace period only if their writes
 //! have been archived and their timeline is recorded in the database.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
@@ -130,32 +130,47 @@ impl Backups {
         let dir = self.cluster_dir(id)?;
         let mut result = Ok(());
 
+        // A removed shard has brought its own replaced clusters along.
+        let mut clusters = Vec::new();
         for cluster in replaced::list(&dir)? {
-            let is_other = only.is_some_and(|timeline| timeline != cluster.spec.cluster_id);
-            if is_other && !replaced::is_removed_shard(&cluster.dir) {
+            let nested = replaced::list(&cluster.dir)?.into_iter();
+            clusters.extend(nested.map(|old| (cluster.dir.clone(), old)));
+            clusters.push((dir.clone(), cluster));
+        }
+
+        for (parent, cluster) in clusters {
+            let is_own = parent == dir && !replaced::is_removed_shard(&cluster.dir);
+            if is_own && only.is_some_and(|timeline| timeline != cluster.spec.cluster_id) {
                 continue;
             }
             let _guard = self.locks.of(&lock_name(id)).await;
             if !cluster.unarchived_nodes().is_empty() {
-                result = result.and(self.archive_disks(id, cluster).await);
+                result = result.and(self.archive_disks(id, &parent, cluster, is_own).await);
             }
         }
         result
     }
 
-    async fn archive_disks(&self, id: &str, cluster: ReplacedCluster) -> Result<(), Error> {
+    /// `is_own` is false for the `cluster` of a removed shard, which is no timeline of `id`.
+    async fn archive_disks(
+        &self,
+        id: &str,
+        parent: &Path,
+        cluster: ReplacedCluster,
+        is_own: bool,
+    ) -> Result<(), Error> {
         let timeline = cluster.spec.cluster_id.clone();
         let args = [
             "backup".into(),
             "archive".into(),
             format!("--store={}", self.backup_store_url(id)?),
             format!("--master-key={}", self.archives.key_file.display()),
-            format!("--dir={}", self.cluster_dir(id)?.display()),
+            format!("--dir={}", parent.display()),
             format!("--replaced={timeline}"),
             "--single-shard".into(),
         ];
         watched(&args, stalled).await?;
-        if !replaced::is_removed_shard(&cluster.dir) {
+        if is_own {
             self.record_last_writes(id, &timeline).await?;
         }
 

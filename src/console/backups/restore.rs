@@ -20,6 +20,10 @@ use crate::backups::{Backups, GRACE_DAYS, ensure_on};
 use crate::choice::Resolved;
 use crate::timelines::{RESTORED, Source};
 
+/// The per-service setting that is true while a user's restore of the latest state is pending. A
+/// recovery from the archive has the same target, but must leave the disks out.
+const INCLUDES_DISKS: &str = "restore-includes-disks";
+
 impl Backups {
     /// Builds the request that restores `target` from one timeline of a service's archive.
     pub fn restore_request(
@@ -90,6 +94,9 @@ impl Backups {
                     .into(),
             ));
         }
+
+        self.store
+            .set_json(&format!("{INCLUDES_DISKS}/{id}"), &choice.is_latest())?;
         Ok((sources.len() as u16, warning))
     }
 
@@ -154,6 +161,7 @@ impl Backups {
 
         let may_reshard = is_whole && self.time_before_resharding(id, &choice)?.is_some();
         let result = self.run_restore(id, &shards, &sources).await;
+        self.store.unset(&format!("{INCLUDES_DISKS}/{id}"))?;
         if may_reshard {
             self.store.mark_resharded(id, now_ms())?;
         }
@@ -207,14 +215,27 @@ impl Backups {
             request.rules = self.rules.path(id);
         }
 
+        let mut args = request.to_args();
+        let includes_disks = self.store.json::<bool>(&format!("{INCLUDES_DISKS}/{id}"))?
+            == Some(true)
+            && request.to == RestoreTo::Newest
+            && provider.sharding().is_some();
+        if includes_disks {
+            args.push("--include-unarchived".into());
+        }
+
         // An archive lists removed shards for a while longer, which the restore must not follow.
         let had_shards =
             self.store.resharded_ms(id)?.is_some() && self.store.shards(id)?.len() == 1;
         if shards.len() == 1 && !had_shards {
-            return Ok(vec![provider.restore_backup(id, &request).await?]);
+            let restored = if includes_disks {
+                provider.restore_in_place(id, &args)
+            } else {
+                provider.restore_backup(id, &request)
+            };
+            return Ok(vec![restored.await?]);
         }
         let sources: Vec<_> = sources.iter().map(Source::of_shard).collect();
-        let mut args = request.to_args();
         args.push(sources_flag(&sources));
         args.extend(
             shards

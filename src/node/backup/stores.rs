@@ -26,7 +26,12 @@ pub(super) type Location = (Arc<dyn ObjectStore>, Path);
 /// Opens the store at `url`, configured by environment variables.
 pub(super) fn store_of(url: &str) -> Result<Location, Error> {
     if let Some(dir) = local_dir(url) {
-        let failed = |e| Error::Io(url.to_string(), e);
+        let failed = |e| {
+            Error::Io(
+                format!("the backup store {url} must be a writable directory"),
+                e,
+            )
+        };
         std::fs::create_dir_all(dir).map_err(failed)?;
         let store = object_store::local::LocalFileSystem::new_with_prefix(dir)?.with_fsync(true);
         return Ok((Arc::new(store), Path::default()));

@@ -177,6 +177,14 @@ def test_the_last_writes_of_a_shard_outlast_a_restore_that_removes_it(launch, ba
     service.start()
     assert values(service) == ["not archived"] * 3
 
+    restore[2] = service.status()["cluster_id"]
+    backup("create", "--dir", service.dir)
+    write(service, "only on disk")
+    service.stop()
+    assert "warning" not in backup(*restore, "--include-unarchived").stderr
+    service.start()
+    assert values(service) == ["only on disk"] * 3
+
 
 def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_path):
     source = launch(Sharded, "hobbyist", 2, ["--unrestricted"])

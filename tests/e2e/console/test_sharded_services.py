@@ -323,6 +323,22 @@ def test_an_empty_shard_without_a_primary_stays_until_it_is_archived(new_console
 
 
 @pytest.mark.long
+def test_the_latest_state_has_the_writes_of_a_hung_shard(new_console):
+    console = new_console()
+    service = Wide(console, console.create("startup", "wide", shards=2))
+    service.call("POST", "/backups", {"base": True})
+    service.write("only on disk")
+    suspend(service.shards[1].primary()["pid"])
+    wait_for("the outage", lambda: not service.shards[1].nodes("primary"))
+
+    done = pontoon(
+        "service", "restore", "wide", "--yes", "--wait", "--dir", console.dir, timeout=250
+    )
+    assert "shard 1 could not archive" in done.stderr
+    assert service.values() == ["only on disk"] * 3
+
+
+@pytest.mark.long
 def test_shards_are_upgraded_together(new_console, tmp_path):
     program, catalog = shutil.copy(BIN, tmp_path / "next"), tmp_path / "catalog.toml"
     releases = [

@@ -30,7 +30,8 @@ use pontoon_raft::types::Member;
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 
 use super::shards::{self, Archive, Printout};
-use super::{ArchiveArgs, ArchiveSelection, discard, parse_time, rules};
+use super::{ArchiveArgs, ArchiveSelection, SourceArgs, discard, parse_time, rules};
+use crate::admin::TargetArgs;
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,6 +112,10 @@ pub(super) struct RestoreArgs {
     /// Restore the newest full backup, without the log that was archived after it
     #[arg(long, conflicts_with_all = ["index", "time"])]
     full_backup: bool,
+    /// Also restore the writes that only the replaced nodes' disks have. They are added to the
+    /// archive, and the data is then loaded a second time
+    #[arg(long, conflicts_with_all = ["to", "node", "index", "time", "full_backup"])]
+    include_unarchived: bool,
     /// Give keys the TTL that they had at the restore point, instead of their original expiry
     /// time
     #[arg(long)]
@@ -152,6 +157,8 @@ struct Outcome {
     next_step: String,
     /// The id of the cluster that was replaced.
     replaced: Option<String>,
+    /// For the latest state, whether that cluster had the same data, if its disks show that.
+    is_unchanged: Option<bool>,
 }
 
 pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
@@ -194,7 +201,15 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
             };
             service::create(&mut jobs, &dir, &overrides).await?
         }
-        (_, Some(dir), _) => service::replace(&mut jobs, &dir, &args.shard_ports).await?,
+        (_, Some(dir), _) => {
+            let outcomes = service::replace(&mut jobs, &dir, &args.shard_ports).await?;
+            if args.include_unarchived && archive_replaced(&args.place, &jobs, &outcomes).await {
+                let repeated = service::repeat(&mut jobs, &dir, &args.shard_ports, outcomes).await;
+                repeated.context("the data was restored without its last writes")?
+            } else {
+                outcomes
+            }
+        }
         (.., Some(file)) => match &jobs[..] {
             [job] => vec![job.create_node(file.as_deref()).await?],
             _ => bail!("the service has shards; pass --shard with --node"),
@@ -202,11 +217,48 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         _ => bail!("pass --to DIR and --port PORT, --in-place DIR, or --node"),
     };
 
+    if outcomes
+        .iter()
+        .all(|outcome| outcome.is_unchanged == Some(true))
+    {
+        eprintln!(
+            "warning: this restore changes nothing, because the archive ends with the data that \
+             the cluster already had; to go back, pass --full-backup, --time or --index"
+        );
+    }
     for (job, outcome) in jobs.iter().zip(&outcomes) {
         job.warn_of_gaps(outcome, time_ms);
     }
     service::describe(&jobs, &outcomes).print(args.place.output);
     Ok(())
+}
+
+/// Archives the disks of the restored timelines, and returns whether that may have added writes.
+/// This cannot precede the restore, because the nodes must never run again afterwards.
+async fn archive_replaced(place: &ArchiveArgs, jobs: &[Job], outcomes: &[Outcome]) -> bool {
+    let mut may_have_added = false;
+    for (job, outcome) in jobs.iter().zip(outcomes) {
+        let timeline = job.archive.repository.service();
+        let is_replaced_now = outcome.replaced.as_deref() == Some(timeline);
+        let is_complete = is_replaced_now && outcome.is_unchanged == Some(true);
+        let has_disks = replaced::path(&outcome.dir, timeline).exists();
+        if is_complete || !has_disks || job.request.target != Target::Newest {
+            continue;
+        }
+
+        let source = SourceArgs {
+            place: place.clone(),
+            target: TargetArgs::of_dir(&outcome.dir),
+            take_over: false,
+        };
+        // After a failure, the other nodes' disks may still have been archived.
+        may_have_added = true;
+        let archived = super::replaced::archive_one(&source, &outcome.dir, timeline).await;
+        if let Err(error) = job.archive.explain(archived) {
+            eprintln!("warning: the last writes may be missing: {error:#}");
+        }
+    }
+    may_have_added
 }
 
 /// Opens the archives that the flags select, and determines the point to restore in each.
@@ -297,11 +349,19 @@ impl Job {
         self.archive.shard.map_or(0, |shard| shard.number.into())
     }
 
-    /// Warns if the archive is damaged, or ends well before the `wanted_ms` time.
+    /// Warns if the archive is damaged, or ends before the disks or the `wanted_ms` time.
     fn warn_of_gaps(&self, outcome: &Outcome, wanted_ms: Option<u64>) {
         let timeline = self.archive.repository.service();
         if let Some(damage) = outcome.inventory.damage() {
             eprintln!("warning: {}", events::damaged(timeline, &damage));
+        }
+
+        if outcome.is_unchanged == Some(false) && outcome.replaced.as_deref() == Some(timeline) {
+            eprintln!(
+                "warning: the archive lacks the last writes on the disks in {}; to get them back, \
+                 repeat this restore with --include-unarchived",
+                outcome.dir.display()
+            );
         }
 
         let reached_ms = outcome.restored.time_ms;
@@ -333,8 +393,14 @@ impl Job {
     async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<NodeRestored> {
         eprintln!("backup: reading the archive");
         let restore = restore_shard(&self.archive.repository, self.request, data, node);
-        self.archive
-            .explain(super::with_progress(&self.archive.repository, restore).await)
+        let mut result = super::with_progress(&self.archive.repository, restore).await;
+        if let Err(pontoon_backup::Error::Reach(text)) = &mut result
+            && self.archive.shard.is_some_and(|shard| shard.count > 1)
+            && text.contains("restore that index")
+        {
+            *text += ". An index applies to one shard; to restore all, pass a --time before it";
+        }
+        self.archive.explain(result)
     }
 
     /// Restores a node of a cluster directory, and writes the progress there for the console.
@@ -435,6 +501,7 @@ impl Job {
             dir: dir.clone(),
             next_step: format!("start node {id}, then add the others with `pontoon admin add`"),
             replaced: None,
+            is_unchanged: None,
         })
     }
 }

@@ -43,8 +43,8 @@ struct Loaded {
     node: NodeSpec,
     cluster_id: String,
     restored: NodeRestored,
-    /// Whether the latest state was asked for, and the cluster had it already.
-    is_unchanged: bool,
+    /// See [`Outcome::is_unchanged`].
+    is_unchanged: Option<bool>,
 }
 
 struct Restore<'a> {
@@ -145,6 +145,27 @@ pub(super) async fn replace(
         outcomes: Vec::new(),
     };
     restore.run().await
+}
+
+/// Restores in place again, after the archives have grown since the `first` restore.
+pub(super) async fn repeat(
+    jobs: &mut [Job],
+    root: &Path,
+    ports: &[u16],
+    first: Vec<Outcome>,
+) -> anyhow::Result<Vec<Outcome>> {
+    let mut outcomes = replace(jobs, root, ports).await?;
+    for (outcome, first) in outcomes.iter_mut().zip(first) {
+        // The first restore's node has never run, so it must not become a timeline.
+        let unused = std::mem::replace(&mut outcome.replaced, first.replaced);
+        for old in replaced::list(&outcome.dir)? {
+            if unused.as_ref() == Some(&old.spec.cluster_id) {
+                std::fs::remove_dir_all(&old.dir)?;
+            }
+        }
+        outcome.is_unchanged = None;
+    }
+    Ok(outcomes)
 }
 
 impl Restore<'_> {
@@ -264,12 +285,6 @@ impl Restore<'_> {
             check_slots(loaded.iter().map(|shard| &shard.restored))?
         };
 
-        if loaded.iter().all(|shard| shard.is_unchanged) {
-            eprintln!(
-                "warning: this restore changes nothing, because the archive ends with the data that \
-                 the cluster already had; to go back, pass --full-backup, --time or --index"
-            );
-        }
         if self.sets_layout() {
             shards::begin_restore(self.root)?;
         }
@@ -309,6 +324,7 @@ impl Restore<'_> {
             dir: shard.dir.clone(),
             next_step: format!("start the cluster with: {command}"),
             replaced,
+            is_unchanged: loaded.is_unchanged,
         });
         Ok(())
     }
@@ -408,7 +424,7 @@ async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<
         node,
         cluster_id,
         restored,
-        is_unchanged: false,
+        is_unchanged: None,
     })
 }
 
@@ -430,16 +446,8 @@ async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::R
     let is_same = is_newest
         .then(|| tokio::task::block_in_place(has_same_data))
         .flatten();
-    if is_own && is_same == Some(false) {
-        eprintln!(
-            "warning: the archive lacks the last writes on the disks in {}; to get them back, run \
-             the `archive --replaced` command below, and repeat this restore",
-            cluster.dir.display()
-        );
-    }
-
     Ok(Loaded {
-        is_unchanged: is_same == Some(true),
+        is_unchanged: is_same,
         node,
         cluster_id,
         restored,
