@@ -34,6 +34,10 @@ impl From<backup::Error> for Error {
                 Error::Conflict(error.to_string())
             }
             error @ backup::Error::Store(_) => Error::Failed(anyhow::anyhow!(error.redacted())),
+            // Its message has the cause already, which would be printed twice.
+            backup::Error::Io(what, cause) => {
+                Error::Failed(anyhow::Error::new(cause).context(what))
+            }
             error => Error::Failed(error.into()),
         }
     }

@@ -69,7 +69,7 @@ pub enum Error {
     LogPurged(String),
     /// Reading or writing failed.
     #[error("{0}: {1}")]
-    Io(String, std::io::Error),
+    Io(String, #[source] std::io::Error),
 }
 
 impl Error {
