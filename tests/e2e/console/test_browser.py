@@ -324,7 +324,7 @@ def test_a_service_gets_shards_and_is_forked_with_the_slider(me, console):
     assert me.text("[aria-label=Shard] [aria-current]") == "Shard 0"
 
     me.follow("Backups")
-    me.sees("can only be forked")
+    me.sees("Recovery window")
     me.with_element("#point-position", lambda slider: slider.send_keys(Keys.HOME))
     assert me.errors() == []
     check_layout(me, "sharded-backups")
