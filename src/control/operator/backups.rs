@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kube::ResourceExt;
+use tokio::task::JoinSet;
 
 use pontoon_admin_client::topology::statuses;
 use pontoon_backup::schedule::{
@@ -87,6 +88,8 @@ pub(crate) struct Backups {
     verify: Activity,
     /// The start time of the full backup whose verification was last attempted.
     verifying_ms: u64,
+    /// The task that archives the volumes which a restore is replacing.
+    pub(crate) last_writes: JoinSet<anyhow::Result<()>>,
 }
 
 /// One kind of background task: the running instance, if any, and the backoff after failures.
@@ -417,7 +420,8 @@ impl Backups {
         may_start: bool,
         now: u64,
     ) {
-        if !self.verify.slot.is_free() {
+        // The pods that archive volumes would count as leftovers.
+        if !self.verify.slot.is_free() || !self.last_writes.is_empty() {
             return;
         }
 

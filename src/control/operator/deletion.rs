@@ -21,6 +21,7 @@ use pontoon_kube::names::deletion::{ACCEPT_LOSS, BLOCKED, FINALIZER};
 use pontoon_kube::names::reason;
 use pontoon_kube::status::condition;
 
+pub(crate) use self::steps::is_overdue;
 use crate::context::{Context, names};
 use crate::{owned, status};
 

@@ -230,6 +230,9 @@ impl Pass<'_> {
         self.save().await?;
         self.diagnose_nodes().await?;
         self.summarize();
+        if !self.state.unarchived_nodes.is_empty() {
+            return self.archive_last_writes().await;
+        }
         if self.restart_creation().await? {
             self.observed = Observed::default();
             return Ok(());

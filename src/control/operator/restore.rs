@@ -162,6 +162,12 @@ impl Pass<'_> {
         is_requested: bool,
     ) -> anyhow::Result<()> {
         self.report_restore(None);
+        if is_requested && survivor.is_none() {
+            self.state.unarchived_nodes = self.nodes_to_archive();
+        }
+        let is_archived_later =
+            !self.state.unarchived_nodes.is_empty() && self.observed.primary().is_some();
+
         let is_intact = |node: &&NodeRecord| {
             let loss = &self.observed.objects[&node.id].loss;
             is_requested || loss.is_none()
@@ -184,7 +190,7 @@ impl Pass<'_> {
         let survivor = survivor
             .and_then(|id| self.state.node(id).or(kept_node(id)))
             .cloned();
-        let kept = if continues_cluster {
+        let kept = if continues_cluster || is_archived_later {
             None
         } else {
             self.keep_unarchived_volume()
@@ -386,7 +392,7 @@ impl Pass<'_> {
     ///
     /// Other restores have no cluster to roll back to, so Kubernetes keeps retrying their pod.
     pub(crate) async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
-        if !self.state.is_restoring() {
+        if !self.state.is_restoring() || !self.state.unarchived_nodes.is_empty() {
             return Ok(false);
         }
 

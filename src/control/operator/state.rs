@@ -66,6 +66,9 @@ pub(crate) struct State {
     /// The cluster that a restore in progress replaces. Its volumes are kept until the new one
     /// serves.
     pub previous: Option<Previous>,
+    /// The nodes of `previous` whose volumes must be archived before any node starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unarchived_nodes: Vec<u64>,
     /// The last restore.
     pub restore: Option<RestoreReport>,
     /// The value of `spec.restoreInPlace` that failed. It is not retried until the user changes it.

@@ -86,6 +86,21 @@ def test_a_restore_in_place_keeps_the_uri_and_a_failed_one_keeps_the_data(namesp
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("plan", "shards"), [("business", 1), ("startup", 2)])
+def test_a_restore_of_the_latest_state_loses_no_write_of_a_running_client(namespace, plan, shards):
+    cache = namespace.new_cache("cache", plan, shards=shards, backup=namespace.backup_store())
+    writer = cache.writer()
+    cache.wait_ready()
+    cache.wait_backed_up()
+    writer.wait_for_write()
+
+    cache.restore()
+    writer.wait_for_write()
+    assert writer.verify() > 0
+    assert not any("may lack" in text for text in cache.events("Problem"))
+
+
+@pytest.mark.long
 def test_backups_are_verified_and_outlive_their_cache(namespace):
     cache = namespace.new_cache("cache", "startup", backup=namespace.backup_store())
     writer = cache.writer()

@@ -1,4 +1,4 @@
-//! Archives the last writes from the volumes of a cache whose nodes have stopped for good. The
+//! Archives the last writes from the volumes of a cache whose nodes have been stopped. The
 //! volumes are on different machines, so one pod for each reports where its log ends, and another
 //! archives the log that is furthest.
 //!
@@ -24,8 +24,9 @@ use pontoon_kube::names::{label, reason, slice};
 use super::job::Opener;
 use super::ledger::{self, Stored};
 use super::task::TaskContext;
-use super::verify;
+use super::{Backups, verify};
 use crate::context::{Context, names};
+use crate::nodes::labelled;
 use crate::owned::Kind;
 use crate::pods;
 use crate::state::NAMESPACE;
@@ -33,6 +34,8 @@ use crate::state::NAMESPACE;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a pod may take to mount a volume and report the end of its log.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long archiving may delay a restore, during which the cache is offline.
+const RESTORE_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// The backup Secret, as the owner of objects that must outlast a foreground deletion.
 pub(crate) fn keeper(ctx: &Context, cache: &Cache) -> Option<OwnerReference> {
@@ -62,6 +65,7 @@ pub(crate) async fn archive(
             shared: Arc::default(),
         },
         stuck,
+        may_open: true,
         failures: Vec::new(),
     };
     let mut has_data = false;
@@ -84,6 +88,45 @@ pub(crate) async fn archive(
     Ok(())
 }
 
+impl Backups {
+    /// Starts to archive the volumes of these `nodes`, whose cluster a restore is replacing.
+    pub(crate) fn archive_replaced(
+        &mut self,
+        ctx: &Arc<Context>,
+        cache: &Arc<Cache>,
+        nodes: &[u64],
+        stuck: Vec<Pod>,
+    ) {
+        let task = self.task_context(ctx, cache);
+        let claims = labelled(&ctx.stores.claims, cache);
+        let mut volumes = Vec::from_iter(claims.iter().filter_map(|claim| volume_of(claim)));
+        volumes.retain(|volume| nodes.contains(&volume.id));
+
+        self.last_writes.spawn(async move {
+            let id = &volumes.first().context("no volume can be mounted")?.cluster;
+            let mut archiver = Archiver {
+                task,
+                stuck: &stuck,
+                may_open: false,
+                failures: Vec::new(),
+            };
+            let archiving = archiver.archive_cluster(id, true, &volumes);
+            let is_archived = tokio::time::timeout(RESTORE_DELAY_MAX, archiving).await??;
+
+            ensure!(
+                archiver.failures.is_empty(),
+                "{}",
+                archiver.failures.join("; ")
+            );
+            ensure!(
+                is_archived,
+                "the cluster has no log, or no archive of its own"
+            );
+            Ok(())
+        });
+    }
+}
+
 /// Returns `None` if no pod can mount the claim, or if it is a copy from another namespace.
 fn volume_of(claim: &PersistentVolumeClaim) -> Option<VolumeLaunch> {
     let is_bound = claim.status.as_ref()?.phase.as_deref() == Some("Bound");
@@ -104,6 +147,8 @@ fn volume_of(claim: &PersistentVolumeClaim) -> Option<VolumeLaunch> {
 struct Archiver<'a> {
     task: TaskContext,
     stuck: &'a [Pod],
+    /// Whether to start an archive if needed, and to update its list of shards.
+    may_open: bool,
     failures: Vec<String>,
 }
 
@@ -200,7 +245,7 @@ impl Archiver<'_> {
     ) -> anyhow::Result<Option<ArchiveSource>> {
         let task = &self.task;
         let stored = task.update(|s| s.follow(&task.cache, None)).await?;
-        if is_current || stored.record.cluster == id {
+        if self.may_open && (is_current || stored.record.cluster == id) {
             let opener = Opener {
                 task,
                 id,

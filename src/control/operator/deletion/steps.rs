@@ -247,7 +247,7 @@ impl Shard {
     }
 }
 
-fn is_overdue(pod: &Pod) -> bool {
+pub(crate) fn is_overdue(pod: &Pod) -> bool {
     let deadline = pod.metadata.deletion_timestamp.as_ref();
     deadline.is_some_and(|at| at.0.as_second() + STOP_MARGIN_S < now_s())
 }
