@@ -312,6 +312,7 @@ impl Cluster {
     pub async fn purge(&self) -> Result<(), Error> {
         let _lock = blocking(&self.dir, cluster_dir::lock_stopped).await?;
         let (_, failure) = container::sweep(&self.dir, true).await?;
+        container::sweep_removed_shards(&self.dir, true).await?;
         failure.map_or(Ok(()), |error| Err(error.into()))
     }
 

@@ -57,7 +57,7 @@ use super::status_file::node_dir;
 use crate::certs;
 use crate::limits;
 
-pub(crate) use cleanup::{stop_containers, sweep};
+pub(crate) use cleanup::{stop_containers, sweep, sweep_removed_shards};
 pub use fetch_volume::fetch;
 pub(crate) use placement::{has_refused, without_refusals};
 

@@ -70,7 +70,13 @@ impl ReplacedCluster {
         self.dir.join(ARCHIVED).exists()
     }
 
-    fn has_expired(&self) -> bool {
+    /// Whether this is a removed shard in containers. Only its directory records their label, so
+    /// that must outlast them.
+    pub(crate) fn has_own_containers(&self) -> bool {
+        self.spec.engines.is_some() && is_removed_shard(&self.dir)
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
         let saved = self.dir.join(spec::FILE).metadata();
         let age = saved
             .and_then(|file| file.modified())
@@ -173,7 +179,7 @@ fn try_tidy(dir: &Path) -> anyhow::Result<()> {
             unless_missing(std::fs::rename(&from, old.node_dir(id)), &from)?;
             remove_node_files(dir, id);
         }
-        if old.has_expired() {
+        if old.has_expired() && !old.has_own_containers() {
             unless_missing(std::fs::remove_dir_all(&old.dir), &old.dir)?;
         }
     }

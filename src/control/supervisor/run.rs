@@ -460,6 +460,10 @@ impl Supervisor {
                         }
                         Err(error) => tracing::warn!("cannot check the Docker hosts: {error:#}"),
                     }
+                    if let Err(error) = super::container::sweep_removed_shards(&dir, false).await {
+                        tracing::debug!("cannot clean up after a removed shard: {error:#}");
+                    }
+
                     // The volumes of replaced nodes can go as soon as they are archived.
                     let _ = tokio::time::timeout(SWEEP_INTERVAL, archived).await;
                 }

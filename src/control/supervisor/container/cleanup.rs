@@ -11,7 +11,7 @@ use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use super::{CLUSTER, NODE, SERVICE, name_of, remove, stop_gracefully};
 use crate::docker_host::DockerHosts;
 use crate::spec::{Node, read_spec};
-use crate::status_file;
+use crate::{replaced, status_file};
 
 /// Stops the containers of all the cluster's nodes, including those whose local proxy process has
 /// exited. Returns the nodes whose containers may still be running, each with its error.
@@ -92,7 +92,7 @@ pub(crate) async fn sweep(
                 }
 
                 let cluster = labels.get(CLUSTER).map_or("", String::as_str);
-                if !all && crate::replaced::needs_volumes(dir, cluster)? {
+                if !all && replaced::needs_volumes(dir, cluster)? {
                     stop_gracefully(&docker, &name).await?;
                     continue;
                 }
@@ -123,6 +123,46 @@ pub(crate) async fn sweep(
         }
     }
     Ok((available, failed))
+}
+
+/// Removes the containers and volumes of the shards that were removed from the service in `dir`,
+/// once they are archived or have expired. With `all`, removes them in any case.
+///
+/// # Errors
+/// Fails if a Docker host is unreachable.
+pub(crate) async fn sweep_removed_shards(dir: &Path, all: bool) -> anyhow::Result<()> {
+    if read_spec(dir)?.is_none_or(|spec| spec.engines.is_none()) {
+        return Ok(());
+    }
+
+    for shard in replaced::list(dir)? {
+        if !shard.has_own_containers() {
+            continue;
+        }
+
+        // The clusters that the shard had replaced have the same label.
+        let mut unarchived = shard.unarchived_nodes();
+        for old in replaced::list(&shard.dir)? {
+            unarchived.extend(old.unarchived_nodes());
+        }
+
+        let has_expired = shard.has_expired();
+        let failure = if all || has_expired || unarchived.is_empty() {
+            sweep(&shard.dir, true).await?.1
+        } else {
+            // A host may have been unreachable when the shard was stopped.
+            let mut left = stop_containers(&shard.dir).await?;
+            left.pop().map(|(_, error)| error)
+        };
+        if let Some(error) = failure {
+            return Err(error);
+        }
+
+        if has_expired {
+            replaced::unless_missing(std::fs::remove_dir_all(&shard.dir), &shard.dir)?;
+        }
+    }
+    Ok(())
 }
 
 /// Lists the containers and volumes whose service label is `label`, as a map from name to labels. A

@@ -9,6 +9,7 @@ use super::testing::{FakeDocker, cluster};
 use super::*;
 use crate::Cluster;
 use crate::cluster_dir::{ClusterDir, set_plan};
+use crate::shards::{dir_of, resize};
 use crate::spec::{SpecOverrides, add_node, free_ports, restart_node};
 use crate::status_file::StatusFile;
 
@@ -220,6 +221,43 @@ async fn an_abandoned_container_is_stopped_and_keeps_its_volume() {
         assert!(failed.is_none(), "{failed:?}");
         assert!(!docker.lock().is_running);
         assert_eq!(docker.lock().volume.is_some(), is_kept);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_shard_keeps_its_volume_until_it_is_archived_expired_or_purged() {
+    for end in ["archived", "expired", "purged"] {
+        let top = tempfile::tempdir().unwrap();
+        let (first, docker) = cluster(top.path(), Plan::Startup);
+        let root = first.dir.clone();
+        drop(first);
+
+        resize::begin(&root, 2, false, |_| None).unwrap();
+        let mut shard = ClusterDir::open(&dir_of(&root, 1), &SpecOverrides::default()).unwrap();
+        start(&shard.dir).await.unwrap();
+        shard.set_formed(&[1]).unwrap();
+        drop(shard);
+
+        resize::shrink(&root, 1).unwrap();
+        resize::retire(&root).await.unwrap();
+        sweep_removed_shards(&root, false).await.unwrap();
+        assert!(!docker.lock().is_running);
+        assert!(docker.lock().volume.is_some());
+
+        let old = crate::replaced::list(&root).unwrap().remove(0);
+        match end {
+            "archived" => old.delete_data().unwrap(),
+            "expired" => {
+                let saved = std::fs::File::open(old.dir.join(crate::spec::FILE)).unwrap();
+                saved.set_modified(std::time::UNIX_EPOCH).unwrap();
+            }
+            _ => Cluster::at(&root).purge().await.unwrap(),
+        }
+
+        crate::replaced::tidy(&root);
+        sweep_removed_shards(&root, false).await.unwrap();
+        assert!(docker.lock().volume.is_none(), "{end}");
+        assert_eq!(old.dir.exists(), end != "expired");
     }
 }
 

@@ -102,7 +102,7 @@ pub fn shrink(root: &Path, count: u16) -> anyhow::Result<()> {
 }
 
 /// Moves the shards that no longer count to `replaced/`, where their logs can still be archived.
-/// Returns their cluster IDs. The volumes of shards in containers are deleted instead.
+/// Returns their cluster IDs. Shards in containers keep their volumes.
 ///
 /// # Errors
 /// Fails if a shard does not stop.
@@ -126,7 +126,7 @@ pub async fn retire(root: &Path) -> anyhow::Result<Vec<String>> {
         shard.stop().await?;
 
         let spec = shard.spec()?;
-        if spec.engines.is_some() || !spec.formed {
+        if !spec.formed {
             shard.purge().await?;
             std::fs::remove_dir_all(&dir)?;
             continue;
