@@ -100,6 +100,10 @@ pub struct NodeLaunch {
     /// release refuses instead of serving every slot.
     #[serde(default)]
     pub is_shard: bool,
+    /// Whether the node may start only once its cluster's slice is without
+    /// [`HOLD`](crate::names::slice::HOLD). Release 0.4.0 ignores this.
+    #[serde(default)]
+    pub is_held: bool,
 }
 
 /// A member of a cluster. Its DNS name is derived from its node ID.

@@ -94,6 +94,11 @@ pub mod slice {
     pub const PROGRESS: &str = "pontoon.dev/progress";
     /// The [`Restored`](crate::launch::Restored) point, as JSON.
     pub const RESTORED: &str = "pontoon.dev/restored";
+    /// Keeps a new cluster from starting while the restore of all shards may be rolled back. The
+    /// operator creates the slice with it, and removes it once the restore is accepted.
+    pub const HOLD: &str = "pontoon.dev/hold";
+    /// The value that the pod gives to [`HOLD`] once its data is on its volume.
+    pub const HOLD_LOADED: &str = "loaded";
 }
 
 /// The reasons of the Kubernetes events about a `Cache`.

@@ -369,6 +369,9 @@ impl Template<'_> {
             hosts: Some(crate::context::hosts(self.cache)),
             allow_list: listed.or(initial.cloned()).unwrap_or_default(),
             is_shard: self.has_directory(),
+            // The joining nodes have no cluster until the first one starts.
+            is_held: self.state.is_held()
+                && matches!(self.node.origin, Origin::Restore(_) | Origin::Bootstrap),
         };
         set_launch(&mut spec, json!(launch));
 

@@ -19,7 +19,6 @@ use kube::runtime::reflector::ObjectRef;
 
 use pontoon_backup::now_ms;
 use pontoon_common::time::stamp;
-use pontoon_control::restore::Stage;
 use pontoon_kube::launch::{Origin, Restore, Target, exit};
 use pontoon_kube::names::reason;
 use pontoon_kube::spec::{Point, RestoreFrom, RestoreInPlace};
@@ -442,7 +441,7 @@ impl Pass<'_> {
         self.state.restore.get_or_insert_default().error = Some(why.clone());
         if let Some(part) = &mut self.state.restore_part {
             // All shards go back together. An earlier restore's pod may be failing too.
-            if part.stage == Stage::Loading {
+            if part.is_held() {
                 part.error = Some(why);
             }
             return Ok(false);

@@ -32,6 +32,8 @@ pub(crate) struct Endpoints {
     pub retiring: Option<String>,
     pub progress: Option<String>,
     pub restored: Option<Restored>,
+    /// Whether a held pod has its data on its volume.
+    pub is_loaded: bool,
 }
 
 /// The number of ready pods that evictions must leave. A single node has no majority to protect,
@@ -113,6 +115,7 @@ impl Pass<'_> {
             primary: primary_id.and_then(|id| id.parse().ok()),
             term,
             retiring: standbys.annotations().get(slice::RETIRING).cloned(),
+            is_loaded: annotation(slice::HOLD).is_some_and(|hold| hold == slice::HOLD_LOADED),
             progress: annotation(slice::PROGRESS).cloned(),
             restored: annotation(slice::RESTORED).and_then(|text| serde_json::from_str(text).ok()),
         })
@@ -187,7 +190,15 @@ impl Pass<'_> {
         if let Some(current) = ctx.get(cache, Kind::EndpointSlice, &name).await? {
             let is_current = current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster);
             if is_current && !self.is_copied_slice(&current) {
-                return self.drop_stale_endpoints(&current).await.map(|()| current);
+                self.drop_stale_endpoints(&current).await?;
+                if current.annotations().contains_key(slice::HOLD) && !self.state.is_held() {
+                    let patch = json!({ "metadata": {
+                        "resourceVersion": current.metadata.resource_version,
+                        "annotations": { slice::HOLD: null },
+                    } });
+                    ctx.patch(cache, Kind::EndpointSlice, &name, patch).await?;
+                }
+                return Ok(current);
             }
 
             // If the slice had no owner, `get` has just adopted it, which changed its
@@ -210,6 +221,9 @@ impl Pass<'_> {
         // an empty volume does not bootstrap it again.
         let term = if self.state.has_served { "1" } else { "0" };
         metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: term });
+        if self.state.is_held() {
+            metadata["annotations"][slice::HOLD] = json!("loading");
+        }
 
         let empty = json!({
             "metadata": metadata,

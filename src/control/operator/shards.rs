@@ -109,7 +109,8 @@ impl Pass<'_> {
         let service = names(cache).cache;
         let before = ctx.get(cache, Kind::Cache, name).await?;
 
-        let is_new = !self.state.has_served && self.state.previous.is_none();
+        let has_replaced = self.state.previous.is_some() || !self.state.kept.is_empty();
+        let is_new = !self.state.has_served && !has_replaced;
         let is_added = self.state.layout.is_added(number);
         let has_volumes = || {
             ctx.stores.claims.state().iter().any(|claim| {

@@ -167,6 +167,11 @@ impl State {
         serde_json::from_str(object.data["data"][KEY].as_str()?).ok()
     }
 
+    /// Whether the cluster must not serve, because the restore of all shards may be rolled back.
+    pub(crate) fn is_held(&self) -> bool {
+        self.restore_part.as_ref().is_some_and(RestorePart::is_held)
+    }
+
     /// Gives up the cluster that a restore has replaced, unless other shards may still fail.
     pub(crate) fn release_previous(&mut self) {
         self.previous.take_if(|_| self.restore_part.is_none());

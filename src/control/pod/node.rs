@@ -144,6 +144,10 @@ async fn prepare_and_serve(
 
     let restored = volume::restored(pod)?;
     let has_run = volume::has_run(pod);
+    if pod.launch.is_held && !has_run {
+        restore::hold(pod, &config, slices, restored.clone()).await?;
+    }
+
     // A node with an empty log normally detects data loss by asking the other members whether they
     // know it. A cluster's only member has nobody to ask, so check for an empty log here.
     let is_alone = pod.launch.members.iter().all(|m| m.id == pod.launch.id);

@@ -189,6 +189,7 @@ pub(crate) mod testing {
                 hosts: None,
                 allow_list: String::new(),
                 is_shard: false,
+                is_held: false,
             },
             ip: [10, 0, 0, 1].into(),
             machine: "m1".into(),

@@ -21,7 +21,7 @@ use pontoon_backup::{Error, Repository, events};
 use pontoon_common::{background, data_dir, fs, memory};
 use pontoon_config as config;
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
-use pontoon_kube::launch::{Restore, Restored, path};
+use pontoon_kube::launch::{Origin, Restore, Restored, path};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
 use pontoon_node::restore::{Capacity, NewNode, Request, restore_shard};
@@ -29,7 +29,7 @@ use pontoon_raft::force_recover::Survivor;
 use pontoon_raft::types::Member;
 
 use crate::pod::Pod;
-use crate::slices::Slices;
+use crate::slices::{HELD_PROGRESS, Slices};
 use crate::termination::Failure;
 use crate::volume::{self, Preparation};
 
@@ -61,8 +61,7 @@ pub(crate) async fn prepare(
     };
     let failed = |error| Failure::RestoreFailed(format!("the {operation} failed: {error:#}"));
 
-    let saved = SavedRules::read(&pod.file(path::RULES, rules::FILE)).map_err(failed)?;
-    let rules = saved.map_or_else(Replacement::default, |saved| saved.replacement(old_cluster));
+    let rules = saved_rules(pod, old_cluster).map_err(failed)?;
     let progress_file = pod.file(path::SCRATCH, PROGRESS);
     let responder = start_responder(config, &rules, &progress_file).await?;
 
@@ -103,6 +102,41 @@ pub(crate) async fn prepare(
     // Release the memory that the restore used, because the node is about to load the data again.
     let _ = memory::purge();
 
+    stop_responder(responder, config).await;
+    Ok(())
+}
+
+/// Reports that the volume is ready, and answers `LOADING` until the operator has accepted the
+/// restore of all shards. Until then, a rollback would discard what clients write.
+pub(crate) async fn hold(
+    pod: &Pod,
+    config: &config::Node,
+    slices: &Slices,
+    restored: Option<Restored>,
+) -> anyhow::Result<()> {
+    let rules = match &pod.launch.origin {
+        Origin::Restore(restore) => saved_rules(pod, &restore.source.timeline)?,
+        _ => Replacement::default(),
+    };
+    let progress_file = pod.file(path::SCRATCH, PROGRESS);
+    // Ignore a failure, which affects only the text of the `LOADING` error.
+    let _ = fs::replace_unsynced(&progress_file, HELD_PROGRESS.as_bytes(), 0o644);
+    let responder = start_responder(config, &rules, &progress_file).await?;
+
+    tracing::info!("{HELD_PROGRESS}");
+    slices.wait_while_held(restored).await?;
+
+    slices.claim_for_restore("loading the data".into());
+    stop_responder(responder, config).await;
+    Ok(())
+}
+
+fn saved_rules(pod: &Pod, old_cluster: &str) -> anyhow::Result<Replacement> {
+    let saved = SavedRules::read(&pod.file(path::RULES, rules::FILE))?;
+    Ok(saved.map_or_else(Replacement::default, |saved| saved.replacement(old_cluster)))
+}
+
+async fn stop_responder(responder: LoadingResponder, config: &config::Node) {
     drop(responder);
     for _ in 0..PORT_CHECKS_MAX {
         if TcpListener::bind(config.client_addr).await.is_ok() {
@@ -110,7 +144,6 @@ pub(crate) async fn prepare(
         }
         sleep(PORT_CHECK_INTERVAL).await;
     }
-    Ok(())
 }
 
 async fn start_responder(
@@ -291,8 +324,6 @@ fn recover(
 
 #[cfg(test)]
 mod tests {
-    use pontoon_kube::launch::Origin;
-
     use super::*;
     use crate::pod::testing::example;
 

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 
 use pontoon_kube::launch::Restored;
 
-pub(crate) use self::decision::Backend;
 use self::decision::Claim;
+pub(crate) use self::decision::{Backend, HELD_PROGRESS};
 use self::writer::{Observed, Writer};
 use crate::pod::Pod;
 
@@ -92,6 +92,18 @@ impl Slices {
         let progress = Some(progress);
         self.primary.set(Claim::Restoring { progress });
         self.replica.set(Claim::Restoring { progress: None });
+    }
+
+    /// Publishes that the volume is ready, and waits until the operator lets this cluster start.
+    pub(crate) async fn wait_while_held(&self, restored: Option<Restored>) -> anyhow::Result<()> {
+        self.primary.set(Claim::Held { restored });
+        self.replica.set(Claim::Restoring { progress: None });
+
+        let mut observed = self.primary.observed.subscribe();
+        observed
+            .wait_for(|o| o.is_some_and(|o| o.may_start))
+            .await?;
+        Ok(())
     }
 
     pub(crate) fn claim_own_address(&self) {

@@ -166,18 +166,35 @@ def test_all_shards_keep_their_data_if_one_is_not_restored(namespace):
     cache = namespace.new_cache("wide", "startup", shards=2, backup=namespace.backup_store())
     replaced = cache.wait_ready()["clusterId"]
     moment = write_around_a_second(cache)
+    shards = shards_of(cache)
+    writers = [shard.writer() for shard in shards]
 
     # Only one shard gets a volume for its restored data.
     quota = {"metadata": {"name": "volumes"}, "spec": {"hard": {"persistentvolumeclaims": "3"}}}
     namespace.create("resourcequotas", quota)
     wait_for("the quota", lambda: namespace.get("resourcequotas", "volumes")["status"]["used"])
     cache.change(restoreInPlace={"clusterId": replaced, "time": moment})
-    wait_for("one shard", lambda: any(shard.events("Restored") for shard in shards_of(cache)))
+
+    def loaded_shards():
+        slices = [namespace.get("endpointslices", shard.name)["metadata"] for shard in shards]
+        return [n for n, s in enumerate(slices) if "pontoon.dev/restored" in s["annotations"]]
+
+    [loaded] = wait_for("one shard", loaded_shards)
+    since = time.time()
+
+    def refusals():
+        return sum("being restored" in str(w.error) for w in writers[loaded].report(since).writes)
+
+    wait_for("refused writes", lambda: refusals() >= 50)
+    assert not writers[loaded].report(since).acknowledged()
 
     cache.change(restoreInPlace=None)
     assert "all shards keep their previous data" in cache.wait_event("RestoreFailed")
     assert cache.wait_ready()["clusterId"] == replaced
     assert values(cache) == ["after"] * 2
+    for writer in writers:
+        writer.wait_for_write()
+        writer.verify()
 
 
 @pytest.mark.long

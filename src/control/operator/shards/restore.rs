@@ -2,7 +2,8 @@
 //! shard reads the states of all, and performs its own tasks. Shard 0 performs the other steps.
 //!
 //! Invariants: each step is one write to one shard's state. Stages and verdicts are never taken
-//! back, so an outdated copy of another shard's state only delays a step.
+//! back, so an outdated copy of another shard's state only delays a step. No restored or emptied
+//! shard starts its node before the restore is accepted, so a rollback loses no acknowledged write.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use anyhow::anyhow;
 use kube::runtime::reflector::ObjectRef;
 use serde::{Deserialize, Serialize};
 
+use pontoon_backup::now_ms;
 use pontoon_common::time::millis;
 use pontoon_control::restore::{self, Stage, Step, Task, Verdict};
 use pontoon_kube::Cache;
@@ -50,6 +52,13 @@ pub(crate) struct RestorePart {
     pub error: Option<String>,
 }
 
+impl RestorePart {
+    /// Whether the shard has a new cluster, and has not followed a verdict yet.
+    pub(crate) fn is_held(&self) -> bool {
+        matches!(self.stage, Stage::Loading | Stage::Loaded)
+    }
+}
+
 /// A joint restore, as one pass finds it.
 pub(crate) struct View {
     joint: JointRestore,
@@ -59,6 +68,16 @@ pub(crate) struct View {
     failure: Option<String>,
     /// Whether the list of shards would have both restored and previous clusters.
     pub is_mixed: bool,
+}
+
+impl View {
+    /// Whether to wait for a restored node to start. A failure or another request ends the wait.
+    fn is_starting(&self) -> bool {
+        let is_starting = |state: &State| {
+            state.is_restoring() && state.restore.iter().all(|report| report.error.is_none())
+        };
+        self.failure.is_none() && self.states.iter().flatten().any(is_starting)
+    }
 }
 
 impl Pass<'_> {
@@ -158,6 +177,7 @@ impl Pass<'_> {
                 .filter(|part| part.id == joint.id);
             let part = part.unwrap_or_default();
             stages.push(match part.stage {
+                // A pod of release 0.4.0 cannot be held.
                 Stage::Loading if state.has_served => Stage::Loaded,
                 stage => stage,
             });
@@ -200,6 +220,16 @@ impl Pass<'_> {
         self.doing = Some("restoring all shards".into());
         self.is_busy = true;
 
+        if let Some(part) = &mut self.state.restore_part
+            && part.stage == Stage::Loading
+            && self.endpoints.is_loaded
+        {
+            part.stage = Stage::Loaded;
+            let restored = self.endpoints.restored.as_ref();
+            self.state.restore.get_or_insert_default().slots =
+                restored.and_then(|r| r.slots.clone());
+        }
+
         match restore::next(&view.observed) {
             Step::Tasks(tasks) => {
                 let shards = self.all_shards();
@@ -225,6 +255,7 @@ impl Pass<'_> {
                 self.record_verdict(Err(anyhow!(view.failure.clone().unwrap_or_default())))
             }
             Step::Finish | Step::Abort if view.is_mixed => {}
+            Step::Finish if view.is_starting() => {}
             Step::Finish => {
                 self.state.joint_restore = None;
                 self.state.slot_check = None;
@@ -295,15 +326,13 @@ impl Pass<'_> {
                 if task == Task::Retire && part.source.is_some() {
                     self.state.bootstrap(self.plan, &self.volume());
                 }
+                // These volumes expire as soon as the new cluster has served.
+                self.state.keep_previous_volumes(now_ms());
                 self.state.previous = None;
                 part.stage = Stage::Ended;
             }
             Task::Discard => {
-                if let Some(previous) = self
-                    .state
-                    .previous
-                    .take_if(|_| part.stage == Stage::Loading)
-                {
+                if let Some(previous) = self.state.previous.take_if(|_| part.is_held()) {
                     self.state.return_to(previous);
                     // A shard that was added for the restore may never have started.
                     self.state.has_served = self.state.nodes.iter().any(NodeRecord::has_data);

@@ -12,9 +12,12 @@ use kube::ResourceExt as _;
 
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::CLIENT_PORT;
-use pontoon_kube::names::slice::{CLUSTER, PRIMARY, PROGRESS, RESTORED, TERM};
+use pontoon_kube::names::slice::{CLUSTER, HOLD, HOLD_LOADED, PRIMARY, PROGRESS, RESTORED, TERM};
 
 use crate::pod::Pod;
+
+/// The progress that a pod reports while its slice has [`HOLD`].
+pub(crate) const HELD_PROGRESS: &str = "waiting for the other shards";
 
 /// A pod that a Service routes clients to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub(super) enum Claim {
     OwnAddress,
     /// The node is restoring the cluster, which has no primary yet.
     Restoring { progress: Option<String> },
+    /// The volume is ready, and the node waits for the verdict on the restore of all shards.
+    Held { restored: Option<Restored> },
     /// The node is the primary.
     Primary {
         term: u64,
@@ -79,6 +84,11 @@ pub(super) fn term(slice: &EndpointSlice, pod: &Pod) -> Option<u64> {
     (annotations.get(CLUSTER) == Some(&pod.launch.cluster)).then_some(term.unwrap_or(0))
 }
 
+/// Whether a held node may start. After a rollback, the slice belongs to another cluster.
+pub(super) fn may_start(slice: &EndpointSlice, pod: &Pod) -> bool {
+    term(slice, pod).is_some() && !slice.annotations().contains_key(HOLD)
+}
+
 /// Whether the slice routes clients to this pod.
 pub(super) fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
     let mut addresses = slice.endpoints.iter().flat_map(|e| &e.addresses);
@@ -106,6 +116,15 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
             next.endpoints = vec![own];
             let progress = progress.clone().map(|text| (PROGRESS.into(), text));
             next.annotations_mut().extend(progress);
+        }
+        Claim::Held { restored } if published == 0 => {
+            next.endpoints = vec![own];
+            let annotations = next.annotations_mut();
+            *annotations.get_mut(HOLD)? = HOLD_LOADED.into();
+            annotations.insert(PROGRESS.into(), HELD_PROGRESS.into());
+            if let Some(restored) = restored {
+                annotations.insert(RESTORED.into(), serde_json::json!(restored).to_string());
+            }
         }
         Claim::Primary {
             term,

@@ -43,6 +43,7 @@ pub(super) struct Observed {
     /// yet, or if it is missing or belongs to another cluster.
     pub term: u64,
     pub lists_this_pod: bool,
+    pub may_start: bool,
     pub retiring: Option<u64>,
 }
 
@@ -180,6 +181,7 @@ impl Writer {
         self.observed.send_replace(Some(Observed {
             term: term.unwrap_or(0),
             lists_this_pod: known.is_some_and(|slice| decision::lists(slice, &self.pod)),
+            may_start: known.is_some_and(|slice| decision::may_start(slice, &self.pod)),
             retiring: known.and_then(|known| {
                 let annotations = known.metadata.annotations.as_ref()?;
                 annotations
