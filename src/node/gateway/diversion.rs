@@ -76,7 +76,6 @@ impl Shard {
     /// Keeps `targets` current. During each long outage, it calls `on_outage` repeatedly, with
     /// whether another shard can take the clients.
     pub(crate) async fn follow_outages(mut self, targets: &Targets, on_outage: impl Fn(bool)) {
-        let has_primary = |topology: &Topology| topology.primary.is_some();
         let mut topology = self.topology.clone();
 
         while self
@@ -141,6 +140,19 @@ impl Shard {
     }
 }
 
+/// Whether the shard has a primary that can serve. One that has lost its majority keeps its role
+/// until a write fails, which may never happen if clients only read or subscribe.
+fn has_primary(topology: &Topology) -> bool {
+    let primary = topology.primary.and_then(|(id, _)| topology.nodes.get(&id));
+    let Some(status) = primary.and_then(|node| node.status.as_ref()) else {
+        return false;
+    };
+
+    let voters = || status.members.iter().filter(|member| member.voter);
+    let unreachable = voters().filter(|voter| !voter.reachable).count();
+    unreachable == 0 || unreachable * 2 < voters().count()
+}
+
 /// Connects to the gateway of `cluster`, if that is running and has a primary.
 async fn connect_if_ready(cluster: &str) -> Option<UnixStream> {
     let mut gateway = fd_passing::connect(cluster, GATEWAY_ID).await.ok()?;
@@ -167,7 +179,7 @@ pub(crate) async fn receive<F: Future<Output = ()> + Send>(
             sleep(CHECK_INTERVAL).await;
             continue;
         };
-        if topology.borrow().primary.is_none() {
+        if !has_primary(&topology.borrow()) {
             continue;
         }
 

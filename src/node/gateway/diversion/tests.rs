@@ -71,3 +71,20 @@ async fn a_client_of_shard_0_stays_at_another_shard_only_while_that_has_a_primar
         assert!(closed.expect("the connection is still open").is_err());
     }
 }
+
+#[test]
+fn a_primary_without_a_majority_does_not_count() {
+    let counts = |reachable: [bool; 3]| {
+        let mut primary = node("127.0.0.1:1", "primary", 1);
+        let voters = reachable.map(|reachable| pontoon_proto::Member {
+            voter: true,
+            reachable,
+            ..Default::default()
+        });
+        primary.status.as_mut().unwrap().members = voters.into();
+        has_primary(&topology([(1, primary)]))
+    };
+
+    assert!(counts([true, true, false]));
+    assert!(!counts([true, false, false]));
+}
