@@ -54,6 +54,8 @@ pub struct Client {
     pub(crate) routed_by: AtomicU64,
     /// The number of that shard, unless it runs release 0.4.0.
     pub(crate) routed_from: OnceLock<u16>,
+    /// The id of the client that a routed session serves, or 0 if release 0.4.0 has routed it.
+    pub(crate) routed_for: AtomicU64,
     /// The client has published a message that other shards may not have yet.
     pub(crate) has_published: AtomicBool,
     /// The last search for the client's scripts has failed, so a missing one may exist elsewhere.
@@ -364,11 +366,21 @@ impl Client {
     }
 }
 
+/// A client id holds, from its lowest bits: a counter, the shard's number, and the node's id.
+const SHARD_SHIFT: u32 = 36;
+const NODE_SHIFT: u32 = 40;
+
+/// The shard that has accepted the client with this id. Nodes of release 0.4.0 always give 0.
+pub(crate) fn shard_of(id: u64) -> u16 {
+    ((id % (1 << NODE_SHIFT)) >> SHARD_SHIFT) as u16
+}
+
 /// All clients of this node.
 pub struct Clients {
     all: Mutex<hashbrown::HashMap<u64, Arc<Client>>>,
     next_id: AtomicU64,
-    node: u64,
+    /// The high bits of every id that this node assigns.
+    id_prefix: AtomicU64,
     /// The bytes that all clients' subscriptions and watched keys take.
     names: Arc<AtomicUsize>,
     /// The output buffer limits, which all clients share.
@@ -386,12 +398,18 @@ impl Clients {
         Clients {
             all: Mutex::default(),
             next_id: AtomicU64::new(1),
-            node,
+            id_prefix: AtomicU64::new(node << NODE_SHIFT),
             names: Arc::default(),
             bounds: Arc::default(),
             disconnects: Semaphore::new(DISCONNECTS_MAX),
             handed_back_at: Mutex::default(),
         }
+    }
+
+    /// Makes later ids unique among all shards, whose nodes can have equal ids.
+    pub(crate) fn set_shard(&self, number: u16) {
+        let bits = u64::from(number) << SHARD_SHIFT;
+        self.id_prefix.fetch_or(bits, Ordering::Relaxed);
     }
 
     /// Registers a new client. Returns `None` if there are `max` clients already.
@@ -403,7 +421,8 @@ impl Clients {
         // Skip ids that are in use: a session from before this node's restart may have been
         // forwarded back here with its old id.
         loop {
-            let id = (self.node << 40) | self.next_id.fetch_add(1, Ordering::Relaxed);
+            let number = self.next_id.fetch_add(1, Ordering::Relaxed) % (1 << SHARD_SHIFT);
+            let id = self.id_prefix.load(Ordering::Relaxed) | number;
             if !self.all.lock().contains_key(&id) {
                 return id;
             }
@@ -500,6 +519,7 @@ impl Clients {
             capa_shards: AtomicBool::new(false),
             routed_by: AtomicU64::new(0),
             routed_from: OnceLock::new(),
+            routed_for: AtomicU64::new(0),
             has_published: AtomicBool::new(false),
             has_unreachable_script: AtomicBool::new(false),
             shard_tasks: AtomicUsize::new(0),

@@ -333,6 +333,7 @@ pub(crate) fn routed_opening(
 ) -> Vec<u8> {
     let client = &session.client;
     let preamble = Preamble {
+        id: client.id,
         addr: client.addr.clone(),
         laddr: client.laddr.clone(),
         authenticated: session.login.authenticated,
@@ -489,6 +490,9 @@ async fn serve_session(
         return refuse(stream, preamble.framed, b"").await;
     }
 
+    if is_routed {
+        client.routed_for.store(preamble.id, Relaxed);
+    }
     capabilities.grant(&client);
     let mut session = Session::new(client);
     let framed = preamble.framed;

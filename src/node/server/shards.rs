@@ -135,6 +135,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         survey: survey::State::default(),
     };
 
+    server.clients.set_shard(shards.number);
     let _ = server.live.shards.set(Arc::new(shards));
     Ok(())
 }
