@@ -48,16 +48,9 @@ def fill_tag(client, tag, percent):
     return 10 * percent
 
 
-def wait_for_shard(shard):
-    """Waits until the shard is healthy, and none of its gateways diverts clients."""
-
-    def diverts(log):
-        text = log.read_text()
-        return text.rfind("diverting clients to") > text.rfind("no longer diverting clients")
-
-    shard.wait_healthy()
-    logs = list(shard.dir.glob("gateway/gateway-*.log"))
-    wait_for("the end of the diversion", lambda: not any(map(diverts, logs)))
+def shard_of(client):
+    """The number of the shard that a client is connected to."""
+    return client.info("cluster")["cluster_shard"]
 
 
 @contextlib.contextmanager
@@ -71,7 +64,7 @@ def suspended(shard, nodes=None):
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
-        wait_for_shard(shard)
+        shard.wait_healthy()
 
 
 @contextlib.contextmanager
@@ -87,8 +80,25 @@ def unavailable_archive(console):
         away.rename(archive)
 
 
+class Shard(Service):
+    """One shard, at which all of its clients enter the service."""
+
+    def entrance(self):
+        """Shard 0's port is the service URI, so its clients connect to its primary instead."""
+        return None if self.dir.name.startswith("shard-") else self.primary()
+
+    def client(self, node=None, **options):
+        return super().client(node or self.entrance(), **options)
+
+    def socket(self, node=None, source="127.0.0.1"):
+        return super().socket(node or self.entrance(), source)
+
+
 class Sharded(Cluster):
-    """As a Cluster, this is shard 0. `shards` has a Service for each shard."""
+    """As a Cluster, this has the nodes of shard 0, and the service URI, which leads to any shard.
+
+    `shards` has a Shard for each.
+    """
 
     def __init__(self, directory, plan, count, flags=()):
         super().__init__(directory, plan, ["--shards", count, *flags])
@@ -99,7 +109,7 @@ class Sharded(Cluster):
     def set_count(self, count):
         self.args[self.args.index("--shards") + 1] = count
         others = [self.dir / f"shard-{number}" for number in range(1, count)]
-        self.shards = [Service(directory) for directory in [self.dir, *others]]
+        self.shards = [Shard(directory) for directory in [self.dir, *others]]
 
     def reshard(self, count, *flags):
         result = self.manage("reshard", count, "--observe", 0, *flags, timeout=600)
@@ -108,7 +118,25 @@ class Sharded(Cluster):
 
     def wait_healthy(self):
         for shard in self.shards:
-            wait_for_shard(shard)
+            shard.wait_healthy()
+        wait_for("the service URI", lambda: self.client().ping())
+
+    def guest(self, number, **options):
+        """A single connection to the service URI that has reached the shard `number`."""
+
+        def connect():
+            client = self.client(single_connection_client=True, **options)
+            if shard_of(client) == number:
+                return client
+            client.close()
+            return None
+
+        return wait_for(f"the service URI to lead to shard {number}", connect)
+
+    def wait_spread(self):
+        """Waits until the service URI leads to all shards."""
+        for number in range(len(self.shards)):
+            self.guest(number).close()
 
     def manage(self, verb, *args, **options):
         """Runs `pontoon cluster VERB` on the service and returns its JSON output."""

@@ -11,7 +11,7 @@ import pytest
 from harness import BIN, pontoon, wait_for
 from inputs import needs_release, release_binary
 from ports import free_port
-from shards import KEYS, Sharded, wait_for_shard
+from shards import KEYS, Sharded
 from test_rolling import Writer, old_service, restart_with, use_program
 
 
@@ -94,7 +94,7 @@ def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
             restarted = restart_with(shard, node["id"], BIN)
             if node["role"] == "standby":
                 shard.switch_over(restarted)
-                wait_for_shard(shard)
+                shard.wait_healthy()
             assert_shards_cooperate(node["id"])
 
     if supervisor == "old":
