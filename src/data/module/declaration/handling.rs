@@ -26,11 +26,23 @@ pub enum Control {
 /// Where a plain client's request runs on a service with shards.
 #[derive(Debug, Clone, Copy)]
 pub enum Routing {
-    /// At the owner of its keys, which must share a slot. Without keys, at the client's shard.
+    /// At the owner of its keys, or without keys at the client's shard. If they have several
+    /// owners, one borrows the values of the others. Of a key without the flag `ACCESS`, it sees
+    /// only the expiry time, whether it is a list or set, and whether that set has the command's
+    /// last argument.
     Slot,
-    /// Like `Slot`, unless the function returns an error because the request reaches beyond its
-    /// slot or database 0. This applies to all clients, and also in redirect mode without shards.
-    SlotUnless(fn(args: Args<'_>, has_shards: bool) -> Option<&'static str>),
+    /// Like `Slot`, unless the function returns an error because the request reaches beyond
+    /// database 0. This applies to all clients, and also in redirect mode without shards.
+    SlotUnless(fn(Args<'_>) -> Option<&'static str>),
+    /// Like `Slot`, but it also reads the keys that its patterns form. The function returns the
+    /// error for a cluster client if those may be in other slots.
+    Patterns(fn(Args<'_>) -> Option<&'static str>),
+    /// Like `Slot`, but it cannot be undone, so it is refused if it needs several shards.
+    OneShard,
+    /// At the owner of the first key that exists, which is the only one that it uses.
+    FirstExisting,
+    /// Each stream is read at its owner. The request ends with the keys and an ID for each.
+    EachStream,
     /// Each owner runs the command with its own keys, so the request is not atomic. The keys must
     /// be one range that starts at the first argument. Every part gets the arguments after it.
     Split(Merge),

@@ -433,7 +433,8 @@ pub(super) fn check_cluster_mode(
 
 fn refusal(spec: &Spec, args: Args<'_>, has_shards: bool) -> Option<CommandError> {
     match spec.routing {
-        Routing::SlotUnless(error_of) => error_of(args, has_shards).map(CommandError::new),
+        Routing::SlotUnless(error_of) => error_of(args).map(CommandError::new),
+        Routing::Patterns(error_of) if has_shards => error_of(args).map(CommandError::new),
         _ => (has_shards && indexes::handles(spec)).then_some(NO_SEARCH),
     }
 }

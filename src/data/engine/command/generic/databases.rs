@@ -123,7 +123,7 @@ pub(super) const SWAPDB: Command = command! {
     flags: WRITE | FAST,
     categories: DANGEROUS | KEYSPACE,
     properties: KEEPS_MEMORY,
-    routing: SlotUnless(|_, _| Some("ERR SWAPDB is not allowed in cluster mode")),
+    routing: SlotUnless(|_| Some("ERR SWAPDB is not allowed in cluster mode")),
     run: swapdb,
 };
 

@@ -148,7 +148,7 @@ pub(super) const MOVE: Command = command! {
     flags: WRITE | FAST,
     categories: KEYSPACE,
     properties: KEEPS_MEMORY,
-    routing: SlotUnless(|_, _| Some("ERR MOVE is not allowed in cluster mode")),
+    routing: SlotUnless(|_| Some("ERR MOVE is not allowed in cluster mode")),
     keys: [one(1, RW | ACCESS | UPDATE)],
     run: move_key,
 };
@@ -183,7 +183,7 @@ pub(super) fn move_key(
     Ok(())
 }
 
-fn copies_to_other_database(args: Args<'_>, _has_shards: bool) -> Option<&'static str> {
+fn copies_to_other_database(args: Args<'_>) -> Option<&'static str> {
     let mut pairs = args[3..].windows(2);
     let names_other = pairs.any(|pair| arg::is(pair[0], "db") && pair[1] != b"0");
     names_other.then_some("ERR Copying to another database is not allowed in cluster mode")

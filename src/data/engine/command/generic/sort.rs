@@ -115,7 +115,7 @@ pub(super) const SORT: Command = command! {
     since: "1.0.0",
     flags: WRITE | DENYOOM,
     categories: DANGEROUS | LIST | SET | SORTED_SET,
-    routing: SlotUnless(pattern_leaves_slot),
+    routing: Patterns(pattern_leaves_slot),
     keys: [
         one(1, RO | ACCESS),
         with_notes(
@@ -169,7 +169,7 @@ pub(super) const SORT_RO: Command = command! {
     since: "7.0.0",
     flags: READONLY,
     categories: DANGEROUS | LIST | SET | SORTED_SET,
-    routing: SlotUnless(pattern_leaves_slot),
+    routing: Patterns(pattern_leaves_slot),
     keys: [
         one(1, RO | ACCESS),
         with_notes(
@@ -497,11 +497,7 @@ const GET_LEAVES_SLOT: &str = "ERR GET option of SORT denied in Cluster mode whe
     by the pattern may be in different slots.";
 
 /// Returns an error if a pattern of SORT can name a key outside the slot of the sorted key.
-fn pattern_leaves_slot(args: Args<'_>, has_shards: bool) -> Option<&'static str> {
-    if !has_shards {
-        return None;
-    }
-
+fn pattern_leaves_slot(args: Args<'_>) -> Option<&'static str> {
     let own_slot = slot::of(args[1]);
     let leaves_slot = |pattern: &[u8]| {
         // An element replaces the first `*`, so a complete hash tag must precede that.

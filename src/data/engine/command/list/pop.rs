@@ -173,6 +173,7 @@ pub(super) const LMPOP: Command = command! {
     since: "7.0.0",
     flags: WRITE,
     categories: LIST,
+    routing: FirstExisting,
     keys: [counted(1, RW | ACCESS | DELETE)],
     run: lmpop,
 };

@@ -38,6 +38,7 @@ pub(super) const BLPOP: Command = command! {
     since: "2.0.0",
     flags: WRITE | BLOCKING,
     categories: LIST,
+    routing: FirstExisting,
     keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
     run: |ctx, args, out| bpop(ctx, args, out, End::Left),
 };
@@ -51,6 +52,7 @@ pub(super) const BRPOP: Command = command! {
     since: "2.0.0",
     flags: WRITE | BLOCKING,
     categories: LIST,
+    routing: FirstExisting,
     keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
     run: |ctx, args, out| bpop(ctx, args, out, End::Right),
 };
@@ -92,6 +94,7 @@ pub(super) const BLMPOP: Command = command! {
     since: "7.0.0",
     flags: WRITE | BLOCKING,
     categories: LIST,
+    routing: FirstExisting,
     keys: [counted(2, RW | ACCESS | DELETE)],
     run: blmpop,
 };

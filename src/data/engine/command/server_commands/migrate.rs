@@ -14,6 +14,7 @@ pub(super) const COMMANDS: &[Command] = &[command! {
     since: "2.6.0",
     flags: WRITE,
     categories: DANGEROUS | KEYSPACE,
+    routing: OneShard,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [
         one(3, RW | ACCESS | DELETE),

@@ -186,6 +186,7 @@ pub(super) const XREAD: Command = command! {
     since: "5.0.0",
     flags: READONLY | BLOCKING,
     categories: STREAM,
+    routing: EachStream,
     keys: [after("STREAMS", 1, -1, 2, RO | ACCESS)],
     run: |ctx, args, out| read(ctx, args, out, false),
 };
@@ -201,6 +202,7 @@ pub(super) const XREADGROUP: Command = command! {
     flags: WRITE | BLOCKING,
     categories: STREAM,
     properties: KEEPS_MEMORY,
+    routing: EachStream,
     keys: [after("STREAMS", 4, -1, 2, RO | ACCESS)],
     run: |ctx, args, out| read(ctx, args, out, true),
 };

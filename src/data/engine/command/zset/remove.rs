@@ -190,6 +190,7 @@ pub(super) const ZMPOP: Command = command! {
     since: "7.0.0",
     flags: WRITE,
     categories: SORTED_SET,
+    routing: FirstExisting,
     keys: [counted(1, RW | ACCESS | DELETE)],
     run: zmpop,
 };

@@ -33,6 +33,7 @@ pub(super) const BZPOPMAX: Command = command! {
     since: "5.0.0",
     flags: WRITE | BLOCKING | FAST,
     categories: SORTED_SET,
+    routing: FirstExisting,
     keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
     run: |ctx, args, out| bzpop(ctx, args, out, End::Max),
 };
@@ -47,6 +48,7 @@ pub(super) const BZPOPMIN: Command = command! {
     since: "5.0.0",
     flags: WRITE | BLOCKING | FAST,
     categories: SORTED_SET,
+    routing: FirstExisting,
     keys: [range(1, -2, 1, RW | ACCESS | DELETE)],
     run: |ctx, args, out| bzpop(ctx, args, out, End::Min),
 };
@@ -85,6 +87,7 @@ pub(super) const BZMPOP: Command = command! {
     since: "7.0.0",
     flags: WRITE | BLOCKING,
     categories: SORTED_SET,
+    routing: FirstExisting,
     keys: [counted(2, RW | ACCESS | DELETE)],
     run: bzmpop,
 };
