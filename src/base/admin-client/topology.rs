@@ -89,6 +89,14 @@ pub fn statuses(topology: &Topology) -> impl Iterator<Item = &StatusReply> + Clo
     connected.filter_map(|node| node.status.as_ref())
 }
 
+/// Whether a primary reaches a majority. One that does not keeps its role until a write fails,
+/// which may never happen if clients only read or subscribe.
+pub fn has_majority(primary: &StatusReply) -> bool {
+    let voters = || primary.members.iter().filter(|member| member.voter);
+    let unreachable = voters().filter(|voter| !voter.reachable).count();
+    unreachable == 0 || unreachable * 2 < voters().count()
+}
+
 impl Topology {
     /// Recomputes the primary, and returns whether it changed. Among the reachable nodes that
     /// report serving as the primary, the highest term wins, which excludes a paused former

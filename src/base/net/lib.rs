@@ -4,6 +4,7 @@ pub mod allowlist;
 mod compat;
 pub mod ext;
 pub mod fd_passing;
+pub mod guests;
 pub mod http;
 pub mod limits;
 pub mod link;

@@ -18,6 +18,8 @@ pub struct Status {
     pub map: Option<MapSummary>,
     /// Hidden keys wait to be deleted.
     pub has_leftovers: bool,
+    /// The shard is being removed, and has yet to close some clients of the service URI.
+    pub is_dismissing_guests: bool,
     pub keys: u64,
     /// The bytes that count toward `maxmemory`.
     pub used_bytes: u64,

@@ -1,6 +1,7 @@
 //! The DNS server. `ID.ZONE` resolves to a service's primary, and `replica.ID.ZONE` to its
 //! standbys. DNS answers carry no port, so if those nodes do not listen on the service's port, the
-//! name resolves to another data node that does, or else to the gateway.
+//! name resolves to another data node that does, or else to the gateway. With shards, `ID.ZONE`
+//! resolves to the gateway, which spreads the clients over them.
 //!
 //! Answers come from the current status cache and have a TTL of seconds, so a driver that resolves
 //! the name again finds the current primary. Names outside the zone are refused, and no query is

@@ -16,6 +16,7 @@ use pontoon_console_controller::acme::Challenges;
 use pontoon_console_controller::dns::{GATEWAY, TTL};
 use pontoon_console_service_state::status_cache::StatusCache;
 use pontoon_control::model::Overview;
+use pontoon_control::shards;
 
 /// The DNS label, within the zone, of this DNS server. It resolves to the same address as
 /// [`GATEWAY`].
@@ -26,6 +27,8 @@ const SERVER: &str = "ns";
 enum Target {
     Primary,
     Standbys,
+    /// The primaries of a service with shards.
+    AllShards,
 }
 
 #[derive(Clone)]
@@ -93,6 +96,11 @@ impl Resolver {
             return respond(ResponseCode::NXDomain, Vec::new());
         };
 
+        let has_shards = self.status_cache.overview(&shards::id_of(&id, 1)).is_some();
+        let target = match target {
+            Target::Primary if has_shards => Target::AllShards,
+            other => other,
+        };
         let data = addresses(&overview, target, self.gateway)
             .into_iter()
             .filter_map(|ip| address_record(ip, kind));
@@ -130,6 +138,15 @@ fn addresses(overview: &Overview, target: Target, gateway: Option<IpAddr>) -> Ve
         .connection
         .as_ref()
         .is_some_and(|c| c.name_uri.is_some());
+
+    // The other shards have ports of their own, so only the gateway leads to them. The clients of
+    // Docker hosts may be unable to reach one that listens on a loopback address.
+    let is_local = overview.nodes.iter().all(|n| n.host.is_empty());
+    let reachable = gateway.filter(|ip| is_local || !ip.is_loopback());
+    if let Some(ip) = reachable.filter(|_| has_name && target == Target::AllShards) {
+        return vec![ip];
+    }
+
     let has_primary = overview
         .nodes
         .iter()
@@ -148,7 +165,7 @@ fn addresses(overview: &Overview, target: Target, gateway: Option<IpAddr>) -> Ve
         same.map(|a| a.ip()).collect()
     };
     let roles = match target {
-        Target::Primary => ["primary", "standby"],
+        Target::Primary | Target::AllShards => ["primary", "standby"],
         Target::Standbys => ["standby", "primary"],
     };
     let found = roles
@@ -291,5 +308,18 @@ mod tests {
         assert!(addresses(&spread, Target::Primary, None).is_empty());
         spread.nodes[0].role = "unknown".into();
         assert!(at(&spread, Target::Primary).is_empty(), "no primary serves");
+    }
+
+    #[test]
+    fn the_name_of_shards_resolves_to_the_gateway_if_clients_can_reach_that() {
+        let ip = |n| IpAddr::from([10, 0, 0, n]);
+        let mut first = overview(vec![node(1, "primary", "10.0.0.1:7100")]);
+        first.nodes[0].host = "rack-1".into();
+        for gateway in [None, Some(IpAddr::from([127, 0, 0, 1]))] {
+            assert_eq!(addresses(&first, Target::AllShards, gateway), [ip(1)]);
+        }
+
+        first.nodes[0].answers = false;
+        assert_eq!(addresses(&first, Target::AllShards, Some(ip(9))), [ip(9)]);
     }
 }

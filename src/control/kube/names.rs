@@ -7,8 +7,8 @@
 pub const CLIENT_PORT: u16 = 6379;
 /// The port for other nodes and admin clients.
 pub const PEER_PORT: u16 = 7379;
-/// The port at which the other shards accept the clients of shard 0, while that has no primary.
-pub const DIVERTED_PORT: u16 = 7380;
+/// The port at which the other shards accept the clients of the Service of shard 0.
+pub const GUEST_PORT: u16 = 7380;
 /// The port of `/metrics`.
 pub const METRICS_PORT: u16 = 9121;
 /// The port of `/readyz` and `/livez`.
@@ -77,6 +77,10 @@ pub mod deletion {
 /// nodes enforce its value until then.
 pub const INITIAL_ALLOW_LIST: &str = "pontoon.dev/initial-allow-list";
 
+/// The annotation of a `Cache` whose value `false` keeps the service URI at shard 0. Unlike a field
+/// of the spec, it can be set before an upgrade from release 0.4.0.
+pub const SPREAD_CLIENTS: &str = "pontoon.dev/spread-clients";
+
 /// Annotations on the EndpointSlices of the primary and replica Services. They determine which node
 /// may write a slice.
 pub mod slice {
@@ -109,8 +113,8 @@ pub mod reason {
     pub const FAILOVER: &str = "Failover";
     /// The primary handed over to another node.
     pub const SWITCHOVER: &str = "Switchover";
-    /// Shard 0 has no primary, so its Service leads to the other shards.
-    pub const DIVERTED: &str = "ClientsDiverted";
+    /// A shard has no primary, so the service URI leads only to the others.
+    pub const WITHDRAWN: &str = "ShardWithdrawn";
     /// A step in the replacement of a node.
     pub const REPLACEMENT: &str = "Replacement";
     /// A node was added, removed or restarted to match the spec.
@@ -172,6 +176,12 @@ impl Names<'_> {
     /// The name of the Service and EndpointSlice that route to the standbys.
     pub fn replica(&self) -> String {
         self.with("replica")
+    }
+
+    /// The EndpointSlice through which the Service of shard 0 routes to this shard's primary. No
+    /// cache has a dot in its name.
+    pub fn guests(&self) -> String {
+        format!("{}.guests", self.cache)
     }
 
     /// The Service that selects all ready data nodes.

@@ -207,7 +207,7 @@ impl Pass<'_> {
         let mut all = vec![host, replica_host];
         all.push(format!("*.{}", names.host(&names.nodes())));
 
-        // A shard also serves the clients that are diverted from shard 0.
+        // A shard also serves clients of the service URI.
         let own = [names.primary(), names.replica(), names.fallback()];
         for service in own.into_iter().chain(self.cache.spec.shard_of.clone()) {
             let host = names.host(&service);

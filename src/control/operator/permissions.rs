@@ -1,13 +1,13 @@
 //! The RBAC permissions and the NetworkPolicy of a cache's pods.
 //!
-//! Invariants: the pods can write their two EndpointSlices and nothing else. The NetworkPolicy
+//! Invariants: the pods can write their own EndpointSlices and nothing else. The NetworkPolicy
 //! admits only them, those of the other shards and the operator to the peer port.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use pontoon_kube::names::{CLIENT_PORT, DIVERTED_PORT, METRICS_PORT, PEER_PORT, PROBE_PORT, label};
+use pontoon_kube::names::{CLIENT_PORT, GUEST_PORT, METRICS_PORT, PEER_PORT, PROBE_PORT, label};
 
 use crate::context::names;
 use crate::nodes::labelled;
@@ -37,11 +37,13 @@ impl Pass<'_> {
 
     fn pod_rights(&self) -> Value {
         let names = names(self.cache);
+        let mut slices = vec![names.primary(), names.replica()];
+        slices.extend(shards::is_derived(self.cache).then(|| names.guests()));
         let rule = |resource: &str, verbs: &[&str]| {
             json!({
                 "apiGroups": ["discovery.k8s.io"],
                 "resources": [resource],
-                "resourceNames": [names.primary(), names.replica()],
+                "resourceNames": slices,
                 "verbs": verbs,
             })
         };
@@ -94,7 +96,7 @@ impl Pass<'_> {
 
         let mut client_ports = vec![json!({ "port": CLIENT_PORT })];
         if shards::is_derived(self.cache) {
-            client_ports.push(json!({ "port": DIVERTED_PORT }));
+            client_ports.push(json!({ "port": GUEST_PORT }));
         }
 
         let mut ingress = Vec::new();

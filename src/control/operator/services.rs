@@ -36,6 +36,16 @@ pub(crate) struct Endpoints {
     pub is_loaded: bool,
 }
 
+/// What the operator sets in an EndpointSlice.
+pub(crate) struct SliceSpec {
+    pub name: String,
+    pub service: String,
+    pub address_type: String,
+    pub port: u16,
+    /// The cluster whose nodes may write the slice.
+    pub cluster: String,
+}
+
 /// The number of ready pods that evictions must leave. A single node has no majority to protect,
 /// and must not block a drain.
 fn min_available(voters: usize) -> usize {
@@ -103,8 +113,9 @@ impl Pass<'_> {
         });
         ctx.apply(cache, Kind::Service, headless).await?;
 
-        let standbys = self.ensure_slice(&replica).await?;
-        let published = self.ensure_slice(&primary).await?;
+        self.ensure_guest_slice(&primary).await?;
+        let standbys = self.ensure_slice(self.slice_spec(&replica)).await?;
+        let published = self.ensure_slice(self.slice_spec(&primary)).await?;
         let annotation = |key: &str| published.annotations().get(key);
         let term = term_of(&published);
 
@@ -180,15 +191,27 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns the Service's EndpointSlice. If the slice is missing, belongs to another cluster, or
+    /// Describes the slice of one of this cache's Services.
+    pub(crate) fn slice_spec(&self, service: &DynamicObject) -> SliceSpec {
+        let family = service.data["spec"]["ipFamilies"][0].as_str();
+        SliceSpec {
+            name: service.name_any(),
+            service: service.name_any(),
+            address_type: family.unwrap_or("IPv4").into(),
+            port: names::CLIENT_PORT,
+            cluster: self.state.cluster.clone(),
+        }
+    }
+
+    /// Returns a Service's EndpointSlice. If the slice is missing, belongs to another cluster, or
     /// was copied from another cache, first replaces it with an empty one for the current cluster.
-    async fn ensure_slice(&self, service: &DynamicObject) -> anyhow::Result<Arc<DynamicObject>> {
+    pub(crate) async fn ensure_slice(&self, spec: SliceSpec) -> anyhow::Result<Arc<DynamicObject>> {
         let ctx = self.ctx;
         let cache = &**self.cache;
-        let name = service.name_any();
+        let name = spec.name;
         let mut metadata = metadata(cache, &name);
         if let Some(current) = ctx.get(cache, Kind::EndpointSlice, &name).await? {
-            let is_current = current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster);
+            let is_current = current.annotations().get(slice::CLUSTER) == Some(&spec.cluster);
             if is_current && !self.is_copied_slice(&current) {
                 self.drop_stale_endpoints(&current).await?;
                 if current.annotations().contains_key(slice::HOLD) && !self.state.is_held() {
@@ -212,7 +235,7 @@ impl Pass<'_> {
             metadata["resourceVersion"] = json!(replaced.metadata.resource_version);
         }
 
-        metadata["labels"]["kubernetes.io/service-name"] = json!(name);
+        metadata["labels"]["kubernetes.io/service-name"] = json!(spec.service);
         metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("pontoon.dev");
         // Keep the slice out of Velero backups. Restored elsewhere, it would route the clients of
         // the copied cache to this cache's pods.
@@ -220,15 +243,15 @@ impl Pass<'_> {
         // A Raft term above 0 tells the pods that the cluster has had a primary, so that a pod with
         // an empty volume does not bootstrap it again.
         let term = if self.state.has_served { "1" } else { "0" };
-        metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: term });
+        metadata["annotations"] = json!({ slice::CLUSTER: spec.cluster, slice::TERM: term });
         if self.state.is_held() {
             metadata["annotations"][slice::HOLD] = json!("loading");
         }
 
         let empty = json!({
             "metadata": metadata,
-            "addressType": service.data["spec"]["ipFamilies"][0].as_str().unwrap_or("IPv4"),
-            "ports": [port(names::CLIENT_PORT_NAME, names::CLIENT_PORT)],
+            "addressType": spec.address_type,
+            "ports": [port(names::CLIENT_PORT_NAME, spec.port)],
             "endpoints": [],
         });
         let created = ctx.create(cache, Kind::EndpointSlice, empty).await?;

@@ -3,23 +3,22 @@
 //!
 //! - `coverage` checks that restored shards have all slots.
 //! - `directory` gives the nodes the addresses of all shards.
-//! - `diversion` keeps the service URI available while shard 0 has no primary.
 //! - `reshard` changes their number.
 //! - `restore` restores all shards in place, and `legacy_restore` finishes what 0.4.0 began.
 //! - `report` combines their statuses.
-//! - `spread` spreads their primaries over machines.
+//! - `spread` spreads their primaries over machines, and `uri` the clients over them.
 //!
 //! Invariants: all shards have the CA and the password of shard 0, which alone applies passwords
 //! and settings. Once shard 0 has served, a shard that has lost its volumes is never created again.
 
 mod coverage;
 mod directory;
-mod diversion;
 mod legacy_restore;
 mod report;
 mod reshard;
 mod restore;
 mod spread;
+mod uri;
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ use kube::runtime::reflector::ObjectRef;
 use serde_json::{Value, json};
 
 use pontoon_kube::Cache;
-use pontoon_kube::names::{INITIAL_ALLOW_LIST, Names, label, request};
+use pontoon_kube::names::{INITIAL_ALLOW_LIST, Names, SPREAD_CLIENTS, label, request};
 
 pub(crate) use self::coverage::SlotCheck;
 pub(crate) use self::legacy_restore::ShardRestore;
@@ -41,12 +40,13 @@ use crate::reconcile::Pass;
 use crate::{certificates, passwords};
 
 /// The annotations that the other shards get from shard 0.
-const INHERITED: [&str; 5] = [
+const INHERITED: [&str; 6] = [
     request::BACKUP,
     request::ARCHIVE,
     request::RESTART,
     request::RENEW_CERTIFICATES,
     INITIAL_ALLOW_LIST,
+    SPREAD_CLIENTS,
 ];
 
 impl Context {

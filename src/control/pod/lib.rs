@@ -20,7 +20,9 @@ mod slices;
 mod termination;
 mod volume;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
+
+use pontoon_server::Server;
 
 pub use archive::{archive_volume, verify};
 pub use node::run as run_node;
@@ -32,4 +34,6 @@ struct Shared {
     health: Arc<probes::Health>,
     slices: slices::Slices,
     addresses: addresses::AddressBook,
+    /// Set once the node listens for guests.
+    guest_server: Arc<OnceLock<Weak<Server>>>,
 }

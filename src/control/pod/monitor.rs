@@ -1,12 +1,12 @@
 //! Watches a running node, and updates the readiness probe and the Services' EndpointSlices from
 //! its state.
 //!
-//! Invariant: this module requests writes to the EndpointSlices only while the node is the primary
+//! Invariant: this module adds addresses to the EndpointSlices only while the node is the primary
 //! and is in contact with a majority.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,6 +16,7 @@ use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::PROBE_PORT;
 use pontoon_raft::group::Group;
+use pontoon_server::shards::guests;
 
 use crate::probes::{self, Ready};
 use crate::slices::Backend;
@@ -27,6 +28,8 @@ const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a standby that does not answer its probes stays in the replica Service.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node keeps its guests without a majority. An ordinary failover is shorter.
+const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
 /// Keeps the readiness probe, the EndpointSlices and the peer connections up to date. Never
 /// returns.
@@ -46,6 +49,7 @@ pub(crate) async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Re
 }
 
 async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
+    let mut outage_start = None;
     loop {
         let is_voter = group
             .members()
@@ -54,6 +58,11 @@ async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
         // A primary is ready even while a long script keeps it from applying entries.
         if is_voter && (group.serving_term().is_some() || group.apply_read_index().await.is_ok()) {
             shared.health.note_caught_up();
+            outage_start = None;
+        } else if outage_start.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MIN
+            && let Some(server) = shared.guest_server.get().and_then(Weak::upgrade)
+        {
+            guests::close_all(&server);
         }
         sleep(CHECK_INTERVAL).await;
     }
@@ -89,8 +98,20 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
         tokio::select! {
             () = deposed => {}
             () = publish_standbys(shared, group, term) => {}
+            () = publish_offer(shared, term) => {}
         }
         shared.slices.release();
+    }
+}
+
+/// Lists this primary in the Service of shard 0 whenever it takes guests.
+async fn publish_offer(shared: &Shared, term: u64) {
+    loop {
+        let server = shared.guest_server.get().and_then(Weak::upgrade);
+        let is_offering = server.is_some_and(|server| guests::is_offering(&server));
+        let own = is_offering.then(|| Backend::of(&shared.pod));
+        shared.slices.claim_guests(term, own);
+        sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
@@ -18,13 +18,13 @@ use pontoon_common::clock::Clock;
 use pontoon_config as config;
 use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Origin;
-use pontoon_kube::names::{DIVERTED_PORT, PROBE_PORT};
+use pontoon_kube::names::{GUEST_PORT, PROBE_PORT};
 use pontoon_net::transport::{BoxFuture, Dial, Listen};
 use pontoon_node::env::{Env, SystemEnv};
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
-use pontoon_server::shards::diversion;
+use pontoon_server::shards::guests;
 
 use crate::addresses::{AddressBook, WithBook};
 use crate::pod::Pod;
@@ -56,6 +56,7 @@ pub fn run() -> anyhow::Result<()> {
         health: Arc::new(Health::new(&pod)),
         slices: Slices::default(),
         addresses: AddressBook::new(pod.ip),
+        guest_server: Arc::default(),
         pod,
     };
 
@@ -83,7 +84,8 @@ async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> 
     let signal = pontoon_term::shutdown_signal();
     let pod = &shared.pod;
     let env = PodEnv {
-        diverted_addr: pod.launch.is_shard.then(|| pod.listen_addr(DIVERTED_PORT)),
+        guest_addr: pod.takes_guests().then(|| pod.listen_addr(GUEST_PORT)),
+        guest_server: shared.guest_server.clone(),
         system: SystemEnv::default(),
         addresses: shared.addresses.clone(),
         group: Arc::default(),
@@ -194,8 +196,9 @@ async fn check_liveness(health: Arc<Health>, group: Arc<SetOnce<Arc<Group>>>) {
 struct PodEnv {
     system: SystemEnv,
     addresses: AddressBook,
-    /// Where a shard listens for the clients that the operator diverts from shard 0.
-    diverted_addr: Option<SocketAddr>,
+    /// Where a shard listens for clients of the service URI.
+    guest_addr: Option<SocketAddr>,
+    guest_server: Arc<OnceLock<Weak<Server>>>,
     /// Set when the node starts to serve.
     group: Arc<SetOnce<Arc<Group>>>,
 }
@@ -243,15 +246,18 @@ impl Env for PodEnv {
     ) -> BoxFuture<'a, anyhow::Result<Pool>> {
         Box::pin(async move {
             let pool = self.system.clients(config, server).await?;
-            let Some(addr) = self.diverted_addr else {
+            let Some(addr) = self.guest_addr else {
                 return Ok(pool);
             };
 
             // A sidecar that uses the port must not keep the shard from serving its own clients.
-            diversion::set_port(server, addr.port());
+            guests::set_port(server, addr.port());
             match TcpListener::bind(addr).await {
-                Ok(listener) => drop(tokio::spawn(pool.clone().accept(listener, false))),
-                Err(error) => tracing::warn!(%addr, %error, "cannot listen for diverted clients"),
+                Ok(listener) => {
+                    tokio::spawn(pool.clone().accept(listener, false));
+                    let _ = self.guest_server.set(Arc::downgrade(server));
+                }
+                Err(error) => tracing::warn!(%addr, %error, "cannot listen for the service URI"),
             }
             Ok(pool)
         })

@@ -65,6 +65,11 @@ impl Pod {
         })
     }
 
+    /// Whether this pod belongs to a shard other than 0, which serves a share of the service URI.
+    pub(crate) fn takes_guests(&self) -> bool {
+        self.launch.is_shard && pontoon_control::shards::split(&self.launch.cache).1 > 0
+    }
+
     pub(crate) fn names(&self) -> Names<'_> {
         Names {
             cache: &self.launch.cache,

@@ -1,5 +1,5 @@
 //! The interface through which a pod reads and updates the EndpointSlices of the primary and
-//! replica Services.
+//! replica Services, and a shard's slice of the service URI.
 //!
 //! A *claim* is the content that this pod wants a slice to have.
 //!
@@ -41,6 +41,7 @@ impl Slice {
 pub(crate) struct Slices {
     primary: Slice,
     replica: Slice,
+    guests: Slice,
 }
 
 impl Slices {
@@ -53,11 +54,15 @@ impl Slices {
         let api = Api::namespaced(kube::Client::try_from(config)?, &pod.launch.namespace);
 
         let names = pod.names();
-        for (slice, name) in self
-            .both()
-            .into_iter()
-            .zip([names.primary(), names.replica()])
-        {
+        let mut slices = vec![
+            (&self.primary, names.primary()),
+            (&self.replica, names.replica()),
+        ];
+        if pod.takes_guests() {
+            self.guests.set(Claim::Withdrawn);
+            slices.push((&self.guests, names.guests()));
+        }
+        for (slice, name) in slices {
             let writer = Writer::new(api.clone(), name, pod.clone(), slice.observed.clone());
             tokio::spawn(writer.run(slice.claim.subscribe()));
         }
@@ -77,10 +82,10 @@ impl Slices {
         observed.ok().and_then(|o| *o).map_or(0, |o| o.term)
     }
 
-    /// Whether the primary or replica EndpointSlice, as last observed, routes clients to this pod.
+    /// Whether any EndpointSlice, as last observed, routes clients to this pod.
     pub(crate) fn list_this_pod(&self) -> bool {
         let lists = |slice: &Slice| slice.observed.borrow().is_some_and(|o| o.lists_this_pod);
-        self.both().into_iter().any(lists)
+        self.both().into_iter().chain([&self.guests]).any(lists)
     }
 
     /// The standby that the operator is about to remove.
@@ -130,6 +135,15 @@ impl Slices {
         });
     }
 
+    /// Routes a share of the service URI to `own` or to no node, as the primary in `term`.
+    pub(crate) fn claim_guests(&self, term: u64, own: Option<Backend>) {
+        self.guests.set(Claim::Primary {
+            term,
+            backends: own.into_iter().collect(),
+            restored: None,
+        });
+    }
+
     /// The IDs of the nodes that this primary routes the replica Service to.
     pub(crate) fn replicas(&self) -> Vec<u64> {
         match &*self.replica.claim.borrow() {
@@ -138,8 +152,9 @@ impl Slices {
         }
     }
 
-    /// Stops this pod from updating the two EndpointSlices. Their content is left as it is.
+    /// Ends the claims of a primary. Its address stays, except where other shards can take over.
     pub(crate) fn release(&self) {
+        self.guests.set(Claim::Withdrawn);
         self.both().into_iter().for_each(|s| s.set(Claim::Nothing));
     }
 }

@@ -109,6 +109,7 @@ impl ClusterDir {
             names.push(host.replace(['[', ']'], ""));
         }
         names.extend(self.spec.hosts());
+        names.extend(shards::names_of_uri(&self.dir));
         let renew = certs::Renew::Ending;
         certs::complete(&self.dir, &self.spec.cluster_id, &ids, &names, renew)?;
 

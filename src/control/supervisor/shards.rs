@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::fs::sync_dir;
 pub use pontoon_net::shard_directory::SHARDS_MAX;
+use pontoon_net::tls::files;
 
 pub use self::supervise::run;
 use crate::cluster_dir::{ClusterDir, held, refuse_console_dir};
@@ -181,6 +182,13 @@ pub fn refuse_shard(dir: &Path, flag: &str) -> anyhow::Result<()> {
         ),
         None => Ok(()),
     }
+}
+
+/// If `dir` holds a shard other than 0, the names under which the service URI can lead to it.
+pub(crate) fn names_of_uri(dir: &Path) -> Vec<String> {
+    let root = root_of(dir).filter(|root| root != dir);
+    let names = root.map(|root| files::names(&root.join("server.pem")).unwrap_or_default());
+    names.unwrap_or_default()
 }
 
 /// The definitions of all shards of the service in `root`.

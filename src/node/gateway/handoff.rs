@@ -16,6 +16,7 @@ use tokio::net::unix::OwnedReadHalf;
 use tokio::sync::oneshot;
 
 use pontoon_net::fd_passing;
+use pontoon_net::guests::HANDOFF_BIT;
 
 use crate::limits;
 
@@ -69,7 +70,12 @@ impl Handoff {
     }
 
     /// Passes a client's socket to a node. Returns `None` if the connection must be proxied.
-    pub(crate) async fn hand_off(&self, node: u64, client: &TcpStream) -> Option<Closed> {
+    pub(crate) async fn hand_off(
+        &self,
+        node: u64,
+        client: &TcpStream,
+        is_guest: bool,
+    ) -> Option<Closed> {
         let channel = self.channel_to(node).await?;
 
         let (on_close, closed) = oneshot::channel();
@@ -79,7 +85,7 @@ impl Handoff {
                 return None;
             }
             served.next += 1;
-            let number = served.next;
+            let number = served.next | if is_guest { HANDOFF_BIT } else { 0 };
             served.by_number.insert(number, on_close);
             number
         };

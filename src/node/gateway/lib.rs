@@ -8,15 +8,15 @@
 //!   to the primary if there is no such standby.
 //! - After a failover, connections to the old primary are closed if that node is unreachable. If it
 //!   is running as a standby, the connections stay open and it forwards them to the new primary.
-//! - While shard 0 of a service has no primary, its gateway diverts clients to the other shards.
+//! - In a service with shards, the gateway of shard 0 spreads its clients over all of them.
 //! - The gateway plays no part in elections: nodes can fail over and serve clients without it.
 //!
 //! `listen` has the listeners and their threads, and `routing` chooses a connection's node.
 //! `handoff` passes sockets to nodes on the same machine, and `proxy` copies the data for other
-//! nodes. `diversion` passes sockets to the gateways of other shards. `loading_responder` answers
+//! nodes. `guests` passes sockets to the gateways of other shards. `loading_responder` answers
 //! clients during a restore. The admin client crate tracks which node is the primary.
 
-mod diversion;
+mod guests;
 mod handoff;
 pub mod limits;
 pub mod listen;

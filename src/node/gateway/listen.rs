@@ -24,7 +24,7 @@ use pontoon_net::tls::proxy::Key;
 
 use self::connection::serve;
 use self::table::{Table, close_lost_connections};
-use super::diversion::{self, Shard, Targets};
+use super::guests::{self, Shard, Targets};
 use super::handoff::Handoff;
 use super::routing::Endpoint;
 use crate::limits;
@@ -186,41 +186,44 @@ impl Gateway {
     }
 }
 
-/// Lets a gateway divert clients to the shards in `directory`, and accept those of shard 0. That
+/// Lets a gateway spread clients over the shards in `directory`, and accept those of shard 0. That
 /// file need not exist yet. This has no effect without a cluster ID and a key for PROXY headers.
 pub fn join_shards(gateway: &mut Gateway, directory: PathBuf) {
     let state = gateway.state.clone();
-    let (Some(cluster), Some(_)) = (&state.options.cluster, &state.options.proxy_key) else {
+    let (Some(cluster), Some(key)) = (&state.options.cluster, &state.options.proxy_key) else {
         return;
     };
-
-    if let Some(listener) = diversion::listen(cluster) {
-        let workers = gateway.workers.clone();
-        let admit = move |stream| {
-            let workers = workers.clone();
-            async move { workers.admit(stream, Endpoint::Diverted).await }
-        };
-        let topology = state.topology.clone();
-        gateway
-            .tasks
-            .spawn(diversion::receive(listener, topology, admit));
-    }
-
     let shard = Shard {
         cluster: cluster.clone(),
         directory,
         topology: state.topology.clone(),
+        proxy_key: key.clone(),
     };
+
+    if let Some(listener) = guests::listen(cluster) {
+        let state = state.clone();
+        let has_room =
+            move || state.connections.load(Ordering::Relaxed) < state.options.connections_max;
+        let workers = gateway.workers.clone();
+        let admit = move |stream| {
+            let workers = workers.clone();
+            async move { workers.admit(stream, Endpoint::Guest).await }
+        };
+        gateway
+            .tasks
+            .spawn(shard.clone().receive_guests(listener, has_room, admit));
+    }
+
     gateway.tasks.spawn(async move {
         // The clients that reconnect to the service URI get a shard that has a primary.
-        let on_outage = |can_divert| {
+        let on_outage = |has_other_shards| {
             let mut table = state.table.lock();
-            table.close_endpoint(Endpoint::Diverted);
-            if can_divert {
+            table.close_endpoint(Endpoint::Guest);
+            if has_other_shards {
                 table.close_endpoint(Endpoint::Primary);
             }
         };
-        shard.follow_outages(&state.other_shards, on_outage).await;
+        shard.follow_shards(&state.other_shards, on_outage).await;
     });
 }
 

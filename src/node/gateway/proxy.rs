@@ -8,13 +8,17 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+
+use pontoon_admin_client::Topology;
+use pontoon_net::tls::proxy::Key;
 
 use crate::limits;
 
@@ -23,6 +27,21 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {
     static CHUNK: RefCell<Vec<u8>> = RefCell::new(vec![0; limits::GATEWAY_CHUNK]);
+}
+
+/// Builds the PROXY header that starts a connection to `node`. It has that node's time, or a node
+/// with clock skew would reject every client.
+pub(crate) fn header(
+    key: &Key,
+    topology: &Topology,
+    node: u64,
+    from: SocketAddr,
+    to: SocketAddr,
+) -> Vec<u8> {
+    match topology.wall_ms(node, Instant::now()) {
+        Some(now_ms) => key.header_at(from, to, now_ms),
+        None => key.header(from, to),
+    }
 }
 
 /// The state of the copy in one direction.

@@ -20,7 +20,7 @@ pub(crate) enum Endpoint {
     Primary,
     Replica,
     /// The service endpoint of shard 0, whose gateway has passed the client to this one.
-    Diverted,
+    Guest,
 }
 
 /// Returns the IDs and client addresses of the nodes to try, in order. `turn` is a round-robin

@@ -67,8 +67,8 @@ pub struct Client {
     /// The connection of this session goes on as a link for routed sessions.
     pub(crate) becomes_link: AtomicBool,
     pub(crate) uses_replica_endpoint: AtomicBool,
-    /// The client has connected to shard 0, which had no primary.
-    pub(crate) is_diverted: AtomicBool,
+    /// The client has connected to the service URI, and was given to a shard other than 0.
+    pub(crate) is_guest: AtomicBool,
     pub(crate) durability: ClientDurability,
 }
 
@@ -526,7 +526,7 @@ impl Clients {
             is_shard: AtomicBool::new(false),
             becomes_link: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),
-            is_diverted: AtomicBool::new(false),
+            is_guest: AtomicBool::new(false),
             durability: ClientDurability::default(),
         });
         all.insert(id, client.clone());

@@ -3,6 +3,7 @@
 //! Invariant: the server reports the role of a replica at the replica endpoint, whichever node
 //! serves the client. Drivers that are given both endpoints refuse to work with two primaries.
 
+use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::Server;
@@ -17,6 +18,23 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    /// The endpoints that a client knows. A guest has connected to those of shard 0.
+    pub(crate) fn known_to(server: &Server, is_guest: bool) -> Cow<'_, Endpoints> {
+        let shards = server.live.shards().filter(|_| is_guest);
+        match shards.and_then(|shards| shards.directory().shards.first().cloned()) {
+            Some(first) => Cow::Owned(Endpoints {
+                service: first.endpoint,
+                replica: first.replica_endpoint.unwrap_or_default(),
+            }),
+            None => Cow::Borrowed(server.live.endpoints()),
+        }
+    }
+
+    /// The endpoints that the client of a request knows.
+    pub(crate) fn of<'a>(exec: &Exec<'a>) -> Cow<'a, Endpoints> {
+        Endpoints::known_to(exec.server, exec.session.client.is_guest.load(Relaxed))
+    }
+
     pub(crate) fn service(&self) -> Option<&str> {
         Some(self.service.as_str()).filter(|address| !address.is_empty())
     }

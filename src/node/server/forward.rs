@@ -202,8 +202,8 @@ struct Capabilities {
     /// See [`Client::routed_from`].
     #[serde(skip_serializing_if = "Option::is_none")]
     routed_from: Option<u16>,
-    /// See [`Client::is_diverted`].
-    is_diverted: bool,
+    /// See [`Client::is_guest`].
+    is_guest: bool,
 }
 
 impl Capabilities {
@@ -216,7 +216,7 @@ impl Capabilities {
             capa_shards: client.capa_shards.load(Relaxed),
             routed_by: 0,
             routed_from: None,
-            is_diverted: client.is_diverted.load(Relaxed),
+            is_guest: client.is_guest.load(Relaxed),
         }
     }
 
@@ -225,7 +225,7 @@ impl Capabilities {
     fn grant(self, client: &Client) {
         client.capa_shards.fetch_or(self.capa_shards, Relaxed);
         client.routed_by.fetch_max(self.routed_by, Relaxed);
-        client.is_diverted.fetch_or(self.is_diverted, Relaxed);
+        client.is_guest.fetch_or(self.is_guest, Relaxed);
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
         client
             .uses_replica_endpoint

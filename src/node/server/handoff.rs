@@ -14,6 +14,7 @@ use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
 use pontoon_net::fd_passing;
+use pontoon_net::guests::HANDOFF_BIT;
 
 use super::listener::{Job, Pool, assign};
 
@@ -23,6 +24,12 @@ pub struct GatewayPermit {
     number: u64,
     // The channel can be unbounded, because it holds at most one number per connection.
     closed: mpsc::UnboundedSender<u64>,
+}
+
+impl GatewayPermit {
+    pub(crate) fn is_guest(&self) -> bool {
+        self.number & HANDOFF_BIT != 0
+    }
 }
 
 impl Drop for GatewayPermit {

@@ -17,6 +17,7 @@ use pontoon_common::limits::{
 };
 use pontoon_common::memory::pressure;
 use pontoon_common::rlimit::open_files_limit;
+use pontoon_net::guests::OFFERS_PORT;
 use pontoon_net::socket::{Metered, Registration, tune};
 use pontoon_net::tls::Identity;
 use pontoon_net::tls::proxy;
@@ -28,9 +29,10 @@ use super::forward;
 use super::handoff::GatewayPermit;
 use super::{ClusterView, Server, Session};
 use crate::clients::footprint::CONNECTION_BYTES;
+use crate::endpoints::Endpoints;
 use crate::limits::HANDSHAKES_MAX;
 use crate::memory_guard;
-use crate::shards::diversion;
+use crate::shards::guests;
 
 /// The reply to a client that exceeds maxclients.
 pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -239,7 +241,7 @@ async fn serve(
                 fd: -1,
                 tls_version: None,
                 is_replica_endpoint: false,
-                is_diverted: false,
+                is_guest: false,
             };
             admit(stream, origin, server).await;
         }
@@ -259,13 +261,14 @@ async fn serve(
             sockets.scope(serve_plain(tcp, addr, server)).await;
             sockets.close().await;
         }
-        Job::Client(tcp, addr, _permits) => {
+        Job::Client(tcp, addr, permits) => {
             let Some(tls) = tls else {
                 return;
             };
             let sockets = Registration::open();
+            let is_guest = permits.1.as_ref().is_some_and(GatewayPermit::is_guest);
             sockets
-                .scope(serve_tls(tcp, addr, server, tls, &handshakes))
+                .scope(serve_tls(tcp, addr, is_guest, server, tls, &handshakes))
                 .await;
             sockets.close().await;
         }
@@ -301,7 +304,7 @@ struct Origin {
     fd: i32,
     tls_version: Option<rustls::ProtocolVersion>,
     is_replica_endpoint: bool,
-    is_diverted: bool,
+    is_guest: bool,
 }
 
 impl Origin {
@@ -312,7 +315,7 @@ impl Origin {
             fd: tcp.as_raw_fd(),
             tls_version: None,
             is_replica_endpoint: false,
-            is_diverted: false,
+            is_guest: false,
         }
     }
 }
@@ -333,6 +336,7 @@ async fn serve_plain(mut tcp: TcpStream, addr: SocketAddr, server: Arc<Server>) 
 async fn serve_tls(
     mut tcp: TcpStream,
     mut addr: SocketAddr,
+    is_guest: bool,
     server: Arc<Server>,
     tls: TlsAcceptor,
     handshakes: &Semaphore,
@@ -346,6 +350,9 @@ async fn serve_tls(
     let mut port = tcp.local_addr().map_or(0, |local| local.port());
     if let Some(key) = &server.options.proxy_key {
         match tokio::time::timeout(timeout, proxy::read(key, &mut tcp)).await {
+            Ok(Ok(Some(header))) if header.destination_port == OFFERS_PORT => {
+                return guests::send_offers(&server, tcp).await;
+            }
             Ok(Ok(Some(header))) => {
                 addr = header.client;
                 port = header.destination_port;
@@ -382,10 +389,10 @@ async fn serve_tls(
     match handshake {
         Ok(Ok(stream)) => {
             let (_, session) = stream.get_ref();
-            let endpoints = server.live.endpoints();
             origin.tls_version = session.protocol_version();
-            origin.is_replica_endpoint = endpoints.is_replica(port, session.server_name());
-            origin.is_diverted = diversion::is_diverted_port(&server, port);
+            origin.is_guest = is_guest || guests::is_guest_port(&server, port);
+            origin.is_replica_endpoint = Endpoints::known_to(&server, origin.is_guest)
+                .is_replica(port, session.server_name());
             admit(stream, origin, server).await;
         }
         Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
@@ -442,7 +449,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     client
         .uses_replica_endpoint
         .store(origin.is_replica_endpoint, Relaxed);
-    client.is_diverted.store(origin.is_diverted, Relaxed);
+    client.is_guest.store(origin.is_guest, Relaxed);
     let mut session = Session::new(client);
     // Use the server's copy of the users: waiting for the engine lock would stall this whole
     // thread.

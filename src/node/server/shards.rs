@@ -6,7 +6,7 @@
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
 //! - `scripts` fetches the scripts that other shards have cached.
 //! - `liveness` notices the failovers and outages of other shards.
-//! - `diversion` serves the clients of shard 0 while that has no primary.
+//! - `guests` serves the clients of the service URI at the shards other than 0.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
 //! Shards talk over a `link`, which is one of the `sessions` on another shard's primary, where
@@ -15,7 +15,7 @@
 //! Invariants: shards send each other only committed state. A shard serves its slots whether or not
 //! it reaches the others.
 
-pub mod diversion;
+pub mod guests;
 mod link;
 mod liveness;
 mod maps;
@@ -96,7 +96,7 @@ pub(crate) struct Shards {
     changed: watch::Sender<()>,
     /// The messages for each shard, by its number.
     outboxes: Vec<Outbox>,
-    diversion: diversion::State,
+    guests: guests::State,
     rules: rules::State,
     pub moves: moves::State,
     links: router::Links,
@@ -126,7 +126,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         has_heard_map: AtomicBool::new(false),
         changed: watch::Sender::new(()),
         outboxes: (0..SHARDS_MAX).map(|_| Outbox::default()).collect(),
-        diversion: diversion::State::default(),
+        guests: guests::State::default(),
         rules: rules::State::default(),
         moves: moves::State::default(),
         links: router::Links::default(),
@@ -159,6 +159,9 @@ pub fn spawn_tasks(server: &Server) {
 
     tokio::spawn(shards.clone().follow_directory());
     tokio::spawn(shards.clone().run_moves());
+    if shards.number > 0 {
+        tokio::spawn(shards.clone().manage_guests());
+    }
     if shards.number != rules::HOLDER {
         tokio::spawn(shards.clone().follow_rules());
     }

@@ -34,10 +34,6 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// The longest header body that is accepted, in bytes.
 const LEN_MAX: usize = 256;
 
-/// The destination port in the header of a client that has connected to shard 0, and that the
-/// gateways have diverted to another shard. No listener can have this port.
-pub const DIVERTED_PORT: u16 = 0;
-
 /// The contents of a verified header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {

@@ -13,6 +13,8 @@ use super::{Change, Completed, Observed, Occasion, Refusal, ShardStep, Step};
 
 /// How long a shard without slots keeps running, so that its clients are redirected.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
+/// How long it may keep running to close the clients of the service URI between their requests.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// What a controller keeps in memory during one change.
 #[derive(Default)]
@@ -78,7 +80,17 @@ impl Driver {
             }
             Step::Shards(ShardStep::Drain) => {
                 let since = self.draining_since.get_or_insert_with(Instant::now);
-                self.completed.has_drained = since.elapsed() >= DRAIN_TIME;
+                let has_guests = self
+                    .statuses
+                    .iter()
+                    .flatten()
+                    .any(|status| status.is_dismissing_guests);
+                let time = if has_guests {
+                    DRAIN_TIME_MAX
+                } else {
+                    DRAIN_TIME
+                };
+                self.completed.has_drained = since.elapsed() >= time;
             }
             _ => {}
         }

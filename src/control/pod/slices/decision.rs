@@ -11,7 +11,6 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlic
 use kube::ResourceExt as _;
 
 use pontoon_kube::launch::Restored;
-use pontoon_kube::names::CLIENT_PORT;
 use pontoon_kube::names::slice::{CLUSTER, HOLD, HOLD_LOADED, PRIMARY, PROGRESS, RESTORED, TERM};
 
 use crate::pod::Pod;
@@ -35,6 +34,8 @@ pub(super) enum Claim {
     /// The node is starting. If it wrote the slice before the restart, it corrects its own address,
     /// so that clients get `LOADING` instead of a timeout.
     OwnAddress,
+    /// The node takes no clients through this slice, and removes its own address.
+    Withdrawn,
     /// The node is restoring the cluster, which has no primary yet.
     Restoring { progress: Option<String> },
     /// The volume is ready, and the node waits for the verdict on the restore of all shards.
@@ -110,8 +111,13 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
         Claim::OwnAddress if published == 0 || is_author => {
             let mut endpoints = next.endpoints.iter_mut();
             let listed = endpoints.find(|endpoint| endpoint.target_ref == own.target_ref)?;
-            *listed = own;
+            // Only a primary returns a shard that the operator has withdrawn from the service URI.
+            let conditions = listed.conditions.take();
+            *listed = Endpoint { conditions, ..own };
         }
+        Claim::Withdrawn => next
+            .endpoints
+            .retain(|endpoint| endpoint.target_ref != own.target_ref),
         Claim::Restoring { progress } if published == 0 => {
             next.endpoints = vec![own];
             let progress = progress.clone().map(|text| (PROGRESS.into(), text));
@@ -143,10 +149,6 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
         _ => return None,
     }
 
-    // The operator changes the port while it diverts clients to other shards.
-    for port in next.ports.iter_mut().flatten() {
-        port.port = Some(CLIENT_PORT.into());
-    }
     (next != *slice).then_some(next)
 }
 
@@ -234,18 +236,23 @@ mod tests {
     }
 
     #[test]
-    fn only_a_primary_ends_a_diversion() {
+    fn only_a_primary_returns_a_withdrawn_shard() {
         let pod = node(1);
-        let mut other_shard = written_by(&node(9), 3).endpoints;
-        other_shard[0].target_ref.as_mut().unwrap().name = Some("shop-shard-1-1".into());
-        let mut diverted = written_by(&pod, 3);
-        diverted.endpoints = other_shard;
-        diverted.ports = serde_json::from_str(r#"[{ "port": 7380 }]"#).unwrap();
-        assert_eq!(decide(&diverted, &pod, &Claim::OwnAddress), None);
+        let mut withdrawn = written_by(&pod, 3);
+        withdrawn.endpoints[0].conditions.as_mut().unwrap().ready = Some(false);
+        assert_eq!(decide(&withdrawn, &pod, &Claim::OwnAddress), None);
 
-        let slice = decide(&diverted, &pod, &primary(&pod, 3)).unwrap();
-        assert!(lists(&slice, &pod) && !lists(&slice, &node(9)));
-        assert_eq!(slice.ports.unwrap()[0].port, Some(6379));
+        let returned = decide(&withdrawn, &pod, &primary(&pod, 3));
+        assert_eq!(returned, Some(written_by(&pod, 3)));
+    }
+
+    #[test]
+    fn a_node_withdraws_only_its_own_address() {
+        let slice = written_by(&node(1), 3);
+        assert_eq!(decide(&slice, &node(2), &Claim::Withdrawn), None);
+
+        let emptied = decide(&slice, &node(1), &Claim::Withdrawn).unwrap();
+        assert!(emptied.endpoints.is_empty());
     }
 
     #[test]

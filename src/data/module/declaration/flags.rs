@@ -234,8 +234,6 @@ bits! {
         NEEDS_SLOT_MAP "",
         /// Any shard can answer it for a cluster client that has meant to reach shard 0.
         ANY_SHARD "",
-        /// Copies or controls the shard at which it runs, so no other can stand in for shard 0.
-        ONE_SHARD "",
         /// Only reads the search index in its first argument, and can take long. It can run on a
         /// shared catalog, without the engine's lock.
         QUERY "",

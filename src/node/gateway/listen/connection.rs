@@ -12,14 +12,14 @@ use futures_util::future::{AbortHandle, Abortable};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use pontoon_net::guests::HEADER_PORT;
 use pontoon_net::socket::tune;
-use pontoon_net::tls::proxy::DIVERTED_PORT;
 
 use super::State;
 use super::table::TableEntry;
 use crate::handoff::Closed;
 use crate::routing::{self, Endpoint};
-use crate::{limits, proxy};
+use crate::{guests, limits, proxy};
 
 /// How a client is served by a node.
 enum Route {
@@ -84,17 +84,11 @@ pub(super) async fn serve(
             if let Some(key) = &state.options.proxy_key {
                 let from = client.peer_addr()?;
                 let mut to = upstream.peer_addr()?;
-                if endpoint == Endpoint::Diverted {
-                    to.set_port(DIVERTED_PORT);
+                if endpoint == Endpoint::Guest {
+                    to.set_port(HEADER_PORT);
                 }
 
-                // The node checks the header's timestamp against its own clock. Use that clock, or
-                // a node with clock skew would reject every client.
-                let node_time_ms = state.topology.borrow().wall_ms(node, Instant::now());
-                let header = match node_time_ms {
-                    Some(now_ms) => key.header_at(from, to, now_ms),
-                    None => key.header(from, to),
-                };
+                let header = proxy::header(key, &state.topology.borrow(), node, from, to);
                 upstream.write_all(&header).await?;
             }
 
@@ -115,7 +109,7 @@ async fn route_client(
 ) -> Option<(u64, Route)> {
     let mut topology = state.topology.clone();
     let turn = match endpoint {
-        Endpoint::Primary | Endpoint::Diverted => 0,
+        Endpoint::Primary | Endpoint::Guest => 0,
         Endpoint::Replica => state.turn.fetch_add(1, Ordering::Relaxed),
     };
 
@@ -126,18 +120,15 @@ async fn route_client(
             turn,
             Instant::now(),
         );
-        if endpoint == Endpoint::Primary
-            && targets.is_empty()
-            && state.other_shards.divert(client).await
-        {
+        let is_available = guests::has_primary(&topology.borrow());
+        if endpoint == Endpoint::Primary && state.other_shards.pass_on(client, is_available).await {
             return None;
         }
 
+        let is_guest = endpoint == Endpoint::Guest;
         for (id, addr) in targets {
-            // Only a PROXY header can mark a connection as diverted.
             if let Some(handoff) = &state.handoff
-                && endpoint != Endpoint::Diverted
-                && let Some(closed) = handoff.hand_off(id, client).await
+                && let Some(closed) = handoff.hand_off(id, client, is_guest).await
             {
                 return Some((id, Route::HandedOff(closed)));
             }

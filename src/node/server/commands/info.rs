@@ -15,7 +15,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_settings::Setting;
 
 use crate::dispatch::{Exec, Handler};
-use crate::shards::diversion;
+use crate::shards::guests;
 
 pub use memory::Memory;
 pub use sections::replication_id;
@@ -74,7 +74,7 @@ fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
         let named = has(name) || *name == "modules" && has("module_list");
         let is_default = *is_default || *name == "tiering" && is_tiered;
         let is_wanted = all || named || default && is_default;
-        if !is_wanted || diversion::hides_info(exec.server, exec.session, name) {
+        if !is_wanted || guests::hides_info(exec.server, exec.session, name) {
             continue;
         }
 

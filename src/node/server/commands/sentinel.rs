@@ -9,6 +9,7 @@ use pontoon_resp::ReplyBuffer;
 use super::cluster::split;
 use super::config;
 use crate::dispatch::{Exec, Handler};
+use crate::endpoints::Endpoints;
 
 pub(super) const COMMANDS: &[(&str, Handler)] = &[
     ("sentinel|get-master-addr-by-name", primary_address),
@@ -33,7 +34,8 @@ const STACK_EXCHANGE: &str = "SE.Redis";
 
 /// Returns the service endpoint or, if the node knows none, the primary's own address.
 fn service_address(exec: &Exec<'_>) -> Result<String, CommandError> {
-    let configured = exec.server.live.endpoints().service();
+    let endpoints = Endpoints::of(exec);
+    let configured = endpoints.service();
     let view = exec.server.view.borrow();
     let announced = view.leader.as_ref().map(|leader| leader.announced.as_str());
     configured.or(announced).map(String::from).ok_or(NO_PRIMARY)
@@ -88,7 +90,7 @@ fn refuse_probe(exec: &mut Exec<'_>) -> Result<(), CommandError> {
 }
 
 fn write_primary(exec: &Exec<'_>, name: &[u8], address: &str, out: &mut ReplyBuffer) {
-    let has_replica = exec.server.live.endpoints().replica().is_some();
+    let has_replica = Endpoints::of(exec).replica().is_some();
     let details = [
         ("num-slaves", if has_replica { "1" } else { "0" }),
         ("num-other-sentinels", "0"),
@@ -99,7 +101,8 @@ fn write_primary(exec: &Exec<'_>, name: &[u8], address: &str, out: &mut ReplyBuf
 }
 
 fn replicas(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let Some(address) = exec.server.live.endpoints().replica() else {
+    let endpoints = Endpoints::of(exec);
+    let Some(address) = endpoints.replica() else {
         out.array(0);
         return Ok(());
     };

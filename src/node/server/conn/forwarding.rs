@@ -5,6 +5,8 @@
 //! disconnected. It never gets an error about the failover, because drivers take an error for the
 //! final answer.
 
+mod guests;
+
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,6 +24,7 @@ use pontoon_resp::{Parser, Proto};
 use super::{Conn, Event, Need, RequeuedRequest};
 use crate::forward::{self, Primary};
 use crate::limits::{REPLY_BACKLOG_MAX, UNANSWERED_BYTES_MAX};
+use crate::shards::guests::{dismissal, needs_shard_0};
 use crate::{Server, invalidation};
 
 /// Maximum number of times in a row that a session's requests are sent again because the primary
@@ -55,6 +58,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.forwarding.had_primary |= self.server.engine.leading();
         let event = self.drive(server, cx);
         self.count_buffers();
+        if event.is_pending() {
+            self.dismiss_guest(cx);
+        }
         match event {
             Poll::Pending if self.poll_stall(cx).is_ready() => Poll::Ready(Event::Closed),
             Poll::Pending => self.poll_rejoin(cx),
@@ -111,6 +117,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.replies.is_empty() && !self.early.is_exposed(),
             "a session moves only after its replies are sent and their writes are committed"
         );
+        if need == Need::Primary && needs_shard_0(&self.server, &self.session) {
+            return Box::pin(self.forward_to_shard_0()).await;
+        }
+
         let primary = match need {
             Need::ForwardingNode => return self.hand_back(),
             Need::Primary => forward::wait_for_primary(&self.server).await,
@@ -317,7 +327,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Closes the connection to the client, or to the node that forwards its session.
     pub(super) async fn close(&mut self) {
         let Some(state_sender) = &self.state_sender else {
-            let _ = tokio::time::timeout(forward::CLOSE_TIMEOUT, self.stream.shutdown()).await;
+            if dismissal(&self.server, &self.session.client).is_some() {
+                // Unread requests would reset the connection, which can discard the last replies.
+                forward::close(&mut self.stream).await;
+            } else {
+                let _ = tokio::time::timeout(forward::CLOSE_TIMEOUT, self.stream.shutdown()).await;
+            }
             return;
         };
 

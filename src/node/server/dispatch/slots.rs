@@ -26,7 +26,7 @@ use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
 use super::{Delay, DispatchResult, Request, Stop, postpone};
-use crate::shards::{self, Shards, diversion, survey};
+use crate::shards::{self, Shards, guests, survey};
 use crate::{Server, Session};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
@@ -151,9 +151,12 @@ impl Request<'_> {
     pub(super) fn check_slot_is_served(&mut self) -> Result<(), Stop> {
         let live = &self.server.live;
         let own = Ownership::of(&self.core.ks.system);
-        if self.session.client.is_diverted.load(Relaxed) {
+        if self.session.client.is_guest.load(Relaxed) {
+            if guests::needs_shard_0(self.server, self.session) {
+                return Err(Stop::Retry(DispatchResult::NeedsPrimary));
+            }
             let own = own.map(Arc::as_ref);
-            diversion::check(self.server, own, self.session, self.spec, self.args)?;
+            guests::check(self.server, own, self.session, self.spec, self.args)?;
         }
 
         if let Some(own) = own {

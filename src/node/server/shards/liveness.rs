@@ -188,6 +188,7 @@ impl Shards {
             {
                 let peer = shards.peer(number);
                 peer.established_term.fetch_max(term, Relaxed);
+                peer.changed.notify_waiters();
                 shards.wake_routers(peer);
             }
         });
@@ -223,9 +224,6 @@ impl Shards {
             match &link {
                 Some(link) => self.note_primary(number, link.term),
                 None => self.peer(number).forget_outage(),
-            }
-            if number == 0 && link.is_some() {
-                self.end_diversion();
             }
             sleep(PING_INTERVAL).await;
         }

@@ -23,6 +23,7 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
             .filter(|own| shards.is_confirmed(own))
             .map(|own| summary(&own.map)),
         has_leftovers: own.is_some_and(|own| own.has_leftovers),
+        is_dismissing_guests: shards.is_dismissing_guests(),
         keys: shard::visible_keys(&core.ks, 0) as u64,
         used_bytes: tiering::charged_bytes(core),
         maxmemory: core.settings.maxmemory,

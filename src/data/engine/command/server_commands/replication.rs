@@ -12,7 +12,6 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.8.0",
         flags: ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI,
-        properties: ONE_SHARD,
     },
     command! {
         name: "replconf",
@@ -47,6 +46,5 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "1.0.0",
         flags: ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI,
-        properties: ONE_SHARD,
     },
 ];

@@ -29,7 +29,6 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.2.0",
         flags: ADMIN | NOSCRIPT | STALE,
-        properties: ONE_SHARD,
     },
     command! {
         name: "lastsave",
@@ -138,7 +137,6 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "1.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY,
-        properties: ONE_SHARD,
     },
     command! {
         name: "time",

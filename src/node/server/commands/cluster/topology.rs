@@ -161,8 +161,8 @@ impl Topology {
         let shards: Vec<Shard> = shown.into_iter().map(shard).collect();
 
         let client = &exec.session.client;
-        let is_diverted = client.is_diverted.load(Relaxed);
-        let own_nodes = &shards[if is_diverted { 0 } else { own_number }].nodes;
+        let is_guest = client.is_guest.load(Relaxed);
+        let own_nodes = &shards[if is_guest { 0 } else { own_number }].nodes;
         let is_replica = client.uses_replica_endpoint.load(Relaxed);
         let own_node = own_nodes
             .get(usize::from(is_replica))

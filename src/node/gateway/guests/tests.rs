@@ -1,12 +1,12 @@
 //! Three gateways of one service, and a mock node of shard 2.
 
 use std::path::Path;
-use std::time::Instant;
 
 use tokio::net::TcpListener;
 
+use pontoon_net::guests::{HEADER_PORT, OFFER_INTERVAL};
 use pontoon_net::shard_directory::Entry;
-use pontoon_net::tls::proxy::{self, DIVERTED_PORT, Key};
+use pontoon_net::tls::proxy::{self, Key};
 
 use super::*;
 use crate::listen::join_shards;
@@ -14,7 +14,7 @@ use crate::testing::{node, topology};
 use crate::{Gateway, Options};
 
 fn cluster(number: u8) -> String {
-    format!("diversion-{}-{number}", std::process::id())
+    format!("guests-{}-{number}", std::process::id())
 }
 
 /// Starts the gateway of a shard that has no primary.
@@ -45,12 +45,21 @@ async fn a_client_of_shard_0_stays_at_another_shard_only_while_that_has_a_primar
     let file = tempfile::NamedTempFile::new().unwrap();
     serde_json::to_writer(&file, &directory).unwrap();
 
-    let started = Instant::now();
     let gateways = [0, 1, 2].map(|number| start(number, file.path()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let third = &gateways[2].1;
     third.send_replace(topology([(1, node(&address, "primary", 1))]));
+
+    let (mut offers, _) = listener.accept().await.unwrap();
+    let header = proxy::read(&Key::of(&[2; 32]), &mut offers).await;
+    assert_eq!(header.unwrap().unwrap().destination_port, OFFERS_PORT);
+    assert!(connect_if_ready(&cluster(2)).await.is_none());
+    tokio::spawn(async move {
+        while offers.write_u8(1).await.is_ok() {
+            sleep(OFFER_INTERVAL).await;
+        }
+    });
 
     // In two turns, the shard without a primary would come first once.
     let mut connections = Vec::new();
@@ -60,10 +69,9 @@ async fn a_client_of_shard_0_stays_at_another_shard_only_while_that_has_a_primar
         let header = proxy::read(&Key::of(&[2; 32]), &mut upstream).await;
         let header = header.unwrap().unwrap();
         assert_eq!(header.client, client.local_addr().unwrap());
-        assert_eq!(header.destination_port, DIVERTED_PORT);
+        assert_eq!(header.destination_port, HEADER_PORT);
         connections.push((client, upstream));
     }
-    assert!(started.elapsed() >= OUTAGE_MIN);
 
     third.send_replace(Topology::default());
     for (client, _) in &mut connections {
