@@ -79,27 +79,40 @@ pub fn ranges_of(owners: &[u8], number: u16) -> Vec<RangeInclusive<u16>> {
     own.map(|(range, _)| range).collect()
 }
 
-/// The checksum of each single byte.
-static CRC_TABLE: [u16; 256] = {
-    let mut table = [0; 256];
+/// The number of bytes that one step of the checksum takes. Their lookups do not depend on each
+/// other, so the CPU overlaps them.
+const CRC_STEP: usize = 4;
+
+/// Table `n` has the checksum of each byte followed by `n` zero bytes.
+static CRC_TABLES: [[u16; 256]; CRC_STEP] = {
+    let mut tables = [[0; 256]; CRC_STEP];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 8 * CRC_STEP {
             crc = (crc << 1) ^ if crc & 0x8000 != 0 { 0x1021 } else { 0 };
+            tables[bit / 8][byte] = crc;
             bit += 1;
         }
-        table[byte] = crc;
         byte += 1;
     }
-    table
+    tables
 };
 
-fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| {
-        (crc << 8) ^ CRC_TABLE[usize::from((crc >> 8) as u8 ^ byte)]
-    })
+fn crc16(mut bytes: &[u8]) -> u16 {
+    let of = |byte: u8, zeros: usize| CRC_TABLES[zeros][usize::from(byte)];
+
+    let mut crc = 0_u16;
+    while let Some((&[a, b, c, d], rest)) = bytes.split_first_chunk::<CRC_STEP>() {
+        let [high, low] = crc.to_be_bytes();
+        crc = of(a ^ high, 3) ^ of(b ^ low, 2) ^ of(c, 1) ^ of(d, 0);
+        bytes = rest;
+    }
+    for byte in bytes {
+        crc = (crc << 8) ^ of((crc >> 8) as u8 ^ byte, 0);
+    }
+    crc
 }
 
 #[cfg(test)]
