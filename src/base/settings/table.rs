@@ -71,6 +71,16 @@ pub const SETTINGS: &[Setting] = &[
         ..PONTOON
     },
     Setting {
+        name: "ordered-writes",
+        kind: Bool,
+        default: "no",
+        group: DURABILITY,
+        label: "Ordered writes across shards",
+        about: "Run the writes of a pipeline in order even if they go to different shards; each \
+                change of shard then waits for the earlier writes",
+        ..PONTOON
+    },
+    Setting {
         name: "maxmemory-policy",
         // The order is that of Redis's error message.
         kind: Word(&[

@@ -233,6 +233,7 @@ impl Server {
     /// Publishes a new user table, and disconnects the clients that it no longer permits.
     pub(crate) fn users_changed(&self, before: &Users, after: &Users) {
         self.users.store(Arc::new(after.clone()));
+        self.live.policy_version.fetch_add(1, Relaxed);
 
         let mut deleted = BTreeSet::new();
         let mut restricted = BTreeSet::new();

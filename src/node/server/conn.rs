@@ -167,7 +167,10 @@ impl BlockedRequest {
 
 /// Locks the engine. If a slow script holds the lock, returns `None` and has the task woken when
 /// the script ends.
-fn lock_or_retry<'a>(server: &'a Server, cx: &Context<'_>) -> Option<pontoon_engine::Guard<'a>> {
+pub(crate) fn lock_or_retry<'a>(
+    server: &'a Server,
+    cx: &Context<'_>,
+) -> Option<pontoon_engine::Guard<'a>> {
     let core = server.engine.try_lock();
     if core.is_none() && !server.engine.is_locked_by_script(cx.waker()) {
         cx.waker().wake_by_ref();

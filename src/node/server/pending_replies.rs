@@ -18,6 +18,8 @@ use pontoon_resp::{Proto, ReplyBuffer};
 /// first request.
 const CAPACITY_MIN: usize = 1024;
 const CAPACITY_MAX: usize = 16 * 1024;
+/// The initial capacity for replies that become ready one by one, because some are routed.
+const ROUTED_CAPACITY: usize = 2048;
 
 /// Consecutive replies that wait for the commit of the same batch. `era` is needed to identify the
 /// batch, because batch numbers restart whenever `Engine::era` increases.
@@ -31,6 +33,7 @@ struct Span {
     may_leave_early: bool,
     /// The span is empty, and keeps the place of a reply that will come from other shards.
     is_routed: bool,
+    starts_turn: bool,
 }
 
 /// Replies to subscription changes, which must follow the messages that were published before those
@@ -61,6 +64,8 @@ pub struct PendingReplies {
     starts_span: bool,
     /// Replies that may be sent.
     pub ready: BytesMut,
+    /// `ready` has all replies of some turn, followed by others.
+    has_whole_turn: bool,
     cut: bool,
     /// The number of replies that may be sent early and that `release_early` has not considered
     /// yet.
@@ -78,6 +83,7 @@ impl PendingReplies {
             marked: 0,
             starts_span: false,
             ready: BytesMut::new(),
+            has_whole_turn: false,
             cut: false,
             undecided: 0,
             withheld: None,
@@ -118,6 +124,7 @@ impl PendingReplies {
                 batch,
                 may_leave_early: may_leave_early && batch > 0,
                 is_routed: false,
+                starts_turn: self.starts_span,
             }),
         }
         self.starts_span = false;
@@ -132,6 +139,7 @@ impl PendingReplies {
             batch: 0,
             may_leave_early: false,
             is_routed: true,
+            starts_turn: std::mem::take(&mut self.starts_span),
         });
     }
 
@@ -148,16 +156,33 @@ impl PendingReplies {
         self.spans.front().is_some_and(|span| span.is_routed)
     }
 
-    /// Makes the oldest routed reply ready. It must be awaited.
-    pub(crate) fn complete_routed(&mut self, reply: BytesMut) {
+    /// Whether any reply still waits for a commit or another shard, even a suppressed one.
+    pub(crate) fn has_held(&self) -> bool {
+        !self.spans.is_empty()
+    }
+
+    /// Whether the next reply belongs to the same turn as all that are ready.
+    pub(crate) fn is_within_turn(&self) -> bool {
+        !self.has_whole_turn && self.spans.front().is_some_and(|span| !span.starts_turn)
+    }
+
+    /// Takes the awaited routed reply, of `len` bytes, from the start of `input`, and makes it ready.
+    #[inline]
+    pub(crate) fn complete_routed(&mut self, input: &mut BytesMut, len: usize) {
         debug_assert!(self.awaits_routed());
-        self.spans.pop_front();
+        let starts_turn = self.spans.pop_front().is_some_and(|span| span.starts_turn);
+        self.has_whole_turn |= starts_turn && !self.ready.is_empty();
         self.routed -= 1;
-        if self.ready.is_empty() && reply.len() > CAPACITY_MAX {
-            self.ready = reply;
-        } else {
-            self.ready.extend_from_slice(&reply);
+
+        if self.ready.is_empty() && len > CAPACITY_MAX {
+            self.ready = input.split_to(len);
+            return;
         }
+        if self.ready.is_empty() && self.has_held() {
+            self.ready.reserve(ROUTED_CAPACITY);
+        }
+        self.ready.extend_from_slice(&input[..len]);
+        input.advance(len);
     }
 
     /// Like [`PendingReplies::mark`], but sets the reply aside until
@@ -269,7 +294,10 @@ impl PendingReplies {
                     self.spans.push_front(span);
                     break;
                 }
-                Outcome::Committed => committed_len += span.len,
+                Outcome::Committed => {
+                    self.has_whole_turn |= span.starts_turn && committed_len + self.ready.len() > 0;
+                    committed_len += span.len;
+                }
                 // CLIENT REPLY suppressed these replies, so their outcome does not matter.
                 Outcome::Unknown if span.len == 0 => {}
                 Outcome::Unknown => {
@@ -327,7 +355,12 @@ impl PendingReplies {
 
         self.marked -= len;
         let buffer = self.out.buffer_mut();
-        if self.ready.is_empty() && len == buffer.len() {
+        if self.ready.is_empty() && self.routed > 0 && len < ROUTED_CAPACITY {
+            // Routed replies are appended next, so sharing the buffer would only postpone the copy.
+            self.ready.reserve(ROUTED_CAPACITY);
+            self.ready.extend_from_slice(&buffer[..len]);
+            buffer.advance(len);
+        } else if self.ready.is_empty() && len == buffer.len() {
             std::mem::swap(&mut self.ready, buffer);
         } else if self.ready.is_empty() {
             self.ready = buffer.split_to(len);
@@ -345,6 +378,7 @@ impl PendingReplies {
     /// Recycles the buffer after all of `ready` has been sent. A large buffer is replaced by one of
     /// `CAPACITY_MAX` bytes.
     pub(crate) fn recycle_buffer(&mut self) {
+        self.has_whole_turn = false;
         let mut buffer = std::mem::take(&mut self.ready);
         // Reclaiming fails if pending replies still share the allocation.
         if !buffer.try_reclaim(buffer.capacity() + 1) {
@@ -426,6 +460,23 @@ mod tests {
         replies.release(committed_up_to(5));
         assert_eq!(text(&replies), ":1\r\n");
         replies.release(committed_up_to(6));
+        assert_eq!(text(&replies), ":1\r\n:2\r\n:3\r\n");
+    }
+
+    #[test]
+    fn ready_replies_need_not_wait_for_a_later_turn() {
+        let mut replies = PendingReplies::new(Proto::Resp2);
+        for _ in 0..2 {
+            replies.begin_turn();
+            replies.mark_routed();
+            replies.mark_routed();
+        }
+
+        let mut input = BytesMut::from(":1\r\n:2\r\n:3\r\n");
+        for is_within_turn in [true, false, false] {
+            replies.complete_routed(&mut input, 4);
+            assert_eq!(replies.is_within_turn(), is_within_turn);
+        }
         assert_eq!(text(&replies), ":1\r\n:2\r\n:3\r\n");
     }
 

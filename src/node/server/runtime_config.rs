@@ -107,6 +107,9 @@ pub struct RuntimeConfig {
     pub debug_in_scripts: AtomicBool,
     /// The `run_id` of INFO: 40 random hexadecimal digits, generated at each start.
     pub run_id: String,
+    pub(crate) ordered_writes: AtomicBool,
+    /// Counts the changes of the users and of the write mode, from which routers cache conclusions.
+    pub(crate) policy_version: AtomicU64,
     pub(crate) endpoints: OnceLock<Endpoints>,
     pub(crate) shards: OnceLock<Arc<Shards>>,
     started: Instant,
@@ -134,6 +137,8 @@ impl RuntimeConfig {
             busy_after_ms: AtomicU64::new(5000),
             debug_in_scripts: AtomicBool::new(false),
             run_id: hex::encode(id),
+            ordered_writes: AtomicBool::new(false),
+            policy_version: AtomicU64::new(0),
             endpoints: OnceLock::new(),
             shards: OnceLock::new(),
             started: Instant::now(),
@@ -160,6 +165,12 @@ impl RuntimeConfig {
     #[inline]
     pub(crate) fn shards(&self) -> Option<&Arc<Shards>> {
         self.shards.get().filter(|shards| shards.listed() > 1)
+    }
+
+    /// Whether a pipeline's writes run in order even if they go to different shards.
+    #[inline]
+    pub(crate) fn orders_writes(&self) -> bool {
+        self.ordered_writes.load(Relaxed)
     }
 
     /// Whether subscribers are disconnected by a failover.

@@ -196,7 +196,9 @@ impl Shell {
                 return "(blocked)".into();
             }
             DispatchResult::NeedsWorker => unreachable!("a command cannot restart twice"),
-            DispatchResult::NeedsOtherShards => return "(needs other shards)".into(),
+            DispatchResult::NeedsOtherShards | DispatchResult::NeedsProcedure(_) => {
+                return "(needs other shards)".into();
+            }
             DispatchResult::Misrouted => return "(misrouted)".into(),
             DispatchResult::NeedsReadIndex => return "(needs a read index)".into(),
         }

@@ -43,9 +43,10 @@ pub struct Blocked {
 fn to_released(result: Current) -> DispatchResult {
     match result {
         Current::Replied { wait, .. } => DispatchResult::Replied { wait },
-        Current::NeedsPrimary | Current::NeedsOtherShards | Current::Misrouted => {
-            DispatchResult::NeedsPrimary
-        }
+        Current::NeedsPrimary
+        | Current::NeedsOtherShards
+        | Current::NeedsProcedure(_)
+        | Current::Misrouted => DispatchResult::NeedsPrimary,
         Current::PrefersPrimary => DispatchResult::WantsPrimary,
         Current::Blocked(blocked) => DispatchResult::Blocked(Blocked {
             parcel: blocked.reply_slot,

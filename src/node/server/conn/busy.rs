@@ -60,6 +60,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
 
+        if let Some(router) = &mut self.router {
+            // The session must not change under the requests that may be sent again.
+            if router.has_pending() {
+                return false;
+            }
+            router.note_session_change();
+        }
+
         let mut core =
             pontoon_engine::state::placeholder(self.server.users.load().as_ref().clone());
         let mut consumed = 0;

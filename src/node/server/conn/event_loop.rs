@@ -96,6 +96,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return Continue(progress);
         }
 
+        // A routed session makes no system calls, and has few requests at a time.
+        if self.session.client.is_routed() {
+            return Continue(true);
+        }
+
         // Let the thread's other ready connections read too. Their turns under the engine's lock
         // then follow each other, while another thread is busy with its sockets.
         Break(yield_to_others(cx))
@@ -159,6 +164,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         let was_postponed = self.replies.is_release_postponed();
+        let may_cork = !was_postponed && !self.flushing && !self.eof;
+        let router = self.router.as_mut().filter(|_| may_cork);
+        if router.is_some_and(|router| router.is_corked(&self.replies, cx)) {
+            return Continue(false);
+        }
+
         if let Poll::Ready(Err(_)) = self.write(cx) {
             return Break(CLOSED);
         }
@@ -226,7 +237,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if !self.execute(server, cx) {
             return Continue(std::mem::take(&mut self.has_backlog));
         }
-        if self.need.is_some() {
+        if self.need.is_some() || self.session.client.is_routed() && self.input.is_empty() {
             return Continue(true);
         }
 

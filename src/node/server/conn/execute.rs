@@ -4,7 +4,8 @@
 //! [`Conn::execute`] lists its steps. From the socket to the reply, a request passes these stages:
 //!
 //! 1. **Read.** `Conn::read_input` (`event_loop`) appends the socket's bytes to the input buffer.
-//! 2. **Parse.** `Conn::parse_requests` splits them into requests, before the lock is taken.
+//! 2. **Parse.** `Conn::parse_requests` splits them into requests, before the lock is taken. Most
+//!    requests for other shards are recognized here, and skip the next stages (`routing`).
 //! 3. **Check.** `dispatch::run_in_turn` applies authentication, ACLs and limits. It may instead
 //!    postpone the request, or leave it to the primary (`forwarding`) or other shards (`routing`).
 //! 4. **Execute.** `dispatch::execute` calls the command's handler, which changes the data in
@@ -81,6 +82,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let mut requests = Pipeline::default();
         requests.is_routing = self.router.is_some();
         self.parse_requests(&mut requests);
+        if requests.is_routing && self.forward_all(&mut requests, cx) {
+            return true;
+        }
 
         let Some(mut core) = server.engine.try_lock() else {
             self.postpone_requests(&requests);
@@ -103,6 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let batch_bytes = core.pending_bytes();
         drop(core);
 
+        self.send_routed_requests(cx);
         self.end_turn(turn, batch_bytes, now)
     }
 
@@ -115,7 +120,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.session.buffers.output = 0;
         self.retry_at = None;
 
-        if self.session.login.authenticated {
+        if self.session.login.authenticated
+            || requests.is_routing && self.server.users.load().open()
+        {
             requests.parse(&mut self.parser, &self.input);
         }
     }
@@ -134,6 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         lock_times::attribute(core, Cause::Commands);
         core.tick();
+        self.prepare_router(core);
 
         // Discard the previous command's timestamps: it may have run long ago on the worker thread.
         self.session.timing.next_start = None;
@@ -229,6 +237,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         turn: &mut Turn<'_>,
     ) -> ControlFlow<()> {
         debug_assert!(self.pushing.is_empty(), "no pushed message is half written");
+        if let Some(router) = &mut self.router
+            && let Some(target) = requests.target()
+            && router.forward(
+                &mut self.session,
+                target,
+                turn.consumed..turn.consumed + requests.len(),
+            )
+        {
+            self.replies.mark_routed();
+            // That took no time, so the next command need not read the clock.
+            self.session.timing.last_end = self.session.timing.next_start;
+            return Continue(());
+        }
+
         let subscriptions_version = self.session.subscriptions.version;
         let result = {
             // Fill the vector in place, because `collect` would copy its whole inline array.
@@ -243,10 +265,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return Break(());
             }
 
-            if self
-                .router
-                .as_mut()
-                .is_some_and(|router| router.must_drain(core, &self.session, &args))
+            if let Some(router) = &mut self.router
+                && !requests
+                    .target()
+                    .is_some_and(|target| router.is_independent(target))
+                && router.must_wait(core, &self.session, &self.replies, &args)
             {
                 self.input_unexamined = true;
                 return Break(());
@@ -260,7 +283,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 dispatch::run_in_turn(last, &self.server, core, &mut self.session, &args, out);
             if matches!(result, DispatchResult::NeedsWorker) {
                 turn.slow_request = Some((blocking::own(&args), requests.len()));
-            } else if matches!(result, DispatchResult::NeedsOtherShards) {
+            } else if matches!(
+                result,
+                DispatchResult::NeedsOtherShards | DispatchResult::NeedsProcedure(_)
+            ) {
+                if let Some(router) = &mut self.router {
+                    router.send_forwarded(&self.input);
+                }
                 routing::route(
                     &mut self.router,
                     &self.server,
@@ -268,6 +297,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     &mut self.session,
                     &mut self.replies,
                     &args,
+                    result.procedure(),
                 );
             }
             result
@@ -288,7 +318,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 self.block_client(blocked);
                 return Continue(());
             }
-            DispatchResult::NeedsOtherShards => return Continue(()),
+            DispatchResult::NeedsOtherShards | DispatchResult::NeedsProcedure(_) => {
+                return Continue(());
+            }
             // A routed session is never forwarded. `Conn::serve` ends it instead.
             DispatchResult::NeedsPrimary | DispatchResult::Misrouted => {
                 self.need = Some(Need::Primary)
@@ -427,7 +459,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         turn.ran > 0 || self.need.is_some()
     }
 
-    fn record_input_size(&mut self) {
+    pub(super) fn record_input_size(&mut self) {
         self.session.buffers.input = self.input.len();
         self.session.buffers.input_free = self.input.capacity() - self.input.len();
     }

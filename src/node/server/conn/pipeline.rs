@@ -13,8 +13,10 @@ use smallvec::SmallVec;
 
 use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::hints::{GROUP_LEN, Hints};
-use pontoon_keyspace::shard::Ownership;
-use pontoon_resp::{Parser, ProtocolError, Span, slot};
+use pontoon_resp::{Parser, ProtocolError, Span};
+
+use crate::limits::COMMANDS_PER_TURN_MAX;
+use crate::shards::router::{Router, Target};
 
 /// The number of requests that are parsed ahead at once.
 const REQUESTS_MAX: usize = GROUP_LEN;
@@ -35,7 +37,9 @@ pub(super) struct Pipeline {
     end: usize,
     /// The requests were parsed by [`Pipeline::parse`], and none has run yet.
     is_fresh: bool,
-    /// The client also sends requests for the keys of other shards.
+    /// What the router has found out about each request, if the client has a router.
+    targets: SmallVec<[Option<Target>; REQUESTS_MAX]>,
+    /// The client has a router, so a whole turn is parsed before the engine's lock is taken.
     pub(super) is_routing: bool,
 }
 
@@ -99,10 +103,16 @@ impl Pipeline {
     ) -> Result<(), ProtocolError> {
         self.requests.clear();
         self.spans.clear();
+        self.targets.clear();
         self.current = 0;
 
+        let requests_max = if self.is_routing {
+            COMMANDS_PER_TURN_MAX
+        } else {
+            REQUESTS_MAX
+        };
         let mut at = 0;
-        while self.requests.len() < REQUESTS_MAX {
+        while self.requests.len() < requests_max {
             let request = match parser.next(&buffer[at..], authenticated) {
                 Ok(Some(request)) => request,
                 Ok(None) => break,
@@ -136,17 +146,49 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Prefetches the keys of all requests. `buffer` starts with the first request.
-    fn prefetch_keys(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
-        let own = Ownership::of(&keyspace.system).filter(|_| self.is_routing);
-        let keys = self.requests.iter_mut().filter_map(|request| {
+    /// Finds the slots of the parsed requests, with which `buffer` starts. Returns whether all of
+    /// them can be forwarded to other shards.
+    pub(super) fn find_targets(&mut self, router: &Router, mut buffer: &[u8]) -> bool {
+        let mut are_all_remote = true;
+        let mut args = SmallVec::<[&[u8]; 16]>::new();
+        for request in &mut self.requests {
             let (bytes, rest) = buffer.split_at(request.len);
             buffer = rest;
-            if let Some(own) = own {
-                request
-                    .key
-                    .take_if(|key| !own.owns(slot::of(&bytes[key.range()])));
+
+            args.clear();
+            if request.unquoted.is_none() {
+                let spans = &self.spans[request.spans.clone()];
+                args.extend(spans.iter().map(|span| &bytes[span.range()]));
             }
+            let target = router.target_of(&args);
+            self.targets.push(target);
+
+            if target.is_some_and(|target| !router.is_local(target)) {
+                request.key = None;
+            } else {
+                are_all_remote = false;
+            }
+        }
+        are_all_remote
+    }
+
+    /// Returns the target and the length of each request, up to the first without a target.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (Target, usize)> {
+        let pairs = self.targets.iter().zip(&self.requests);
+        pairs.map_while(|(target, request)| Some(((*target)?, request.len)))
+    }
+
+    /// Returns the target of the current request.
+    #[inline]
+    pub(super) fn target(&self) -> Option<Target> {
+        self.targets.get(self.current).copied().flatten()
+    }
+
+    /// Prefetches the keys of all requests. `buffer` starts with the first request.
+    fn prefetch_keys(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
+        let keys = self.requests.iter().filter_map(|request| {
+            let (bytes, rest) = buffer.split_at(request.len);
+            buffer = rest;
             Some(&bytes[request.key?.range()])
         });
         self.hints.prefetch(keyspace, db, keys);

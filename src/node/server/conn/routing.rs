@@ -7,67 +7,114 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
+use pontoon_common::memory::pressure;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::{ReplyBuffer, slot};
 
-use super::{Conn, lock_or_retry};
+use super::pipeline::Pipeline;
+use super::{Conn, lock_or_retry, shrink_if_empty};
 use crate::forward::CLOSE_TIMEOUT;
-use crate::limits::REPLY_BACKLOG_MAX;
 use crate::pending_replies::PendingReplies;
 use crate::pubsub::Kind;
-use crate::shards::router::{Declined, Router, UNSERVED};
+use crate::shards::router::{Declined, Router, Start, UNSERVED};
 use crate::{Server, Session, shards};
 
-/// Sends a request that dispatch has left to other shards.
+/// Sends a request that dispatch has left to other shards, or queues its procedure.
 #[cold]
 pub(super) fn route(
     router: &mut Option<Box<Router>>,
     server: &Arc<Server>,
-    core: &EngineState,
+    core: &mut EngineState,
     session: &mut Session,
     replies: &mut PendingReplies,
     args: Args<'_>,
+    start: Option<Start>,
 ) {
-    let router = router.get_or_insert_with(|| {
-        let shards = server.live.shards.get().zip(Ownership::of(&core.ks.system));
-        let (shards, own) = shards.expect("dispatch has used the slot map");
-        Box::new(Router::new(server, shards, &own.map))
-    });
-    router.route(core, session, replies.out.proto(), args);
+    let new = || Router::new(server, core).expect("dispatch has used the slot map");
+    let router = router.get_or_insert_with(new);
+    router.route(core, session, replies.out.proto(), args, start);
     replies.mark_routed();
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
+    /// Finds the shards of the parsed requests. If all are for other shards, forwards them in a turn
+    /// without the engine's lock, and returns whether it has forwarded any.
+    pub(super) fn forward_all(&mut self, requests: &mut Pipeline, cx: &mut Context<'_>) -> bool {
+        let Some(router) = &mut self.router else {
+            return false;
+        };
+        router.review_forwarding();
+        if !requests.find_targets(router, &self.input) {
+            return false;
+        }
+
+        self.replies.begin_turn();
+        let mut consumed = 0;
+        for (target, len) in requests.targets() {
+            if !router.forward(&mut self.session, target, consumed..consumed + len) {
+                break;
+            }
+            self.replies.mark_routed();
+            consumed += len;
+        }
+        if consumed == 0 {
+            return false;
+        }
+
+        requests.finish(&mut self.parser, consumed);
+        self.send_routed_requests(cx);
+        pressure::note_growth(consumed);
+
+        self.has_backlog |= std::mem::take(&mut self.input_unexamined);
+        self.count_blocked(false);
+        self.consume(consumed);
+        shrink_if_empty(&mut self.input);
+        self.record_input_size();
+        self.session.buffers.output = self.replies.len();
+        self.session.publish_info();
+        true
+    }
+
+    /// Prepares the router for a turn under the engine's lock.
+    #[inline]
+    pub(super) fn prepare_router(&mut self, core: &EngineState) {
+        if let Some(router) = &mut self.router {
+            router.review_map(core);
+        } else if self.server.live.orders_writes()
+            && !self.session.client.is_routed()
+            && !self.session.client.operator
+            && !shards::speaks_cluster(&self.server, &self.session)
+        {
+            // The first write for another shard must already wait for the local ones.
+            self.router = Router::new(&self.server, core);
+        }
+    }
+
+    /// Sends the requests that a turn has left to other shards, before its input is consumed.
+    #[inline]
+    pub(super) fn send_routed_requests(&mut self, cx: &mut Context<'_>) {
+        if let Some(router) = &mut self.router {
+            router.send_forwarded(&self.input);
+            router.flush(cx);
+        }
+    }
+
     /// Exchanges data with other shards, and makes the replies that are next in order ready.
     /// Returns whether there were any.
     pub(super) fn collect_routed_replies(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(router) = &mut self.router else {
             return false;
         };
-        let engine = &self.server.engine;
 
-        // A message that overtakes a blocked request must be complete before that request's reply.
+        let had_procedure = router.has_procedure();
         let is_pushing = !self.pushing.is_empty();
-        let mut has_replies = false;
-        while self.replies.awaits_routed()
-            && !(is_pushing && router.is_blocked())
-            && self.replies.ready.len() < REPLY_BACKLOG_MAX
-            && let Poll::Ready(reply) = router.poll_reply(&self.session, cx)
-        {
-            let Some(reply) = reply else {
-                // A write may have run. Drivers expect a closed connection then, and no error.
-                self.replies.give_up();
-                return true;
-            };
-            self.replies.complete_routed(reply);
-            self.replies
-                .release(|era, batch| engine.outcome(era, batch));
-            has_replies = true;
+        let has_replies = router.collect(&self.session, &mut self.replies, is_pushing, cx);
+        if had_procedure {
+            let is_blocked = router.is_blocked() || self.blocked.is_some();
+            self.count_blocked(is_blocked);
         }
-
-        router.poll_upstreams(&self.session, cx);
         has_replies
     }
 

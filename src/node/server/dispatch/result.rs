@@ -7,6 +7,8 @@ use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::table::CommandId;
 use pontoon_engine::tiering::Readiness;
 
+use crate::shards::router::Start;
+
 /// The outcome of dispatching a request. Unless it has replied or blocked, the request must be
 /// dispatched again.
 #[derive(Debug, Clone)]
@@ -34,11 +36,20 @@ pub enum DispatchResult {
     PrefersPrimary,
     /// The connection's router must send the request to other shards.
     NeedsOtherShards,
+    /// The connection's router must answer the request with the procedure that this creates.
+    NeedsProcedure(Start),
     /// Another shard has routed the request here by an outdated map, and must route it again.
     Misrouted,
 }
 
 impl DispatchResult {
+    pub(crate) fn procedure(&self) -> Option<Start> {
+        match self {
+            Self::NeedsProcedure(start) => Some(*start),
+            _ => None,
+        }
+    }
+
     /// Whether the request was answered or has blocked, and so is not retried.
     pub(super) fn is_accepted(&self) -> bool {
         matches!(self, Self::Replied { .. } | Self::Blocked(_))

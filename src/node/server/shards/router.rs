@@ -1,23 +1,31 @@
 //! Makes the shards look like one server to a plain client.
 //!
-//! A connection runs the requests for its own shard as usual. Its router divides any other request
-//! into parts (`plan`), and sends each to a *routed session* on the shard that owns its slots
-//! (`upstream`, `links`). That is an ordinary session, with the client's user and options.
+//! A connection runs the requests for its own shard as usual. Its router sends the others to *routed
+//! sessions* on the shards that own their slots (`sessions`, `upstream`, `links`). Those are
+//! ordinary sessions, with the client's user and options. A request takes one of three paths:
+//!
+//! - Most are passed on unchanged (`forwarding`).
+//! - Others are divided into parts whose replies are merged (`plan`, `merge`).
+//! - One that needs several steps is answered by a `procedure`.
 //!
 //! A routed session is tied to one version of the slot map. Once its shard has another, it declines
 //! all further requests, and the router sends them again, one at a time, by the new map.
 //!
 //! Invariants:
-//! - Replies keep the order of the requests, and the requests for one slot run in that order.
+//! - Replies keep the order of the requests. For the order in which those run, see `order`.
 //! - The parts of a read of all shards run under one map, so they cover each slot exactly once.
-//! - The pending requests that may publish messages are all on one shard.
 //! - No request waits for a shard that is known to be unavailable, and none of its parts is sent.
 //! - A write that may have run is never sent again. The client's connection is closed instead.
 
+mod cork;
+mod forwarding;
 mod links;
 mod merge;
+mod order;
 mod plan;
-mod replies;
+mod procedure;
+pub(crate) mod replies;
+mod sessions;
 mod upstream;
 
 use std::collections::VecDeque;
@@ -28,44 +36,67 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
-use pontoon_common::fault_injection;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
+use pontoon_engine::command::acl::User;
 use pontoon_engine::command::table::{self, Flags, Properties};
 use pontoon_engine::shard::MOVING;
 use pontoon_keyspace::shard::{Ownership, SlotMap};
 use pontoon_resp::{Proto, ReplyBuffer};
 
+use self::cork::Cork;
+use self::forwarding::Forwarded;
+pub(crate) use self::forwarding::Target;
 pub(super) use self::links::Links;
 use self::plan::{Part, Parts, Plan, Watch};
+use self::procedure::Running;
+pub(crate) use self::procedure::{Call, Caller, Failure, Procedure, RoutedSession, Start};
+use self::sessions::Sessions;
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::Shards;
 use crate::clients::Client;
-use crate::dispatch::slots;
+use crate::conn::lock_or_retry;
+use crate::limits::REPLY_BACKLOG_MAX;
+use crate::pending_replies::PendingReplies;
 use crate::session::ReplyMode;
-use crate::{Server, Session, forward, invalidation};
+use crate::{Server, Session, forward};
 
-/// The number and the bytes of requests after which a connection waits for all their replies.
-const PENDING_MAX: usize = 1024;
-const PENDING_BYTES_MAX: usize = 1 << 20;
 /// How long a declined request is sent again, and how often.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// The capacity that the queue of pending requests keeps while it is empty.
+const IDLE_QUEUE_LEN: usize = 32;
 
 /// A request whose reply the client has not received.
 struct Pending {
-    plan: Plan,
-    parts: Parts,
+    work: Work,
     /// CLIENT REPLY suppresses the reply.
     is_silent: bool,
     is_blocking: bool,
     len: usize,
 }
 
-impl Pending {
+enum Work {
+    Forwarded(Forwarded),
+    Planned(Box<Planned>),
+    Procedure(Box<Running>),
+}
+
+struct Planned {
+    plan: Plan,
+    parts: Parts,
+}
+
+impl Planned {
+    fn bytes(&self) -> usize {
+        let bytes = |part: &Part| size_of::<Planned>() + self.plan.request_of(part).len();
+        self.parts.iter().map(bytes).sum()
+    }
+
     /// Answers the remaining parts with an `error`.
     fn fail(&mut self, error: &str) {
         for part in &mut self.parts {
@@ -82,27 +113,43 @@ pub(crate) struct Router {
     server: Arc<Server>,
     shards: Arc<Shards>,
     /// The map by which requests are sent.
-    map: SlotMap,
+    map: Arc<SlotMap>,
     proto: Proto,
-    /// The first message of a routed session, and whether the client may have changed its state
-    /// since.
-    opening: Vec<u8>,
+    /// Never locked while a procedure is created, polled or dropped.
+    sessions: Arc<Mutex<Sessions>>,
+    /// The map or the client's state may have changed since the sessions were opened.
     is_opening_stale: bool,
-    upstreams: Vec<Upstream>,
-    upstreams_opened: u64,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
-    /// No request may run until the pending ones are answered.
-    must_drain: bool,
-    /// A pending request has a part for this shard, which no local request may overtake.
-    has_own_part: bool,
-    /// The shard of the pending requests that may publish messages.
-    publisher: Option<u16>,
     /// The upstream that has all of the client's watched keys.
     watcher: Option<u64>,
     /// When the oldest request was first declined, and the timer for its next attempt.
     declined_at: Option<Instant>,
     retry_timer: Option<Pin<Box<Sleep>>>,
+    cork: Cork,
+
+    // The state of `order`.
+    /// No request may run until the pending ones are answered.
+    must_drain: bool,
+    /// No request may run until all earlier ones are answered, including the local ones.
+    awaits_writes: bool,
+    /// One bit for each shard of the last write, if writes are ordered.
+    last_written: u16,
+    /// A pending request has a part for this shard, which no local request may overtake.
+    has_own_part: bool,
+    /// The shard of the pending requests that may publish messages.
+    publisher: Option<u16>,
+
+    // The state of `forwarding`.
+    may_forward: bool,
+    /// `RuntimeConfig::policy_version` when the fast path was opened.
+    policy_version: u64,
+    /// The user's ACL rules at that time, unless they allow everything.
+    rules: Option<Arc<User>>,
+    /// The bytes of the pending forwarded requests, in case they are declined.
+    forwarded: BytesMut,
+    /// The number of the newest requests whose bytes are still in the connection's input.
+    unsent: usize,
 }
 
 /// Whether a plain client has tracking options that would miss the changes on other shards.
@@ -113,36 +160,46 @@ pub(super) fn tracks_too_widely(client: &Client) -> bool {
 }
 
 impl Router {
-    pub(crate) fn new(server: &Arc<Server>, shards: &Arc<Shards>, map: &SlotMap) -> Router {
-        Router {
+    /// Returns `None` if this node has no slot map.
+    pub(crate) fn new(server: &Arc<Server>, core: &EngineState) -> Option<Box<Router>> {
+        let shards = server.live.shards.get()?;
+        let map = Arc::new(Ownership::of(&core.ks.system)?.map.clone());
+        let sessions = Sessions::new(server.clone(), shards.clone(), map.clone());
+
+        Some(Box::new(Router {
             server: server.clone(),
             shards: shards.clone(),
-            map: map.clone(),
+            map,
             proto: Proto::Resp2,
-            opening: Vec::new(),
+            sessions: Arc::new(Mutex::new(sessions)),
             is_opening_stale: true,
-            upstreams: Vec::new(),
-            upstreams_opened: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
-            must_drain: false,
-            has_own_part: false,
-            publisher: None,
             watcher: None,
             declined_at: None,
             retry_timer: None,
-        }
-    }
-
-    pub(crate) fn is_draining(&self) -> bool {
-        self.must_drain
+            cork: Cork::default(),
+            must_drain: false,
+            awaits_writes: false,
+            last_written: 0,
+            has_own_part: false,
+            publisher: None,
+            may_forward: false,
+            policy_version: 0,
+            rules: None,
+            forwarded: BytesMut::new(),
+            unsent: 0,
+        }))
     }
 
     /// Whether a request may wait at another shard for as long as the client likes.
     pub(crate) fn is_blocked(&self) -> bool {
         self.pending
             .front()
-            .is_some_and(|request| request.is_blocking)
+            .is_some_and(|request| match &request.work {
+                Work::Procedure(running) => running.is_blocked(),
+                _ => request.is_blocking,
+            })
     }
 
     /// Whether the newest request is a blocking one. No other runs until it is answered.
@@ -152,111 +209,138 @@ impl Router {
             .is_some_and(|request| request.is_blocking)
     }
 
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Whether a procedure answers the newest request.
+    pub(crate) fn has_procedure(&self) -> bool {
+        let newest = self.pending.back();
+        newest.is_some_and(|request| matches!(request.work, Work::Procedure(_)))
+    }
+
     /// The memory of the router's buffers.
     pub(crate) fn bytes(&self) -> usize {
-        self.pending_bytes + self.upstreams.iter().map(Upstream::bytes).sum::<usize>()
+        let queue = self.pending.capacity() * size_of::<Pending>();
+        let requests = self.pending_bytes.max(self.forwarded.capacity());
+        let sessions = self.sessions.lock();
+        queue
+            + requests
+            + sessions
+                .upstreams
+                .iter()
+                .map(Upstream::bytes)
+                .sum::<usize>()
     }
 
-    /// Whether the client's next request must wait until the pending ones are answered.
-    pub(crate) fn must_drain(
-        &mut self,
-        core: &EngineState,
-        session: &Session,
-        args: Args<'_>,
-    ) -> bool {
-        let Ok(spec) = table::resolve(args) else {
-            return self.must_drain;
-        };
-        // A command without keys may change the session, or depend on the effects of all before it.
-        let is_keyless = table::routed_keys(spec, args).is_empty() || spec.has(Flags::PUBSUB);
-        self.is_opening_stale |= is_keyless;
-        if self.pending.is_empty() || fault_injection::is("router-reorders") {
-            return false;
-        }
-
-        let own = Ownership::of(&core.ks.system).filter(|own| own.map.version == self.map.version);
-        let overtakes = |own: &Arc<Ownership>| {
-            self.has_own_part && slots::of_keys(spec, args).all(|slot| own.owns(slot))
-        };
-        let is_full = self.pending.len() >= PENDING_MAX || self.pending_bytes >= PENDING_BYTES_MAX;
-        let reorders_messages = self.publisher.is_some_and(|shard| {
-            self.shards.may_publish(core, session, spec, args)
-                && slots::of_keys(spec, args).any(|slot| self.map.owner(slot) != shard)
-        });
-        self.must_drain |= is_keyless || is_full || reorders_messages || own.is_none_or(overtakes);
-        self.must_drain
+    /// Records that the client may change its user, its options or its mode.
+    pub(crate) fn note_session_change(&mut self) {
+        self.is_opening_stale = true;
+        self.may_forward = false;
     }
 
-    /// Sends a request, and applies its effects on the client's session.
+    /// Sends a request or queues its procedure, and applies its effects on the client's session.
     pub(crate) fn route(
         &mut self,
-        core: &EngineState,
+        core: &mut EngineState,
         session: &mut Session,
         proto: Proto,
         args: Args<'_>,
+        start: Option<Start>,
     ) {
         self.proto = proto;
-        self.refresh_map(core);
-        self.refresh_opening(session);
-        let spec = table::resolve(args).expect("dispatch has resolved the request");
-        let may_publish = self.shards.may_publish(core, session, spec, args);
-        let plan = Plan::of(session, spec, args);
-        let mut request = Pending {
-            parts: plan.parts(&self.map),
-            plan,
-            is_silent: matches!(session.reply, ReplyMode::Off | ReplyMode::Skip),
-            is_blocking: spec.has(Flags::BLOCKING)
-                || spec.has_property(Properties::AWAITS_STANDBYS),
-            len: 0,
-        };
-        request.len = request
-            .parts
-            .iter()
-            .map(|part| size_of::<Pending>() + request.plan.request_of(part).len())
-            .sum();
+        let is_async = session.is_async(core);
+        self.refresh(core, session, is_async);
 
-        self.send_unanswered(&mut request, session.is_async(core));
-        if may_publish {
-            self.publisher = request.parts.first().map(|part| part.shard);
-        }
-        self.must_drain |= request.is_blocking || request.plan.is_barrier();
-        self.pending_bytes += request.len;
-        self.pending.push_back(request);
+        let spec = table::resolve(args).expect("dispatch has resolved the request");
+        let is_silent = matches!(session.reply, ReplyMode::Off | ReplyMode::Skip);
+        let is_blocking =
+            spec.has(Flags::BLOCKING) || spec.has_property(Properties::AWAITS_STANDBYS);
+
+        let (len, work) = if let Some(start) = start {
+            let queued = session.multi.as_ref().map_or(0, |multi| multi.bytes);
+            let len = queued + args.iter().map(|arg| arg.len()).sum::<usize>();
+            let client = session.client.clone();
+            let create = |caller| start(caller, core, session, spec, args);
+            self.must_drain = true;
+            (len, Work::Procedure(self.new_procedure(client, create)))
+        } else {
+            let may_publish = self.shards.may_publish(core, session, spec, args);
+            let planned = self.send_plan(Plan::of(session, spec, args), may_publish);
+            (planned.bytes(), Work::Planned(planned))
+        };
+
+        self.must_drain |= is_blocking;
+        self.pending_bytes += len;
+        self.pending.push_back(Pending {
+            work,
+            is_silent,
+            is_blocking,
+            len,
+        });
 
         session.last_command = spec.full_name;
         session.tracking.caching = false;
         if session.reply == ReplyMode::Skip {
             session.reply = ReplyMode::On;
         }
+        self.allow_forwarding(session);
+    }
+
+    /// This shard's ownership, if it has the router's map.
+    fn ownership<'a>(&self, core: &'a EngineState) -> Option<&'a Ownership> {
+        let own = Ownership::of(&core.ks.system).map(Arc::as_ref);
+        own.filter(|own| own.map.version == self.map.version)
     }
 
     fn refresh_map(&mut self, core: &EngineState) {
-        let map = Ownership::of(&core.ks.system).map(|own| &own.map);
-        if map.is_none_or(|map| map.version != self.map.version) {
+        self.map = Arc::new(match Ownership::of(&core.ks.system) {
+            Some(own) if own.map.version != self.map.version => own.map.clone(),
             // A service that has lost its shards has all slots here.
-            self.map = map.cloned().unwrap_or_else(|| SlotMap::even(1, 1));
-            self.is_opening_stale = true;
-        }
+            None if (self.map.goal, self.map.version) != (1, 1) => SlotMap::even(1, 1),
+            _ => return,
+        });
+        self.note_session_change();
     }
 
     /// Retires the routed sessions if they have another map, user or options than a new one would.
-    fn refresh_opening(&mut self, session: &Session) {
-        if !std::mem::take(&mut self.is_opening_stale) {
-            return;
-        }
+    fn refresh(&mut self, core: &EngineState, session: &Session, is_async: bool) {
+        self.refresh_map(core);
 
-        let opening =
-            forward::routed_opening(session, self.proto, self.shards.number, self.map.version);
-        if opening != self.opening {
-            self.opening = opening;
-            self.upstreams
-                .iter_mut()
-                .for_each(|upstream| upstream.is_current = false);
+        let mut sessions = self.sessions.lock();
+        sessions.is_async = is_async;
+        if std::mem::take(&mut self.is_opening_stale) {
+            let opening =
+                forward::routed_opening(session, self.proto, self.shards.number, self.map.version);
+            sessions.map = self.map.clone();
+            sessions.set_opening(opening);
         }
     }
 
+    /// Like [`Router::refresh`], for a caller that does not hold the engine's lock.
+    fn poll_refresh(&mut self, session: &Session, cx: &Context<'_>) -> Poll<()> {
+        let server = self.server.clone();
+        let Some(core) = lock_or_retry(&server, cx) else {
+            return Poll::Pending;
+        };
+        self.refresh(&core, session, session.client.is_async(&core));
+        Poll::Ready(())
+    }
+
+    fn send_plan(&mut self, plan: Plan, may_publish: bool) -> Box<Planned> {
+        let parts = plan.parts(&self.map);
+        if may_publish {
+            self.publisher = parts.first().map(|part| part.shard);
+        }
+        self.must_drain |= plan.is_barrier();
+
+        let mut planned = Box::new(Planned { plan, parts });
+        self.send_unanswered(&mut planned);
+        planned
+    }
+
     /// Sends the parts that have no reply, or fails them all if one's shard is unavailable.
-    fn send_unanswered(&mut self, request: &mut Pending, is_async: bool) {
+    fn send_unanswered(&mut self, request: &mut Planned) {
         let mut unanswered = request.parts.iter().filter(|part| part.reply.is_none());
         if let Some(part) = unanswered.find(|part| self.shards.peer(part.shard).is_unavailable()) {
             if request.plan.watch() != Watch::None {
@@ -266,25 +350,13 @@ impl Router {
         }
 
         for part in request.parts.iter_mut().filter(|part| part.reply.is_none()) {
-            self.send(&request.plan, part, is_async);
+            self.send(&request.plan, part);
         }
     }
 
-    fn send(&mut self, plan: &Plan, part: &mut Part, is_async: bool) {
-        let is_open = |upstream: &Upstream| upstream.is_current && upstream.shard == part.shard;
-        let position = self.upstreams.iter().position(is_open).unwrap_or_else(|| {
-            self.upstreams_opened += 1;
-            let id = self.upstreams_opened;
-            self.upstreams.push(Upstream::open(
-                &self.server,
-                &self.shards,
-                part.shard,
-                id,
-                &self.opening,
-            ));
-            self.upstreams.len() - 1
-        });
-        let upstream = &mut self.upstreams[position];
+    fn send(&mut self, plan: &Plan, part: &mut Part) {
+        let mut sessions = self.sessions.lock();
+        let upstream = sessions.current(part.shard);
 
         match plan.watch() {
             Watch::Starts => self.watcher = Some(upstream.id),
@@ -300,30 +372,132 @@ impl Router {
         }
 
         part.upstream = Some(upstream.id);
-        upstream.is_exposed |= is_async;
         upstream.send(plan.request_of(part), plan.is_repeatable());
         self.has_own_part |= part.shard == self.shards.number;
     }
 
-    /// Returns the reply to the oldest pending request, or `None` if its outcome is unknown.
-    pub(crate) fn poll_reply(
+    /// Passes the queued bytes of all sessions to their links.
+    pub(crate) fn flush(&self, cx: &mut Context<'_>) {
+        if self.has_pending() {
+            for upstream in &mut self.sessions.lock().upstreams {
+                upstream.write(cx);
+            }
+        }
+    }
+
+    /// Exchanges data with other shards, and makes the replies that are next in order ready.
+    /// Returns whether there were any. `is_pushing` says that a pushed message is partly written.
+    pub(crate) fn collect(
         &mut self,
         session: &Session,
+        replies: &mut PendingReplies,
+        is_pushing: bool,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<BytesMut>> {
+    ) -> bool {
+        let mut has_replies = false;
+        while let Some(oldest) = self.pending.front() {
+            // A message that overtakes a blocked request must be complete before its reply.
+            let is_due = replies.awaits_routed()
+                && !(is_pushing && oldest.is_blocking)
+                && replies.ready.len() < REPLY_BACKLOG_MAX;
+            if self.poll_oldest(session, replies, is_due, cx).is_pending() {
+                break;
+            }
+
+            replies.release(|era, batch| self.server.engine.outcome(era, batch));
+            has_replies = true;
+        }
+
+        self.awaits_writes &= replies.has_held();
+        self.poll_upstreams(session, cx);
+        has_replies
+    }
+
+    /// Becomes ready once the oldest request is answered, which it can be only if it `is_due`.
+    fn poll_oldest(
+        &mut self,
+        session: &Session,
+        replies: &mut PendingReplies,
+        is_due: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        match self.pending[0].work {
+            // A procedure may hold locks, so it does not wait for a client that reads slowly.
+            Work::Procedure(ref running) if running.has_started => {}
+            _ if !is_due => return Poll::Pending,
+            Work::Forwarded(forwarded) => {
+                let is_answered = ready!(self.poll_forwarded(forwarded, session, replies, cx));
+                if is_answered && let Some(request) = self.pending.pop_front() {
+                    self.finish(request.len);
+                    return Poll::Ready(());
+                }
+            }
+            _ => {}
+        }
+
+        let Some(mut request) = self.pending.pop_front() else {
+            return Poll::Pending;
+        };
+        let progress = match &mut request.work {
+            Work::Planned(planned) => self.poll_parts(planned, request.is_blocking, session, cx),
+            Work::Procedure(running) => self.poll_procedure(running, session, cx).map(Some),
+            Work::Forwarded(_) => unreachable!("the request is answered or planned by now"),
+        };
+        if progress.is_pending() || !is_due {
+            self.pending.push_front(request);
+            return Poll::Pending;
+        }
+
+        let reply = match request.work {
+            Work::Planned(planned) if progress == Poll::Ready(Some(())) => {
+                let Planned { plan, parts } = *planned;
+                Some(plan.merge(parts, &self.map, self.proto))
+            }
+            Work::Procedure(running) => running.into_reply(),
+            _ => None,
+        };
+        match reply {
+            Some(mut reply) => {
+                let len = if request.is_silent { 0 } else { reply.len() };
+                replies.complete_routed(&mut reply, len);
+            }
+            // A write may have run. Drivers expect a closed connection then, and no error.
+            None => replies.give_up(),
+        }
+        self.finish(request.len);
+        Poll::Ready(())
+    }
+
+    /// Accounts for an answered request of `len` bytes, which has left the queue.
+    #[inline]
+    fn finish(&mut self, len: usize) {
+        self.pending_bytes -= len;
+        self.declined_at = None;
+        if self.pending.is_empty() {
+            self.must_drain = false;
+            self.has_own_part = false;
+            self.publisher = None;
+            self.pending.shrink_to(IDLE_QUEUE_LEN);
+        }
+    }
+
+    /// Becomes ready once every part has a reply, or with `None` if an outcome is unknown.
+    fn poll_parts(
+        &mut self,
+        request: &mut Planned,
+        is_blocking: bool,
+        session: &Session,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<()>> {
         loop {
-            let Some(request) = self.pending.front_mut() else {
-                return Poll::Pending;
-            };
             for part in &mut request.parts {
-                let mut upstreams = self.upstreams.iter_mut();
-                let Some(upstream) = upstreams.find(|upstream| Some(upstream.id) == part.upstream)
-                else {
+                let mut sessions = self.sessions.lock();
+                let Some(upstream) = part.upstream.and_then(|id| sessions.get(id)) else {
                     continue;
                 };
 
                 match ready!(upstream.poll_answer(&mut part.skips, &session.client, cx)) {
-                    Answer::Reply(reply) => part.reply = Some(reply),
+                    Answer::Reply(len) => part.reply = Some(upstream.input.split_to(len)),
                     Answer::Declined => {
                         self.must_drain = true;
                         if let Some(unserved) = upstream.unserved.take() {
@@ -333,92 +507,61 @@ impl Router {
                     Answer::Unknown => return Poll::Ready(None),
                     Answer::Unreachable => {
                         self.must_drain = true;
-                        part.reply = Some(merge::error(&unavailable(part.shard)));
+                        part.reply = Some(Failure::Unavailable(part.shard).reply());
                     }
                 }
+                upstream.count_answer();
                 part.upstream = None;
             }
 
             if request.parts.iter().all(|part| part.reply.is_some()) {
-                return Poll::Ready(self.finish_oldest());
+                return Poll::Ready(Some(()));
             }
-            ready!(self.poll_retry(session, cx));
+            ready!(self.poll_retry(request, is_blocking, session, cx));
         }
-    }
-
-    fn finish_oldest(&mut self) -> Option<BytesMut> {
-        let request = self.pending.pop_front()?;
-        self.pending_bytes -= request.len;
-        self.declined_at = None;
-        if self.pending.is_empty() {
-            self.must_drain = false;
-            self.has_own_part = false;
-            self.publisher = None;
-            self.pending.shrink_to(16);
-        }
-
-        let reply = request.plan.merge(request.parts, &self.map, self.proto);
-        Some(if request.is_silent {
-            BytesMut::new()
-        } else {
-            reply
-        })
     }
 
     /// Sends the declined parts of the oldest request again.
-    fn poll_retry(&mut self, session: &Session, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_retry(
+        &mut self,
+        request: &mut Planned,
+        is_blocking: bool,
+        session: &Session,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         if let Some(timer) = &mut self.retry_timer {
             ready!(timer.as_mut().poll(cx));
         }
-        let server = self.server.clone();
-        let Some(core) = server.engine.try_lock() else {
-            self.retry_timer = Some(Box::pin(tokio::time::sleep(RETRY_INTERVAL)));
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        };
         let old_map = self.map.clone();
-        self.refresh_map(&core);
-        let is_async = session.client.is_async(&core);
-        drop(core);
-        self.refresh_opening(session);
+        ready!(self.poll_refresh(session, cx));
 
-        let Some(mut request) = self.pending.pop_front() else {
-            return Poll::Ready(());
-        };
-        request.parts = request.plan.parts_again(request.parts, &old_map, &self.map);
+        let old_parts = std::mem::take(&mut request.parts);
+        request.parts = request.plan.parts_again(old_parts, &old_map, &self.map);
         let is_first = self.declined_at.is_none();
         let declined_at = *self.declined_at.get_or_insert_with(Instant::now);
         // A blocked request is declined at each move of its slot, however long it has waited.
-        let has_expired = declined_at.elapsed() > RETRY_TIME_MAX && !request.is_blocking;
+        let has_expired = declined_at.elapsed() > RETRY_TIME_MAX && !is_blocking;
 
         if has_expired {
             request.fail(MOVING.as_str());
         } else {
-            self.send_unanswered(&mut request, is_async);
+            self.send_unanswered(request);
         }
         if request.plan.watch() != Watch::None {
             self.watcher = None;
         }
-        self.pending.push_front(request);
         self.retry_timer = (!is_first).then(|| Box::pin(tokio::time::sleep(RETRY_INTERVAL)));
         Poll::Ready(())
     }
 
-    /// Sends what is queued, passes on invalidations, and removes the sessions that have ended.
-    pub(crate) fn poll_upstreams(&mut self, session: &Session, cx: &mut Context<'_>) {
-        let client = &session.client;
-        self.upstreams.retain_mut(|upstream| {
-            let Poll::Ready(answer) = upstream.poll_end(client, cx) else {
-                return true;
-            };
+    fn poll_upstreams(&self, session: &Session, cx: &mut Context<'_>) {
+        self.sessions.lock().poll(session, cx);
+    }
+}
 
-            if matches!(answer, Answer::Unknown) {
-                // The client has seen writes that may be lost.
-                client.kill();
-            } else if session.tracking.on && client.proto.load(Relaxed) == 3 {
-                client.send(invalidation::flush_message(Proto::Resp3));
-            }
-            false
-        });
+impl Drop for Router {
+    fn drop(&mut self) {
+        // The client's session may outlive the router, and still have a handle on these.
+        self.sessions.lock().upstreams.clear();
     }
 }

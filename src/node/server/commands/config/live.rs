@@ -330,7 +330,20 @@ pub(super) static ROWS: &[Row] = &[
     row(
         "durability",
         |ctx| durability::mode(ctx.core).name().into(),
-        |ctx, value| durability::set_mode(ctx.core, Durability::parse(value).unwrap_or_default()),
+        |ctx, value| {
+            durability::set_mode(ctx.core, Durability::parse(value).unwrap_or_default());
+            ctx.server.live.policy_version.fetch_add(1, Relaxed);
+        },
+    ),
+    row(
+        "ordered-writes",
+        |ctx| yes_no(ctx.server.live.orders_writes()),
+        |ctx, value| {
+            ctx.server
+                .live
+                .ordered_writes
+                .store(value == "yes", Relaxed)
+        },
     ),
     row(
         "async-lag-ms",

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ type SharedRoute = Arc<tokio::sync::Mutex<Option<Arc<Route>>>>;
 #[derive(Default)]
 pub(crate) struct Links {
     routes: Mutex<HashMap<(ThreadId, u16), SharedRoute>>,
+    /// The number of routed sessions that this node has opened.
+    pub(super) sessions_opened: AtomicU64,
 }
 
 impl Links {
@@ -46,7 +48,8 @@ impl Links {
 }
 
 impl Shards {
-    /// Opens a channel to the primary of `shard`, and waits for as long as a failover takes.
+    /// Opens a channel to the primary of `shard`, and waits for as long as a failover takes. It
+    /// must run in a local task of a client thread.
     pub(super) async fn open_channel(
         self: Arc<Self>,
         shard: u16,
@@ -94,7 +97,9 @@ impl Shards {
 
         let stream = self.peer(shard).during(term, admin.into_stream()).await;
         let (link, driver) = Link::new(stream.context("the shard has another primary")??);
-        tokio::spawn(driver);
+        // In the same queue as the connections, the driver runs after all that are ready, so their
+        // requests share one write.
+        tokio::task::spawn_local(driver);
         let is_retired = AtomicBool::new(false);
         Ok(Arc::new(Route {
             link,

@@ -189,6 +189,18 @@ impl Plan {
         }
     }
 
+    /// Plans one command for one slot.
+    pub(super) fn of_encoded(slot: u16, request: Vec<u8>, is_repeatable: bool) -> Plan {
+        Plan::Slot {
+            slot,
+            request,
+            prefix_len: 0,
+            skips: 0,
+            watch: Watch::None,
+            is_repeatable,
+        }
+    }
+
     pub(super) fn watch(&self) -> Watch {
         match self {
             Plan::Slot { watch, .. } => *watch,

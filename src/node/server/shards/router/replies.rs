@@ -44,7 +44,7 @@ impl Scanner {
 }
 
 /// The encoded elements of an array. Any other reply has none.
-pub(super) fn elements(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn elements(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
     let header = reply
         .iter()
         .position(|byte| *byte == b'\n')

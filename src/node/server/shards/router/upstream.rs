@@ -5,13 +5,15 @@
 //! run, and that all answered writes are committed. If a request was blocked, [`UNSERVED`] and
 //! that request precede the byte.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, ready};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Wake, Waker, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use pontoon_common::fault_injection;
@@ -19,6 +21,7 @@ use pontoon_common::memory::pressure;
 use pontoon_net::transport::PeerStream;
 
 use super::links::Route;
+use super::procedure::Failure;
 use super::replies::Scanner;
 use crate::clients::Client;
 use crate::conn::shrink_if_empty;
@@ -41,8 +44,10 @@ pub(crate) enum Declined {
     NotPrimary = 1,
 }
 
+#[derive(Clone, Copy)]
 pub(super) enum Answer {
-    Reply(BytesMut),
+    /// The reply has this length, and is at the start of [`Upstream::input`].
+    Reply(usize),
     /// The request has not run, or may run again.
     Declined,
     /// The request was never sent.
@@ -58,11 +63,30 @@ enum Transport {
     Unreachable,
 }
 
+/// Wakes the connection, and records that this session has news. A connection polls all its
+/// sessions several times for each pipeline, and few of them do.
+struct Signal {
+    connection: Waker,
+    /// The last read found nothing, and nothing has happened since.
+    is_quiet: AtomicBool,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_quiet.store(false, Relaxed);
+        self.connection.wake_by_ref();
+    }
+}
+
+type ReplySender = oneshot::Sender<Result<BytesMut, Failure>>;
+
 pub(super) struct Upstream {
     pub id: u64,
     pub shard: u16,
     /// Further requests may be sent here.
     pub is_current: bool,
+    /// The session belongs to a procedure alone.
+    pub is_extra: bool,
     /// The shard may have acknowledged writes before their commit.
     pub is_exposed: bool,
     /// The oldest unanswered request, if the shard has returned it as [`UNSERVED`].
@@ -74,7 +98,10 @@ pub(super) struct Upstream {
     route: Option<Arc<Route>>,
     has_shut_down: bool,
     output: BytesMut,
-    input: BytesMut,
+    pub input: BytesMut,
+    signal: Option<(Arc<Signal>, Waker)>,
+    /// The unanswered calls of procedures. They are older than any unanswered part.
+    calls: VecDeque<ReplySender>,
     scanner: Scanner,
     /// The numbers of parts that were sent and answered, and that of the last write among them.
     sent: u64,
@@ -88,7 +115,6 @@ impl Upstream {
         server: &Arc<Server>,
         shards: &Arc<Shards>,
         shard: u16,
-        id: u64,
         opening: &[u8],
     ) -> Upstream {
         let is_local = shard == shards.number && server.engine.leading();
@@ -98,13 +124,14 @@ impl Upstream {
             Transport::Open(Box::new(near))
         } else {
             shards.peer(shard).sessions.fetch_add(1, Relaxed);
-            Transport::Connecting(tokio::spawn(shards.clone().open_channel(shard)))
+            Transport::Connecting(tokio::task::spawn_local(shards.clone().open_channel(shard)))
         };
 
         Upstream {
-            id,
+            id: 1 + shards.links.sessions_opened.fetch_add(1, Relaxed),
             shard,
             is_current: true,
+            is_extra: false,
             is_exposed: false,
             unserved: None,
             shards: shards.clone(),
@@ -114,6 +141,8 @@ impl Upstream {
             has_shut_down: false,
             output: BytesMut::from(opening),
             input: BytesMut::new(),
+            signal: None,
+            calls: VecDeque::new(),
             scanner: Scanner::default(),
             sent: 0,
             answered: 0,
@@ -134,8 +163,65 @@ impl Upstream {
         }
     }
 
-    /// Returns the answer to the oldest part, after discarding `skips` replies.
+    /// Queues a command of a procedure.
+    pub(super) fn call(&mut self, request: &[u8], sender: ReplySender) {
+        debug_assert!(!self.owes_parts());
+        if !self.is_local && self.shards.peer(self.shard).is_unavailable() {
+            // The commands that follow, such as those after MULTI, must not run without this one.
+            self.is_current = false;
+            let _ = sender.send(Err(Failure::Unavailable(self.shard)));
+            return;
+        }
+
+        self.send(request, false);
+        self.calls.push_back(sender);
+    }
+
+    /// Whether anything but a call is unanswered.
+    pub(super) fn owes_parts(&self) -> bool {
+        self.sent - self.answered > self.calls.len() as u64
+    }
+
+    /// Returns the answer to the oldest part, after discarding `skips` replies. To proceed to the
+    /// next, remove a reply from the input and call [`Upstream::count_answer`].
+    #[inline]
     pub(super) fn poll_answer(
+        &mut self,
+        skips: &mut usize,
+        client: &Client,
+        cx: &mut Context<'_>,
+    ) -> Poll<Answer> {
+        ready!(self.poll_calls(client, cx));
+        self.poll_oldest(skips, client, cx)
+    }
+
+    #[inline]
+    pub(super) fn count_answer(&mut self) {
+        self.answered += 1;
+        shrink_if_empty(&mut self.input);
+    }
+
+    /// Becomes ready once all calls are answered.
+    #[inline]
+    fn poll_calls(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
+        while !self.calls.is_empty() {
+            let result = match ready!(self.poll_oldest(&mut 0, client, cx)) {
+                Answer::Reply(len) => Ok(self.input.split_to(len)),
+                Answer::Declined => Err(Failure::Declined),
+                Answer::Unreachable => Err(Failure::Unavailable(self.shard)),
+                Answer::Unknown => Err(Failure::Lost(self.shard)),
+            };
+            self.count_answer();
+            self.unserved = None;
+
+            if let Some(sender) = self.calls.pop_front() {
+                let _ = sender.send(result);
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn poll_oldest(
         &mut self,
         skips: &mut usize,
         client: &Client,
@@ -148,29 +234,24 @@ impl Upstream {
             {
                 ready!(self.poll_start(client, cx));
             }
-            let answer = match self.take_reply() {
-                Some(_) if *skips > 0 => {
+            match self.reply_len() {
+                Some(len) if *skips > 0 => {
+                    self.input.advance(len);
                     *skips -= 1;
-                    continue;
                 }
-                Some(reply) => Answer::Reply(reply),
+                Some(len) => return Poll::Ready(Answer::Reply(len)),
                 None => match self.ending() {
-                    Some(answer) => answer,
-                    None => {
-                        ready!(self.poll_read(cx));
-                        continue;
-                    }
+                    Some(answer) => return Poll::Ready(answer),
+                    None => ready!(self.poll_read(cx)),
                 },
-            };
-
-            self.answered += 1;
-            return Poll::Ready(answer);
+            }
         }
     }
 
     /// Does the work that no request waits for. Becomes ready once the session has ended and owes
     /// no answer.
     pub(super) fn poll_end(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<Answer> {
+        ready!(self.poll_calls(client, cx));
         ready!(self.poll_start(client, cx));
         if self.answered < self.sent {
             return Poll::Pending;
@@ -187,9 +268,10 @@ impl Upstream {
 
         loop {
             match self.input.first() {
-                Some(b'>') => match self.take_reply() {
-                    Some(message) => {
-                        client.send(message.freeze());
+                Some(b'>') => match self.reply_len() {
+                    Some(len) => {
+                        client.send(self.input.split_to(len).freeze());
+                        shrink_if_empty(&mut self.input);
                         continue;
                     }
                     None if self.is_open() => {}
@@ -235,14 +317,10 @@ impl Upstream {
         reasons.find(|reason| self.input.first() == Some(&(*reason as u8)))
     }
 
-    fn take_reply(&mut self) -> Option<BytesMut> {
-        let len = self
-            .scanner
-            .scan(&self.input)
-            .filter(|_| self.declined().is_none())?;
-        let reply = self.input.split_to(len);
-        shrink_if_empty(&mut self.input);
-        Some(reply)
+    /// The length of the reply at the start of the input, if it is complete.
+    fn reply_len(&mut self) -> Option<usize> {
+        let len = self.scanner.scan(&self.input);
+        len.filter(|_| self.declined().is_none())
     }
 
     /// What has become of the unanswered parts, if the session has ended.
@@ -281,7 +359,7 @@ impl Upstream {
     }
 
     /// Writes as much as the shard takes. A failure shows when its last replies have been read.
-    fn write(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn write(&mut self, cx: &mut Context<'_>) {
         let Transport::Open(stream) = &mut self.transport else {
             return;
         };
@@ -291,8 +369,8 @@ impl Upstream {
                 Poll::Ready(_) => self.output.clear(),
                 Poll::Pending => return,
             }
+            shrink_if_empty(&mut self.output);
         }
-        shrink_if_empty(&mut self.output);
 
         if !self.is_current && self.answered == self.sent && !self.has_shut_down {
             self.has_shut_down = Pin::new(stream).poll_shutdown(cx).is_ready();
@@ -300,21 +378,45 @@ impl Upstream {
     }
 
     /// Becomes ready once more input has arrived, or the session has closed.
-    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    #[inline]
+    fn poll_read(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if let Some((signal, _)) = &self.signal
+            && signal.is_quiet.load(Relaxed)
+            && !self.is_lost()
+        {
+            return Poll::Pending;
+        }
+        self.read(cx)
+    }
+
+    #[inline(never)]
+    fn read(&mut self, cx: &Context<'_>) -> Poll<()> {
+        let is_lost = self.is_lost();
         let Transport::Open(stream) = &mut self.transport else {
             return Poll::Ready(());
         };
 
+        // A connection stays in one task, so its waker does not change.
+        let (signal, waker) = self.signal.get_or_insert_with(|| {
+            let signal = Arc::new(Signal {
+                connection: cx.waker().clone(),
+                is_quiet: AtomicBool::new(false),
+            });
+            (signal.clone(), Waker::from(signal))
+        });
+        signal.is_quiet.store(true, Relaxed);
+
         let mut space = [std::mem::MaybeUninit::uninit(); READ_LEN];
         let mut buffer = ReadBuf::uninit(&mut space);
-        match Pin::new(stream).poll_read(cx, &mut buffer) {
+        match Pin::new(stream).poll_read(&mut Context::from_waker(waker), &mut buffer) {
             Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                 pressure::note_growth(buffer.filled().len());
                 self.input.extend_from_slice(buffer.filled());
             }
-            Poll::Pending if !self.is_lost() => return Poll::Pending,
+            Poll::Pending if !is_lost => return Poll::Pending,
             _ => self.transport = Transport::Closed,
         }
+        signal.is_quiet.store(false, Relaxed);
         Poll::Ready(())
     }
 }
