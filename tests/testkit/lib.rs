@@ -5,5 +5,6 @@ pub mod linearizability;
 pub mod model;
 pub mod order;
 pub mod pace;
+pub mod serializability;
 #[cfg(test)]
 mod tests;
