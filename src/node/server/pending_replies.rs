@@ -166,7 +166,7 @@ impl PendingReplies {
         !self.has_whole_turn && self.spans.front().is_some_and(|span| !span.starts_turn)
     }
 
-    /// Takes the awaited routed reply, of `len` bytes, from the start of `input`, and makes it ready.
+    /// Moves the awaited routed reply, of `len` bytes, from the start of `input` to `ready`.
     #[inline]
     pub(crate) fn complete_routed(&mut self, input: &mut BytesMut, len: usize) {
         debug_assert!(self.awaits_routed());

@@ -39,8 +39,8 @@ pub(super) fn route(
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Finds the shards of the parsed requests. If all are for other shards, forwards them in a turn
-    /// without the engine's lock, and returns whether it has forwarded any.
+    /// Finds the shards of the parsed requests. If all are for other shards, forwards them in a
+    /// turn without the engine's lock, and returns whether it has forwarded any.
     pub(super) fn forward_all(&mut self, requests: &mut Pipeline, cx: &mut Context<'_>) -> bool {
         let Some(router) = &mut self.router else {
             return false;

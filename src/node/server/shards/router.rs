@@ -1,8 +1,8 @@
 //! Makes the shards look like one server to a plain client.
 //!
-//! A connection runs the requests for its own shard as usual. Its router sends the others to *routed
-//! sessions* on the shards that own their slots (`sessions`, `upstream`, `links`). Those are
-//! ordinary sessions, with the client's user and options. A request takes one of three paths:
+//! A connection runs the requests for its own shard as usual. Its router sends the others to
+//! *routed sessions* on the shards that own their slots (`sessions`, `upstream`, `links`). Those
+//! are ordinary sessions, with the client's user and options. A request takes one of three paths:
 //!
 //! - Most are passed on unchanged (`forwarding`).
 //! - Others are divided into parts whose replies are merged (`plan`, `merge`).

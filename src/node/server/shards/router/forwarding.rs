@@ -1,5 +1,5 @@
 //! The router's fast path. A data command for one slot of another shard is forwarded as the client
-//! has encoded it, without dispatch, an allocation or the engine's lock. The owner checks it as usual.
+//! has encoded it, without dispatch, an allocation or the engine's lock. The owner checks it.
 //!
 //! Invariant: requests are forwarded only after dispatch has routed one for this session, and only
 //! until the session, the users, the write mode or the map changes.
@@ -70,7 +70,7 @@ impl Router {
         self.may_forward &= self.ownership(core).is_some();
     }
 
-    /// Returns `None` for a request that is not a permitted, non-blocking data command for one slot.
+    /// Returns `None` unless the request is a permitted, non-blocking data command for one slot.
     #[inline]
     pub(crate) fn target_of(&self, args: Args<'_>) -> Option<Target> {
         let spec = table::by_name(args.first()?)?;

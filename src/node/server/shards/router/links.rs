@@ -23,7 +23,7 @@ const OPEN_TIMEOUT: Duration = PRIMARY_WAIT.saturating_mul(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A link to a primary.
-pub(super) struct Route {
+pub(in crate::shards) struct Route {
     link: Link,
     pub term: u64,
     /// The node is no longer the primary.
@@ -50,7 +50,7 @@ impl Links {
 impl Shards {
     /// Opens a channel to the primary of `shard`, and waits for as long as a failover takes. It
     /// must run in a local task of a client thread.
-    pub(super) async fn open_channel(
+    pub(in crate::shards) async fn open_channel(
         self: Arc<Self>,
         shard: u16,
     ) -> anyhow::Result<(Channel, Arc<Route>)> {

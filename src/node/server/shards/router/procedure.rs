@@ -1,4 +1,4 @@
-//! Procedures: futures that answer a plain client's request in several steps on its routed sessions.
+//! Procedures: futures that answer a client's request in several steps on its routed sessions.
 //!
 //! Invariants:
 //! - A procedure starts once all earlier requests are answered, and no later one starts until it
