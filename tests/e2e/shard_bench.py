@@ -1,7 +1,9 @@
-"""Measures shards: moves beside Valkey's, plain clients, and the CPU time of a command.
+"""Measures shards: their capacity, transactions across them, cluster clients, and moves.
 
-    tests/e2e/run --shard-bench [moves] [clients] [cpu] [--before BINARY] [--pairs N]
+    tests/e2e/run --shard-bench capacity transactions sidekiq --before BINARY     (five minutes)
+    tests/e2e/run --shard-bench clients cpu moves
 
+PONTOON_BIN is only the server. The load comes from valkey-benchmark, over TLS.
 Each figure is the median of pairs of runs, which alternate on an otherwise idle machine.
 """
 
@@ -19,29 +21,36 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import redis
 from redis.crc import key_slot
 
 import harness
+from delayed_links import delayed
 from harness import Cluster, connect, peer_binary, wait_for
 from ports import free_port
+from resp import Connection, encode
 from shards import CLUSTER_PROTOCOL, Sharded
+from shards import KEYS as TAGS
 
-PAIRS = 5
+OPTIONS = argparse.Namespace()
 KEYS = 1 << 20
 VALUE = os.urandom(1000)
 # The slots that a third shard takes from each of two, as in `resp/slot.rs`.
 THIRDS = [(5462, 8191), (13653, 16383)]
+LOAD_KEYS = 100_000
+WARM_UP_SECONDS = 0.5
+SIDEKIQ_JOB = (
+    '{"retry":true,"queue":"default","args":[1],"class":"HardJob","jid":"b4a577edbccf1d805744efa9",'
+    '"created_at":1700000000.123,"enqueued_at":1700000000.123}'
+)
 
 
 @contextlib.contextmanager
-def running(count: int, *flags: Any) -> Iterator[Sharded]:
+def running(count: int, *flags: Any, plan: str = "hobbyist") -> Iterator[Sharded]:
     with tempfile.TemporaryDirectory() as directory:
-        service = Sharded(
-            Path(directory) / "service", "hobbyist", count, ["--unrestricted", *flags]
-        )
+        service = Sharded(Path(directory) / "service", plan, count, ["--unrestricted", *flags])
         try:
             service.start()
             yield service
@@ -50,7 +59,7 @@ def running(count: int, *flags: Any) -> Iterator[Sharded]:
 
 
 def compare(name: str, first: Callable[[], float], second: Callable[[], float]) -> None:
-    pairs = [(first(), second()) for _ in range(PAIRS)]
+    pairs = [(first(), second()) for _ in range(OPTIONS.pairs)]
     ratios = sorted(a / b for a, b in pairs)
     a, b = map(statistics.median, zip(*pairs, strict=True))
     spread = f"{ratios[0]:.2f} to {ratios[-1]:.2f}"
@@ -201,20 +210,25 @@ def moves() -> None:
             ("Valkey", Writer(ports, tls), migrate),
         ]:
             writer.fill()
-            runs.append(functools.partial(measure, name, writer, move, [2, 3] * PAIRS))
+            runs.append(functools.partial(measure, name, writer, move, [2, 3] * OPTIONS.pairs))
         compare("seconds to move, Pontoon / Valkey", *runs)
         print("longest freeze:", max(status["longest_freeze_ms"] for status in statuses()), "ms")
 
 
-def rate(service: Cluster, command: str, pipeline: int, is_cluster: bool) -> float:
-    """Runs valkey-benchmark with 48 connections, and returns the requests per second."""
+def load_generator(service: Cluster) -> list[Any]:
+    """The command line of valkey-benchmark, without a workload."""
     status = service.status()
-    program = peer_binary("valkey-9.1").with_name("valkey-benchmark")
+    program = OPTIONS.load or peer_binary("valkey-9.1").with_name("valkey-benchmark")
     flags = ["-h", "localhost", "-p", status["port"], "-a", status["password"]]
-    flags += ["--tls", "--cacert", status["ca"], "-c", 48, "-r", 100_000, "-d", 100]
+    return [program, *flags, "--tls", "--cacert", status["ca"], "-r", LOAD_KEYS, "-d", 100]
+
+
+def rate(service: Cluster, command: str, pipeline: int, is_cluster: bool) -> float:
+    """Runs a fixed number of requests, and returns the requests per second."""
+    flags = [*load_generator(service), "-c", OPTIONS.connections]
     flags += ["-t", command, "-P", pipeline, "-n", requests(pipeline), "--csv"]
     flags += ["--cluster"] * is_cluster
-    done = subprocess.run([program, *map(str, flags)], capture_output=True, text=True, check=True)
+    done = subprocess.run(list(map(str, flags)), capture_output=True, text=True, check=True)
     return float(done.stdout.splitlines()[-1].split(",")[1].strip('"'))
 
 
@@ -224,6 +238,7 @@ def requests(pipeline: int) -> int:
 
 def clients() -> None:
     with running(3) as plain, running(3, CLUSTER_PROTOCOL) as cluster:
+        plain.wait_spread()
         for command in ("set", "get"):
             for pipeline in (1, 16):
                 compare(
@@ -250,35 +265,194 @@ def cpu() -> None:
             compare(f"CPU microseconds per {command}, three shards / one", *runs)
 
 
-def without_shards(before: str) -> None:
-    with contextlib.ExitStack() as stack:
-        services = []
-        for program in harness.BIN, before:
-            harness.BIN = program
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            services.append(Cluster(directory / "service", "hobbyist", ["--unrestricted"]))
-            stack.callback(services[-1].stop)
-            services[-1].start()
+class Sample(NamedTuple):
+    per_second: float
+    # The CPU microseconds of the busiest primary's client threads, for each request of the service.
+    busiest_cpu: float
 
-        for command in ("set", "get"):
-            runs = [functools.partial(rate, service, command, 16, False) for service in services]
-            compare(f"{command} per second without shards, now / before", *runs)
+
+def client_cpu(pid: int) -> float:
+    """The CPU microseconds that a node's client threads have used."""
+    nanoseconds = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if (thread / "comm").read_text().startswith("clients-"):
+                nanoseconds += int((thread / "schedstat").read_text().split()[0])
+    return nanoseconds / 1000
+
+
+def sample(service: Sharded, load: list[Any], count: Callable[[], int]) -> Sample:
+    """Measures a steady `load`, without its handshakes. `count` returns the requests so far."""
+    pids = [shard.primary()["pid"] for shard in service.shards]
+
+    def totals() -> list[float]:
+        return [count(), time.monotonic(), *map(client_cpu, pids)]
+
+    idle = count()
+    process = subprocess.Popen(list(map(str, load)), stdout=subprocess.DEVNULL)
+    try:
+        wait_for("the load", lambda: process.poll() is not None or count() > idle)
+        time.sleep(WARM_UP_SECONDS)
+        first = totals()
+        time.sleep(OPTIONS.seconds)
+        done, seconds, *cpu = (b - a for a, b in zip(first, totals(), strict=True))
+        assert process.poll() is None, "the load generator has failed"
+    finally:
+        harness.stop_process(process)
+    return Sample(done / seconds, max(cpu) / done)
+
+
+def steady_load(entrance: Cluster, connections: int, pipeline: int, *words: str) -> list[Any]:
+    flags = ["-c", connections, "-P", pipeline, "-n", 100_000_000, "-q"]
+    return [*load_generator(entrance), *flags, "--", *words]
+
+
+def fill(service: Sharded, prefix: str) -> None:
+    client = service.client()
+    for first in range(0, LOAD_KEYS, 1000):
+        client.mset({f"{prefix}{number:012}": VALUE[:100] for number in range(first, first + 1000)})
+
+
+def pipelines(
+    service: Sharded, entrance: Cluster, command: str, prefix: str, connections: int
+) -> Sample:
+    """Measures GET or SET in pipelines of 16, from clients that connect to `entrance`."""
+    words = [command, f"{prefix}__rand_int__"] + ["__data__"] * (command == "set")
+    with contextlib.ExitStack() as stack:
+        shards = [shard.client(single_connection_client=True) for shard in service.shards]
+        for shard in shards:
+            stack.callback(shard.close)
+            shard.execute_command("CLIENT", "CAPA", "SHARDS")
+
+        def calls() -> int:
+            stats = [shard.info("commandstats").get(f"cmdstat_{command}") for shard in shards]
+            return sum(stat["calls"] for stat in stats if stat)
+
+        return sample(service, steady_load(entrance, connections, 16, *words), calls)
+
+
+def capacity() -> None:
+    """The load on the busiest shard, which limits the rate if each shard has its own cores."""
+
+    def microseconds(service: Sharded, command: str) -> float:
+        factor = 1 if OPTIONS.in_total else len(service.shards)
+        return pipelines(
+            service, service, command, "key:", factor * OPTIONS.connections
+        ).busiest_cpu
+
+    with running(1) as one:
+        fill(one, "key:")
+        for count, commands in (3, ["get", "set"]), (6, ["get"]):
+            with running(count) as many:
+                many.wait_spread()
+                fill(many, "key:")
+                for command in commands:
+                    runs = [functools.partial(microseconds, s, command) for s in (many, one)]
+                    name = f"client threads' microseconds per {command}"
+                    compare(f"{name}, busiest of {count} shards / no shards", *runs)
+
+
+def transactions() -> None:
+    """Two SETs of new keys, with a round trip of 1 ms between nodes, and none to the client."""
+
+    def connect_to_primary(ports: list[int]) -> Connection | None:
+        for port in ports:
+            connection = Connection(port, status["ca"])
+            connection.call("AUTH", status["password"])
+            # Otherwise a standby would forward ROLE to the primary.
+            connection.call("READONLY")
+            if connection.call("ROLE")[0] == "master" and connection.call("READWRITE") == "+OK":
+                return connection
+            connection.close()
+        return None
+
+    def transact(connection: Connection, tags: list[str]) -> float:
+        writes = [encode("SET", f"{{{tag}}}{random.random()}", "value") for tag in tags]
+        started = time.monotonic()
+        connection.write(b"".join([encode("MULTI"), *writes, encode("EXEC")]))
+        replies = [connection.reply() for _ in range(len(tags) + 2)]
+        assert replies[-1] == ["+OK"] * len(tags), replies
+        return (time.monotonic() - started) * 1000
+
+    def milliseconds(tags: list[str]) -> float:
+        # A client of the service URI is equally likely to be connected to any shard.
+        medians = [statistics.median(transact(c, tags) for _ in range(60)) for c in connections]
+        return statistics.mean(medians)
+
+    with running(3, plan="premium") as service:
+        status = service.status()
+        with delayed(service, round_trip=0.001) as shards:
+            connections = [
+                wait_for("a primary", functools.partial(connect_to_primary, ports))
+                for ports in shards
+            ]
+            for connection in connections:
+                wait_for("all shards", functools.partial(transact, connection, TAGS))
+
+            runs = [functools.partial(milliseconds, tags) for tags in (TAGS[:2], TAGS[:1] * 2)]
+            compare("milliseconds per transaction, two shards / one", *runs)
+
+
+def sidekiq() -> None:
+    """The transaction with which Sidekiq enqueues a job, from 16 clients."""
+    words = f"MULTI ; SADD queues default ; LPUSH queue:default {SIDEKIQ_JOB} ; EXEC".split()
+
+    def enqueues(service: Sharded) -> float:
+        client = service.client()
+        client.unlink("queue:default")
+        load = steady_load(service, 16, 1, *words)
+        return sample(service, load, lambda: client.llen("queue:default")).per_second
+
+    with running(3) as three, running(1) as one:
+        three.wait_spread()
+        runs = [functools.partial(enqueues, service) for service in (three, one)]
+        compare("Sidekiq's enqueues per second, three shards / no shards", *runs)
+        assert max(three.own_keys()) == 1, "the transactions did not cross shards"
+
+
+def local_requests(before: str) -> None:
+    """Compares two builds on requests that are not routed."""
+    now = harness.BIN
+    prefix = f"{{{TAGS[2]}}}:"
+
+    def per_second(service: Sharded, command: str) -> float:
+        return pipelines(
+            service, service.shards[-1], command, prefix, OPTIONS.connections
+        ).per_second
+
+    for count, name in (1, "without shards"), (3, "within one of three shards"):
+        with contextlib.ExitStack() as stack:
+            services = []
+            for program in before, now:
+                harness.BIN = program
+                services.insert(0, stack.enter_context(running(count)))
+                fill(services[0], prefix)
+
+            for command in ("get", "set"):
+                runs = [functools.partial(per_second, service, command) for service in services]
+                compare(f"{command} per second {name}, now / before", *runs)
 
 
 def main() -> None:
-    global PAIRS
-    parts = {"moves": moves, "clients": clients, "cpu": cpu}
-    parser = argparse.ArgumentParser(description=__doc__)
+    parts = {part.__name__: part for part in (capacity, transactions, sidekiq, clients, cpu, moves)}
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("parts", nargs="*", help=f"any of {', '.join(parts)}")
-    parser.add_argument("--before", help="a binary to compare a service without shards with")
-    parser.add_argument("--pairs", type=int, default=PAIRS, help="more give a steadier median")
-    args = parser.parse_args()
-    PAIRS = args.pairs
+    parser.add_argument("--before", help="a server to compare requests that are not routed with")
+    parser.add_argument("--load", help="another valkey-benchmark, of version 9 or later")
+    parser.add_argument("--pairs", type=int, default=5, help="more give a steadier median")
+    parser.add_argument("--seconds", type=float, default=1.5, help="the measured time of a run")
+    parser.add_argument("--connections", type=int, default=48, help="in `capacity`, for each shard")
+    parser.add_argument("--in-total", action="store_true", help="divide those among the shards")
+    parser.parse_args(namespace=OPTIONS)
+    if unknown := set(OPTIONS.parts) - set(parts):
+        parser.error(f"unknown part {unknown.pop()}; choose from {', '.join(parts)}")
 
-    for name in args.parts:
+    for name in OPTIONS.parts:
         parts[name]()
-    if args.before:
-        without_shards(args.before)
+    if OPTIONS.before:
+        local_requests(OPTIONS.before)
 
 
 if __name__ == "__main__":
