@@ -122,7 +122,7 @@ pub(super) fn slow_reader(worker: &mut Worker<'_>) -> anyhow::Result<()> {
     })
 }
 
-/// A connection to a shard's own port, because CLIENT LIST covers only one shard.
+/// A connection to a shard's port, on which CLIENT LIST runs.
 struct Inspector {
     shard: u16,
     conn: Option<Conn>,

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::Run;
 use super::client::{Client, Interrupted};
-use super::service::{INSPECTION_TIMEOUT, Node, SHARDS_MAX, Service, tag_of, wait_for};
+use super::service::{Node, SHARDS_MAX, Service, tag_of, wait_for};
 use super::worker::{Progress, wait_for_steps};
 
 const KEYS_MOVED: &str = "keys in moved slots";
@@ -55,7 +55,7 @@ pub(super) struct Stage {
 }
 
 /// Chooses the stages of a round. The first two rounds, which are the short form, always hit both
-/// the shard that routes and another one.
+/// shard 0 and another one.
 pub(super) fn plan(round: u64, rng: &mut StdRng) -> Vec<Stage> {
     use Fault::{Hang, Kill, Outage, Switchover};
 
@@ -152,9 +152,7 @@ pub(super) fn count_disk_reads(run: &Run) -> anyhow::Result<()> {
         let reads = wait_for("INFO", || service.figure(shard, "tiering", "disk_reads:"))?;
         run.effects.add(DISK_READS, reads);
         wait_for("CONFIG RESETSTAT", || {
-            service
-                .connect(shard, INSPECTION_TIMEOUT)?
-                .words(&["CONFIG", "RESETSTAT"])
+            service.inspect(shard)?.words(&["CONFIG", "RESETSTAT"])
         })?;
     }
     Ok(())
@@ -226,7 +224,7 @@ impl Fault {
 
 fn switch_over(service: &Service, shard: u16) -> anyhow::Result<()> {
     let standby = service.node(shard, "standby")?;
-    let mut conn = service.connect(shard, INSPECTION_TIMEOUT)?;
+    let mut conn = service.inspect(shard)?;
     // The pause ends when the primary changes.
     conn.words(&["CLIENT", "PAUSE", "4000", "WRITE"])?;
     std::thread::sleep(PAUSE_TIME);

@@ -97,10 +97,8 @@ pub(super) fn messages(worker: &mut Worker<'_>) -> anyhow::Result<()> {
         let channel = worker.new_name();
         let mut publisher = worker.connect(2)?;
         let mut subscriber = subscribe(worker, &channel)?;
-        if shard_of(&mut publisher)? != shard_of(&mut subscriber)? {
-            bail!(Interrupted(
-                "the connections were diverted to different shards".into()
-            ));
+        while shard_of(&mut publisher)? != shard_of(&mut subscriber)? {
+            publisher = worker.connect(2)?;
         }
 
         let connected = Instant::now();

@@ -133,7 +133,7 @@ impl Service {
         })
     }
 
-    /// Logs in at a shard's port. That of shard 0 is the service URI.
+    /// Logs in at a shard's port. That of shard 0 is the service URI, which leads to any shard.
     pub(super) fn connect(&self, shard: u16, timeout: Duration) -> anyhow::Result<Conn> {
         let status = self.status(shard)?;
         let port = status["port"].as_u64().context("no port")?.try_into()?;
@@ -150,15 +150,21 @@ impl Service {
         Ok(conn)
     }
 
+    /// Opens a connection that sees only this shard.
+    pub(super) fn inspect(&self, shard: u16) -> anyhow::Result<Conn> {
+        let mut conn = self.connect(shard, INSPECTION_TIMEOUT)?;
+        let reply = conn.words(&["CLIENT", "CAPA", "SHARDS"])?;
+        ensure!(reply.kind == b'+', "CLIENT CAPA: {reply:?}");
+        Ok(conn)
+    }
+
     pub(super) fn connect_valkey(&self) -> anyhow::Result<Conn> {
         servers::connect_redis(self.valkey_port, self.timeout)
     }
 
     /// Returns the number after `label` in a section of a shard's INFO, or 0 without that line.
     pub(super) fn figure(&self, shard: u16, section: &str, label: &str) -> anyhow::Result<u64> {
-        let reply = self
-            .connect(shard, INSPECTION_TIMEOUT)?
-            .words(&["INFO", section])?;
+        let reply = self.inspect(shard)?.words(&["INFO", section])?;
         ensure!(reply.kind != b'-', "INFO: {reply:?}");
 
         let info = text(&reply);

@@ -256,7 +256,7 @@ def test_a_shard_that_loses_its_disk_is_restored_alone(new_console):
     (restore,) = wait_for("the restore", lambda: service.texts("restore"), 120)
     assert restore.startswith("shard 0: ")
     console.wait_running(service.id)
-    assert service.values() == ["later", "meanwhile", "later"]
+    assert wait_for("all shards to reach it", service.values) == ["later", "meanwhile", "later"]
     assert service.cluster_ids()[1:] == before[1:]
     service.call("POST", "/users", {"name": "app", "preset": "all"}, 201)
 

@@ -12,7 +12,7 @@ def test_a_stalled_shrink_is_a_problem_until_eviction_is_accepted(new_console):
     service_id = console.create("hobbyist", shards=2)
     console.wait_running(service_id)
     target, source = map(console.service, [service_id, f"{service_id}-shard-1"])
-    client = target.client()
+    client = target.client(target.primary())
     target.command("CONFIG", "SET", "maxmemory", "11mb", "maxmemory-policy", "allkeys-lru")
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
 

@@ -10,12 +10,12 @@ import time
 from collections import Counter
 
 import pytest
-import redis
 
 import harness
 import lifecycle
 from kube.api import ApiError, wait_for
 from kube.caches import CLIENT_PORT, cache_resource
+from shards import shard_of
 from suspension import suspend
 
 from .test_restores import timestamp
@@ -60,13 +60,24 @@ def assert_messages_cross(cache):
         assert wait_for("a message", arrives)["data"] == cache.name
 
 
-def assert_clients_are_diverted(kube, cache, value):
+def assert_uri_is_spread(cache):
+    def client_of(number):
+        client = cache.client(single_connection_client=True)
+        return shard_of(client) == number and client
+
+    for number in range(2):
+        client = harness.wait_for(f"shard {number}", lambda number=number: client_of(number))
+        client.execute_command("CLIENT", "CAPA", "SHARDS")
+        assert shard_of(client) == 0
+
+
+def assert_uri_outlives_shard_0(kube, cache, value):
     """The URI leads to shard 1 while the only node of shard 0 is suspended."""
     pid = kube.pid_of(cache.pods()[cache.primary()])
     suspend(pid)
     try:
-        cache.wait_event("ClientsDiverted")
-        # Until kube-proxy has the new address, connections hang at the suspended node.
+        cache.wait_event("ShardWithdrawn")
+        # Until kube-proxy has noticed, connections hang at the suspended node.
         assert (
             harness.wait_for("shard 1", lambda: cache.client(socket_timeout=2).get(KEYS[1]))
             == value
@@ -77,8 +88,6 @@ def assert_clients_are_diverted(kube, cache, value):
         context = ssl.create_default_context(cadata=connection["ca.crt"])
         with socket.create_connection((address, CLIENT_PORT), 30) as plain:
             context.wrap_socket(plain, server_hostname=connection["host"]).close()
-        with pytest.raises(redis.exceptions.ClusterDownError, match="shard 0 had no primary"):
-            cache.client(socket_connect_timeout=30).execute_command("SYNC")
     finally:
         os.kill(pid, signal.SIGCONT)
 
@@ -107,11 +116,17 @@ def test_shards_share_their_settings_and_are_restored_to_one_time(kube, namespac
     cache.restore(time=moment)
     assert values(cache) == ["before"] * 2
     assert_messages_cross(cache)
-    assert_clients_are_diverted(kube, cache, "before")
+    assert_uri_is_spread(cache)
+    assert_uri_outlives_shard_0(kube, cache, "before")
 
     cache.change(shards=3)
     cache.wait_ready(lambda status: len(status["shards"]) == 3 and not status.get("reshardingTo"))
     assert cache.command("MGET", *KEYS) == ["before"] * 2
+
+    assert second.endpoints(".guests")
+    annotations = {"pontoon.dev/spread-clients": "false"}
+    namespace.patch("caches", "wide", {"metadata": {"annotations": annotations}})
+    wait_for("the URI to leave shard 1", lambda: not second.endpoints(".guests"))
 
     namespace.delete("caches", "wide")
     wait_for("the shards to be deleted", lambda: not namespace.list("caches"))

@@ -28,7 +28,7 @@ def service(tmp_path_factory):
 
 @pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
 def client(service, request):
-    client = service.client(protocol=request.param)
+    client = service.shards[0].client(protocol=request.param)
     client.flushall()
     return client
 
@@ -116,7 +116,7 @@ def test_a_user_has_the_same_permissions_on_every_shard(service, client):
 
 def test_a_user_who_has_lost_multi_gets_no_part_of_a_transaction(service, client):
     client.execute_command("ACL SETUSER", "writer", "on", ">secret", "~*", "+@all")
-    with Resp3(service) as writer:
+    with Resp3(service.shards[0]) as writer:
         assert writer.call("AUTH", "writer", "secret") == "+OK"
         assert writer.call("MULTI") == "+OK"
         assert [writer.call("INCR", KEYS[2]) for _ in range(2)] == ["+QUEUED"] * 2
@@ -131,7 +131,7 @@ def test_a_user_who_has_lost_multi_gets_no_part_of_a_transaction(service, client
 def test_notifications_and_invalidations_come_from_all_shards(service):
     writer = service.shards[1].client()
     writer.config_set("notify-keyspace-events", "E$")
-    subscriber = service.client().pubsub()
+    subscriber = service.shards[0].client().pubsub()
     subscriber.subscribe("__keyevent@0__:set")
     assert subscriber.get_message(timeout=60)["type"] == "subscribe"
     caching = service.client(protocol=3, cache_config=redis.cache.CacheConfig())
@@ -145,7 +145,7 @@ def test_notifications_and_invalidations_come_from_all_shards(service):
 
 
 def test_a_connection_outlives_the_restart_of_another_shard(service):
-    client = service.client(single_connection_client=True)
+    client = service.shards[0].client(single_connection_client=True)
     client.mset(dict.fromkeys(KEYS, "kept"))
     identity = client.client_id()
 
@@ -196,7 +196,7 @@ def test_messages_keep_their_order_through_transactions_and_scripts(service, dur
 
     source = "return redis.call('PUBLISH', 'order', ARGV[1])"
     sha = service.client().script_load(source)
-    pipeline = service.client().pipeline(transaction=False)
+    pipeline = service.shards[0].client().pipeline(transaction=False)
     pipeline.execute_command("CLIENT", "DURABILITY", durability)
     choices = random.Random(1)
     for number in range(300):
@@ -219,8 +219,8 @@ def test_messages_keep_their_order_through_transactions_and_scripts(service, dur
 
 
 def test_pushed_messages_overtake_a_request_that_is_blocked_on_another_shard(service):
-    writer, owner = service.client(), service.shards[2].client()
-    with Resp3(service) as waiting:
+    writer, owner = service.shards[0].client(), service.shards[2].client()
+    with Resp3(service.shards[0]) as waiting:
         waiting.call("CLIENT", "TRACKING", "ON")
         waiting.call("MGET", *KEYS)
         waiting.call("SUBSCRIBE", "pushed")

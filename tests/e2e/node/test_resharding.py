@@ -65,7 +65,9 @@ def test_a_service_grows_and_shrinks_with_all_its_data_and_clients(launch, flags
     client.execute_command("ACL SETUSER", "app", "on", ">secret", "~*", "+@all")
     before = datasets.snapshot(service, [0])
 
-    counter = service.client(username="app", password="secret", single_connection_client=True)
+    counter = service.shards[0].client(
+        username="app", password="secret", single_connection_client=True
+    )
     counts = [0]
 
     def count():
@@ -148,7 +150,7 @@ def test_a_conversion_reports_and_ends_idle_connections_that_cannot_go_on(launch
 def test_a_blocked_client_waits_for_the_rest_of_its_timeout_after_a_move(launch):
     service = launch(Sharded, "hobbyist", 2)
     timeout, waited = 25, 8
-    with Resp3(service) as blocked:
+    with Resp3(service.shards[0]) as blocked:
         started = time.monotonic()
         blocked.send("BLPOP", KEYS[2], timeout)
         time.sleep(waited)
@@ -163,7 +165,7 @@ def test_a_blocked_client_waits_for_the_rest_of_its_timeout_after_a_move(launch)
 def test_a_full_cache_grows_under_writes_and_shrinks_only_with_eviction(launch):
     flags = ["--unrestricted", "--memory", 128, "--set=maxmemory-policy=allkeys-lru"]
     service = launch(Sharded, "hobbyist", 2, flags)
-    client = service.client()
+    client = service.shards[0].client()
     fill(client, 256)
     assert all(shard.client().info("stats")["evicted_keys"] for shard in service.shards)
 

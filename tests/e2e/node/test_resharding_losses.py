@@ -45,7 +45,7 @@ def test_a_shrink_is_planned_by_the_size_of_each_slot(launch, limit):
     service = launch(
         Sharded, "hobbyist", 3, ["--unrestricted"] + ["--tiered"] * (limit == "maxdata")
     )
-    client = service.client()
+    client = service.shards[0].client()
     limit_room(client, limit)
     keys = sum(fill_tag(client, tag, 53) for tag in KEYS)
 
@@ -63,7 +63,7 @@ def test_a_shrink_is_planned_by_the_size_of_each_slot(launch, limit):
 def test_a_move_stops_if_clients_fill_its_target(launch, plan):
     service = launch(Sharded, plan, 2, ["--unrestricted"])
     target, source = service.shards
-    client = service.client()
+    client = service.shards[0].client()
     limit_room(client)
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
 
@@ -86,7 +86,7 @@ def test_a_move_stops_if_clients_fill_its_target(launch, plan):
 
 def test_the_command_fails_when_a_change_stops_and_continues_with_evict(launch):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
-    client = service.client()
+    client = service.shards[0].client()
     limit_room(client)
     keys = fill_tag(client, "b", 40) + fill_tag(client, "a", 40)
 
@@ -109,7 +109,7 @@ def test_the_command_fails_when_a_change_stops_and_continues_with_evict(launch):
 @pytest.mark.long
 def test_a_growth_is_refused_if_large_slots_would_meet_in_the_new_shard(launch):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
-    client = service.client()
+    client = service.shards[0].client()
     limit_room(client)
     keys = fill_tag(client, "c", 60) + fill_tag(client, "a", 60)
 
@@ -120,7 +120,7 @@ def test_a_growth_is_refused_if_large_slots_would_meet_in_the_new_shard(launch):
 @pytest.mark.long
 def test_a_cache_that_evicts_already_grows_without_the_flag(launch):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
-    client = service.client()
+    client = service.shards[0].client()
     limit_room(client)
     for tag, percent in ("b", 110), ("c", 10), ("a", 30):
         fill_tag(client, tag, percent)
@@ -138,7 +138,7 @@ def test_a_cache_that_evicts_already_grows_without_the_flag(launch):
 def test_a_move_does_not_bring_back_deleted_code(launch):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
     first, second = service.shards
-    client = service.client()
+    client = service.shards[0].client()
     client.function_load(LIBRARY)
     flushed = client.script_load("return 1")
 
@@ -161,7 +161,7 @@ def test_a_move_does_not_bring_back_deleted_code(launch):
 
 def test_a_request_that_waits_for_a_move_is_not_listed_as_blocked(launch):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
-    client = service.client()
+    client = service.shards[0].client()
     client.mset(dict.fromkeys(KEYS, 1))
     hold_move(service, 1, service.shards[1])
 
@@ -184,7 +184,7 @@ def test_a_copy_of_one_shard_is_refused_unless_the_client_knows_of_shards(
     launch, new_cluster, tmp_path
 ):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
-    client = service.client()
+    client = service.shards[0].client()
     client.mset(dict.fromkeys(KEYS, 1))
     for shard in service.shards:
         assert "pontoon export --shard" in first_reply_to_psync(shard)

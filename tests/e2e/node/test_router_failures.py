@@ -1,4 +1,4 @@
-"""What a plain client at the URI sees when another shard changes its primary, or has none."""
+"""What a plain client of shard 0 sees when another shard changes its primary, or has none."""
 
 import contextlib
 import os
@@ -34,7 +34,7 @@ def shards(tmp_path_factory):
 @pytest.fixture
 def service(shards):
     shards.wait_healthy()
-    wait_for("both shards", lambda: shards.client().flushall())
+    wait_for("both shards", lambda: shards.shards[0].client().flushall())
     return shards
 
 
@@ -59,7 +59,7 @@ def busy(shard):
 def test_a_blocked_read_from_now_misses_no_entry_in_a_switchover(service):
     near, far = service.shards
     far.client().xadd(FAR, {"n": "old"}, id="1-1")
-    with Resp3(service) as reader:
+    with Resp3(service.shards[0]) as reader:
         reader.send("XREAD", "COUNT", 1, "BLOCK", 0, "STREAMS", FAR, "$")
         wait_for_blocked_client(far)
         with busy(near):
@@ -71,7 +71,7 @@ def test_a_blocked_read_from_now_misses_no_entry_in_a_switchover(service):
 
 def test_a_blocked_subscriber_is_disconnected_when_its_own_shard_switches_over(service):
     near, far = service.shards
-    with Resp3(service) as subscriber:
+    with Resp3(service.shards[0]) as subscriber:
         subscriber.call("SUBSCRIBE", "news")
         subscriber.send("BLPOP", FAR, 0)
         wait_for_blocked_client(far)
@@ -80,12 +80,12 @@ def test_a_blocked_subscriber_is_disconnected_when_its_own_shard_switches_over(s
         assert subscriber.reply() == CLOSED
 
     wait_for("no blocked client", lambda: not far.client().info("clients")["blocked_clients"])
-    assert service.client().rpush(FAR, "job") == service.client().llen(FAR) == 1
+    assert near.client().rpush(FAR, "job") == near.client().llen(FAR) == 1
 
 
 def test_messages_wait_for_a_shard_that_runs_a_slow_script(service):
     far = service.shards[1]
-    with Resp3(far) as subscriber, Resp3(service) as publisher:
+    with Resp3(far) as subscriber, Resp3(service.shards[0]) as publisher:
         subscriber.call("SUBSCRIBE", "news")
         with busy(far):
             publisher.call("PUBLISH", "news", "first")
@@ -101,7 +101,7 @@ def test_a_transaction_is_refused_whole_while_its_script_is_out_of_reach(service
     far = service.shards[1]
     sha = far.command("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])")
     requests = [["MULTI"], ["INCR", NEAR], ["EVALSHA", sha, 1, NEAR], ["EXEC"]]
-    with Resp3(service) as client:
+    with Resp3(service.shards[0]) as client:
         with busy(far):
             assert "TRYAGAIN" in [client.call(*request) for request in requests][-1]
         assert [client.call(*request) for request in requests][-1] == [":1", ":2"]
@@ -109,11 +109,11 @@ def test_a_transaction_is_refused_whole_while_its_script_is_out_of_reach(service
 
 def test_a_flush_that_one_shard_declines_runs_once_on_the_others(service):
     far = service.shards[1]
-    client = service.client()
+    client = service.shards[0].client()
     client.mset({NEAR: "old", FAR: "old"})
     far.command("CLIENT", "PAUSE", 60_000, "WRITE")
 
-    with Resp3(service) as flushing:
+    with Resp3(service.shards[0]) as flushing:
         flushing.send("FLUSHALL")
         wait_for_blocked_client(far)
         wait_for("the first shard's flush", lambda: client.get(NEAR) is None)
@@ -131,7 +131,7 @@ def test_a_flush_that_one_shard_declines_runs_once_on_the_others(service):
 
 def test_a_cache_is_invalidated_soon_after_a_hung_primary_is_replaced(service):
     far = service.shards[1]
-    with Resp3(service) as caching:
+    with Resp3(service.shards[0]) as caching:
         caching.call("CLIENT", "TRACKING", "ON")
         assert caching.call("GET", FAR) is None
 
@@ -168,7 +168,7 @@ def test_a_shard_without_a_primary_does_not_stall_a_shared_connection(service, o
         "dead": killed(service, far),
     }[outage]
 
-    with Resp3(service) as shared, Resp3(service) as blocked:
+    with Resp3(service.shards[0]) as shared, Resp3(service.shards[0]) as blocked:
         assert shared.call("MSET", NEAR, "kept", FAR, "kept") == "+OK"
         blocked.send("BLPOP", f"{{{FAR}}}jobs", 0)
         wait_for_blocked_client(far)
@@ -191,7 +191,7 @@ def test_a_shard_without_a_primary_does_not_stall_a_shared_connection(service, o
 
 @pytest.mark.parametrize("cause", ["pause", pytest.param("script", marks=pytest.mark.long)])
 def test_a_shard_that_is_only_slow_is_not_unavailable(service, cause):
-    client = service.client(single_connection_client=True)
+    client = service.shards[0].client(single_connection_client=True)
     assert client.incr(FAR) == 1
 
     if cause == "pause":

@@ -120,16 +120,21 @@ class Service:
         """The port of the service endpoint, or of one node."""
         return int(node["client_addr"].rsplit(":", 1)[1]) if node else self.status()["port"]
 
+    def entrance(self):
+        """The node that clients connect to by default, or None for the service endpoint."""
+        return None
+
     def client(self, node=None, **options):
         """A redis-py client of the service endpoint, or of one node."""
         status = self.status()
         tls = {"ssl": True, "ssl_ca_certs": status["ca"], "password": status["password"]}
-        return connect(self.port(node), **{**tls, **options})
+        return connect(self.port(node or self.entrance()), **{**tls, **options})
 
     def socket(self, node=None, source="127.0.0.1"):
         """A TLS socket that has not authenticated yet."""
         context = ssl.create_default_context(cafile=self.status()["ca"])
-        plain = socket.create_connection(("127.0.0.1", self.port(node)), 60, (source, 0))
+        port = self.port(node or self.entrance())
+        plain = socket.create_connection(("127.0.0.1", port), 60, (source, 0))
         return context.wrap_socket(plain, server_hostname="localhost")
 
     def admin(self, verb, *args):

@@ -33,13 +33,12 @@ def state(service):
 
 
 def has_slots(service):
-    """A service refuses requests across slots from the start of its first move."""
+    """A service has a slot map from the start of its first move."""
     try:
         with service.client() as client:
-            client.sunion("a", "b")
-    except redis.RedisError as error:
-        return "same slot" in str(error)
-    return False
+            return client.info("cluster").get("cluster_slots_version", 0) > 0
+    except redis.RedisError:
+        return False
 
 
 def grow(service):

@@ -113,11 +113,11 @@ class Connection:
 
 
 class Resp3(Connection, contextlib.AbstractContextManager):
-    """A RESP3 session at a service's URI. Maps and pushed messages are lists."""
+    """A RESP3 session at a service's URI, or at a shard. Maps and pushed messages are lists."""
 
     def __init__(self, service):
         status = service.status()
-        super().__init__(status["port"], status["ca"])
+        super().__init__(service.port(service.entrance()), status["ca"])
         assert "proto" in self.call("HELLO", 3, "AUTH", "default", status["password"])
 
     def __exit__(self, *_):

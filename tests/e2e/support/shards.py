@@ -87,12 +87,6 @@ class Shard(Service):
         """Shard 0's port is the service URI, so its clients connect to its primary instead."""
         return None if self.dir.name.startswith("shard-") else self.primary()
 
-    def client(self, node=None, **options):
-        return super().client(node or self.entrance(), **options)
-
-    def socket(self, node=None, source="127.0.0.1"):
-        return super().socket(node or self.entrance(), source)
-
 
 class Sharded(Cluster):
     """As a Cluster, this has the nodes of shard 0, and the service URI, which leads to any shard.

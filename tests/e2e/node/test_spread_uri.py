@@ -1,18 +1,20 @@
-"""While shard 0 has no primary, the service URI leads to the other shards."""
+"""The service URI spreads plain clients over the shards, and is shard 0 to cluster clients."""
 
+import concurrent.futures
 import ssl
+from collections import Counter
 
 import pytest
 import redis
 from redis.exceptions import ClusterDownError, MovedError
 
 from harness import pontoon, wait_for
-from shards import CLUSTER_PROTOCOL, KEYS, Sharded, suspended
+from shards import CLUSTER_PROTOCOL, KEYS, Sharded, shard_of, suspended
 
-NOT_SHARD_0 = "shard 0 had no primary"
+NOT_SHARD_0 = "shard 0 has no primary"
 
 
-def diverted_client(service):
+def outage_client(service):
     """A connection to the service URI. The first attempts may still reach the suspended node."""
 
     def connect():
@@ -30,34 +32,80 @@ def ask(connection, *words):
 
 
 def assert_refused_and_closed(service, *words):
-    client = diverted_client(service)
+    client = outage_client(service)
     with pytest.raises(ClusterDownError, match=NOT_SHARD_0):
         ask(client.connection, *words)
     with pytest.raises(redis.ConnectionError):
         client.connection.read_response()
 
 
-def test_plain_clients_keep_the_other_slots_while_shard_0_has_no_majority(launch):
+def count_until_closed(client, key):
+    """Keeps many increments in flight, and returns the last reply."""
+    last = 0
+    client.connection.send_packed_command(client.connection.pack_commands([["INCR", key]] * 20))
+    try:
+        while True:
+            last = ask(client.connection, "INCR", key)
+    except redis.ConnectionError:
+        return last
+
+
+def test_plain_clients_are_spread_and_leave_a_removed_shard_without_a_loss(launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    service.wait_spread()
+
+    def next_shards():
+        return Counter(shard_of(service.client()) for _ in range(6))
+
+    # On a busy machine, a shard can miss its turn.
+    wait_for("equal shares", lambda: next_shards() == {0: 2, 1: 2, 2: 2})
+
+    guest = service.guest(1)
+    port = str(service.port())
+    assert guest.mset(dict.fromkeys(KEYS, 0))
+    assert guest.client_info()["laddr"].endswith(f":{port}"), "the node has the client's socket"
+    assert ask(guest.connection, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "any")[1].decode() == port
+
+    guest.execute_command("CLIENT", "CAPA", "SHARDS")
+    assert shard_of(guest) == 0 and guest.keys() == [KEYS[0].encode()]
+
+    staying, idle, blocked, busy = map(service.guest, [1, 2, 2, 2])
+    blocked.connection.send_command("BLPOP", "{b}jobs", 0)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        counted = pool.submit(count_until_closed, busy, KEYS[0])
+        try:
+            service.reshard(2)
+        except BaseException:
+            service.stop()
+            raise
+    assert int(staying.get(KEYS[0])) == counted.result() > 0
+
+    for client in idle, blocked:
+        with pytest.raises(redis.ConnectionError, match="closed"):
+            client.connection.read_response()
+    assert staying.rpush("{b}jobs", "job") == staying.llen("{b}jobs") == 1
+
+
+@pytest.mark.parametrize("number", [0, pytest.param(1, marks=pytest.mark.long)])
+def test_plain_clients_keep_the_other_slots_while_a_shard_has_no_majority(launch, number):
     service = launch(Sharded, "business", 2, ["--unrestricted"])
-    first = service.shards[0]
-    own, other = KEYS[0], KEYS[2]
+    failing = service.shards[number]
+    own, other = KEYS[2 * number], KEYS[2 - 2 * number]
     wait_for("both keys", lambda: service.client().mset({own: "before", other: "before"}))
     wait_for("the allow-list", lambda: service.client().config_set("allow-list", "127.0.0.1"))
-    earlier = service.client().pubsub()
-    earlier.subscribe("news")
+    earlier = service.guest(number)
+    ask(earlier.connection, "SUBSCRIBE", "news")
 
-    with suspended(first, first.nodes("standby") + first.nodes("witness")):
+    with suspended(failing, failing.nodes("standby") + failing.nodes("witness")):
         # A subscriber sends nothing, so only the gateway can make it move.
         with pytest.raises(redis.ConnectionError):
-            while earlier.connection.read_response():
-                pass
+            earlier.connection.read_response()
 
-        client = diverted_client(service)
+        client = outage_client(service)
         assert client.getset(other, "during") == b"before"
-        with pytest.raises(ClusterDownError, match="shard 0"):
+        with pytest.raises(ClusterDownError, match=f"shard {number}"):
             client.get(own)
         identity = client.client_id()
-        assert_refused_and_closed(service, "PSYNC", "?", "-1")
 
         # The other shard applies the allow-list to the client's address, not to a gateway's.
         service.socket(source="127.0.0.1").close()
@@ -66,7 +114,7 @@ def test_plain_clients_keep_the_other_slots_while_shard_0_has_no_majority(launch
 
     wait_for("all slots", lambda: client.mget(own, other) == [b"before", b"during"])
     assert client.client_id() == identity
-    assert service.client().info("server")["process_id"] == first.primary()["pid"]
+    service.wait_spread()
 
 
 def test_a_cluster_driver_starts_from_the_uri_and_never_takes_another_shard_for_shard_0(launch):
@@ -78,7 +126,7 @@ def test_a_cluster_driver_starts_from_the_uri_and_never_takes_another_shard_for_
     pontoon("export", file, "--dir", service.dir, "--shard", 1)
 
     with suspended(first):
-        client = diverted_client(service)
+        client = outage_client(service)
         assert client.execute_command("CLUSTER SLOTS") == slots
         nodes = client.execute_command("CLUSTER NODES")
         assert "myself" in nodes[f"localhost:{first.port()}"]["flags"]
@@ -88,11 +136,11 @@ def test_a_cluster_driver_starts_from_the_uri_and_never_takes_another_shard_for_
 
         driver = service.cluster_client()
         assert [driver.get(key) for key in KEYS[1:]] == [b"kept"] * 2
-        for request in ["GET", KEYS[0]], ["DBSIZE"], ["SCAN", 0], ["FLUSHALL"]:
+        for request in ["GET", KEYS[0]], ["DBSIZE"], ["SCAN", 0], ["FLUSHALL"], ["SYNC"]:
             assert_refused_and_closed(service, *request)
 
         ask(client.connection, "SUBSCRIBE", "news")
-        diverted_client(service).publish("news", "during")
+        outage_client(service).publish("news", "during")
         assert client.connection.read_response() == [b"message", b"news", b"during"]
 
         error = pontoon("import", file, "--flush", "--dir", service.dir, check=False).stderr
