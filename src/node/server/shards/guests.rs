@@ -79,11 +79,12 @@ impl Removal {
         self.started = is_removed.then_some(self.started.unwrap_or(now));
         self.emptied = (is_removed && !has_slots).then_some(self.emptied.unwrap_or(now));
 
-        match self.emptied.map(|since| now - since) {
-            Some(time) if time >= PAUSE_WAIT_MAX => Some(Dismissal::Now),
-            Some(time) if time >= PROPAGATION_DELAY => Some(Dismissal::WhenAnswered),
-            _ => (now - self.started? >= PROPAGATION_DELAY).then_some(Dismissal::WhenIdle),
-        }
+        let dismissal = match self.emptied {
+            None => Dismissal::WhenIdle,
+            Some(since) if now - since < PAUSE_WAIT_MAX => Dismissal::WhenAnswered,
+            Some(_) => Dismissal::Now,
+        };
+        (now - self.started? >= PROPAGATION_DELAY).then_some(dismissal)
     }
 }
 
@@ -121,6 +122,13 @@ pub(crate) fn dismissal(server: &Server, client: &Client) -> Option<Dismissal> {
         return None;
     }
     *state.dismissal.lock()
+}
+
+/// Whether a blocking request has ended without a result, for a guest that must leave. The guest is
+/// closed without this `reply`, which it would not expect before its timeout.
+pub(crate) fn is_released(server: &Server, client: &Client, reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+        && dismissal(server, client) >= Some(Dismissal::WhenAnswered)
 }
 
 /// Disconnects all guests at once, so that they can reach a shard that has a majority.
@@ -193,8 +201,7 @@ mod tests {
         for (seconds, is_removed, has_slots, expected) in [
             (0, true, true, None),
             (60, true, true, Some(Dismissal::WhenIdle)),
-            (61, true, false, Some(Dismissal::WhenIdle)),
-            (63, true, false, Some(Dismissal::WhenAnswered)),
+            (61, true, false, Some(Dismissal::WhenAnswered)),
             (65, true, false, Some(Dismissal::Now)),
             (66, false, false, None),
             (67, true, false, None),

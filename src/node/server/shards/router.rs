@@ -57,7 +57,7 @@ pub(crate) use self::procedure::{Call, Caller, Failure, Procedure, RoutedSession
 use self::sessions::Sessions;
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
-use super::Shards;
+use super::{Shards, guests};
 use crate::clients::Client;
 use crate::conn::lock_or_retry;
 use crate::limits::REPLY_BACKLOG_MAX;
@@ -457,6 +457,12 @@ impl Router {
             _ => None,
         };
         match reply {
+            Some(reply)
+                if request.is_blocking
+                    && guests::is_released(&self.server, &session.client, &reply) =>
+            {
+                replies.give_up()
+            }
             Some(mut reply) => {
                 let len = if request.is_silent { 0 } else { reply.len() };
                 replies.complete_routed(&mut reply, len);
