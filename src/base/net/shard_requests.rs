@@ -7,6 +7,8 @@
 
 use std::borrow::Cow;
 
+use crate::shard_directory::SHARDS_MAX;
+
 type Words<'a> = &'a [&'a [u8]];
 
 const SHARD: &[u8] = b"SHARD";
@@ -51,6 +53,12 @@ pub enum ShardRequest<'a> {
     },
     /// Returns the source of a cached script, or null.
     Script { sha: &'a [u8] },
+    /// Runs a command about the server, such as INFO, for a plain client of shard `origin`.
+    Gather { origin: u16, command: Words<'a> },
+    /// Ends the routed sessions of the clients with these ids.
+    CloseRouted(Vec<u64>),
+    /// Returns 1 if the shard has clients that monitor the whole service, and otherwise 0.
+    Activity(Activity<'a>),
     /// Turns the connection into a link for routed sessions.
     Route,
 }
@@ -62,6 +70,20 @@ pub struct Publication<'a> {
     pub payload: &'a [u8],
     /// The message is for a shard channel.
     pub is_sharded: bool,
+}
+
+/// What the primary of shard `origin` regularly reports about its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Activity<'a> {
+    pub origin: u16,
+    /// The number of clients that count toward `maxclients`.
+    pub clients: u64,
+    /// The error that they get because of a slow script, or nothing.
+    pub busy: &'a [u8],
+    /// Changes whenever some `lines` may have been lost.
+    pub stream: u64,
+    /// Their latest commands, as MONITOR shows them.
+    pub lines: Words<'a>,
 }
 
 /// A request of a controller that changes the number of shards.
@@ -118,6 +140,18 @@ impl<'a> ShardRequest<'a> {
                 position.owned(vec![kind]).word(payload)
             }
             Self::Script { sha } => named(b"SCRIPT").word(sha),
+            Self::Gather { origin, command } => {
+                named(b"GATHER").number(origin.into()).words(command)
+            }
+            Self::CloseRouted(ref ids) => {
+                ids.iter().copied().fold(named(b"CLOSE"), Encoder::number)
+            }
+            Self::Activity(activity) => named(b"ACTIVITY")
+                .number(activity.origin.into())
+                .number(activity.clients)
+                .word(activity.busy)
+                .number(activity.stream)
+                .words(activity.lines),
             Self::Route => named(b"ROUTE"),
         };
         encoder.0
@@ -150,6 +184,20 @@ impl<'a> ShardRequest<'a> {
                 payload,
             },
             [b"SCRIPT", sha] => Self::Script { sha },
+            [b"GATHER", origin, command @ ..] => Self::Gather {
+                origin: parse_origin(origin)?,
+                command,
+            },
+            [b"CLOSE", ids @ ..] => {
+                Self::CloseRouted(ids.iter().copied().map(parse).collect::<Option<_>>()?)
+            }
+            [b"ACTIVITY", origin, clients, busy, stream, lines @ ..] => Self::Activity(Activity {
+                origin: parse_origin(origin)?,
+                clients: parse(clients)?,
+                busy,
+                stream: parse(stream)?,
+                lines,
+            }),
             [b"ROUTE"] => Self::Route,
             _ => return None,
         })
@@ -239,6 +287,10 @@ fn strip<'a>(words: Words<'a>, prefix: Words<'_>) -> Option<Words<'a>> {
 
 fn parse<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn parse_origin(word: &[u8]) -> Option<u16> {
+    parse::<u16>(word).filter(|number| *number < SHARDS_MAX)
 }
 
 /// Collects a request's words without copying them.

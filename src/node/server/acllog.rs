@@ -10,9 +10,9 @@ use bytes::Bytes;
 use crate::limits::{ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, log_bytes_max};
 
 /// Identical denials within this time share one entry.
-const MERGE_WINDOW_MS: u64 = 60_000;
+pub(crate) const MERGE_WINDOW_MS: u64 = 60_000;
 /// How many of the newest entries are searched for an identical denial.
-const MERGE_SEARCH_DEPTH: usize = 10;
+pub(crate) const MERGE_SEARCH_DEPTH: usize = 10;
 
 /// The kind of access that was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]

@@ -191,7 +191,6 @@ pub fn log_denial(
     let in_transaction = session.multi.is_some() || session.execution.is_nested;
     session.publish_info();
     let now = wall_us() / 1000;
-    let max = core.settings.shown.get("acllog-max-len");
     server.acl_log.lock().add(
         Entry {
             id: 0,
@@ -208,8 +207,14 @@ pub fn log_denial(
             created_ms: now,
             updated_ms: now,
         },
-        max.and_then(|text| text.parse().ok()).unwrap_or(128),
+        log_len_max(core),
     );
+}
+
+/// The number of entries that ACL LOG keeps.
+pub(crate) fn log_len_max(core: &EngineState) -> usize {
+    let max = core.settings.shown.get("acllog-max-len");
+    max.and_then(|text| text.parse().ok()).unwrap_or(128)
 }
 
 /// Returns the error reply to a refused request.

@@ -4,7 +4,7 @@
 pub(crate) mod footprint;
 mod names;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -56,6 +56,8 @@ pub struct Client {
     pub(crate) routed_from: OnceLock<u16>,
     /// The id of the client that a routed session serves, or 0 if release 0.4.0 has routed it.
     pub(crate) routed_for: AtomicU64,
+    /// The client's router waits for the reply to a blocking request.
+    pub(crate) is_blocked_elsewhere: AtomicBool,
     /// The client has published a message that other shards may not have yet.
     pub(crate) has_published: AtomicBool,
     /// The last search for the client's scripts has failed, so a missing one may exist elsewhere.
@@ -205,6 +207,20 @@ impl Client {
     #[inline]
     pub(crate) fn is_routed(&self) -> bool {
         self.routed_by.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether this is a session of another shard, and so no client's connection.
+    #[inline]
+    pub(crate) fn is_internal(&self) -> bool {
+        self.is_routed() || self.is_shard.load(Ordering::Relaxed)
+    }
+
+    /// The id of the client whose requests this session runs.
+    pub(crate) fn owner(&self) -> u64 {
+        match self.routed_for.load(Ordering::Relaxed) {
+            0 => self.id,
+            id => id,
+        }
     }
 
     /// Runs an exchange with other shards that the connection waits for, and then wakes it.
@@ -375,9 +391,20 @@ pub(crate) fn shard_of(id: u64) -> u16 {
     ((id % (1 << NODE_SHIFT)) >> SHARD_SHIFT) as u16
 }
 
+/// What a new session is. Only a `Client` counts toward maxclients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Client,
+    Operator,
+    /// See [`Client::routed_by`].
+    Routed(u64),
+}
+
 /// All clients of this node.
 pub struct Clients {
     all: Mutex<hashbrown::HashMap<u64, Arc<Client>>>,
+    /// How many of `all` count toward maxclients. It changes under their lock.
+    counted: AtomicUsize,
     next_id: AtomicU64,
     /// The high bits of every id that this node assigns.
     id_prefix: AtomicU64,
@@ -397,6 +424,7 @@ impl Clients {
     pub fn new(node: u64) -> Self {
         Clients {
             all: Mutex::default(),
+            counted: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),
             id_prefix: AtomicU64::new(node << NODE_SHIFT),
             names: Arc::default(),
@@ -414,7 +442,7 @@ impl Clients {
 
     /// Registers a new client. Returns `None` if there are `max` clients already.
     pub fn add(&self, addr: String, laddr: String, fd: i32, max: usize) -> Option<Arc<Client>> {
-        self.insert(self.allocate_id(), (addr, laddr), fd, false, max)
+        self.insert(self.allocate_id(), (addr, laddr), fd, Kind::Client, max)
     }
 
     fn allocate_id(&self) -> u64 {
@@ -437,7 +465,18 @@ impl Clients {
             return None;
         }
         let id = self.allocate_id();
-        self.insert(id, (addr, String::new()), -1, true, usize::MAX)
+        self.insert(id, (addr, String::new()), -1, Kind::Operator, usize::MAX)
+    }
+
+    /// Registers a routed session, whose router has this `version` of the slot map.
+    pub(crate) fn add_routed(&self, addrs: (String, String), version: u64) -> Option<Arc<Client>> {
+        self.insert(
+            self.allocate_id(),
+            addrs,
+            -1,
+            Kind::Routed(version),
+            usize::MAX,
+        )
     }
 
     /// Registers a shard session, unless there are `max` already.
@@ -458,7 +497,7 @@ impl Clients {
         loop {
             let id = self.allocate_id();
             let addr = (addr.clone(), String::new());
-            if let Some(client) = self.insert(id, addr, -1, true, usize::MAX) {
+            if let Some(client) = self.insert(id, addr, -1, Kind::Operator, usize::MAX) {
                 return client;
             }
         }
@@ -474,7 +513,7 @@ impl Clients {
         fd: i32,
         max: usize,
     ) -> Option<Arc<Client>> {
-        self.insert(id, (addr, laddr), fd, false, max)
+        self.insert(id, (addr, laddr), fd, Kind::Client, max)
     }
 
     fn insert(
@@ -482,23 +521,22 @@ impl Clients {
         id: u64,
         (addr, laddr): (String, String),
         fd: i32,
-        operator: bool,
+        kind: Kind,
         max: usize,
     ) -> Option<Arc<Client>> {
         let mut all = self.all.lock();
-        // Admin and routed sessions do not count toward `max`. Excluding them takes a scan of all
-        // clients, so do that only when the total has reached the limit.
-        let counts = |client: &&Arc<Client>| !client.operator && !client.is_routed();
-        let full = all.len() >= max && all.values().filter(counts).count() >= max;
-        if full || all.contains_key(&id) {
+        if self.counted() >= max || all.contains_key(&id) {
             return None;
+        }
+        if kind == Kind::Client {
+            self.counted.fetch_add(1, Ordering::Relaxed);
         }
 
         let client = Arc::new(Client {
             id,
             addr,
             laddr,
-            operator,
+            operator: kind == Kind::Operator,
             fd,
             since: Instant::now(),
             proto: AtomicU8::new(2),
@@ -517,9 +555,13 @@ impl Clients {
             announced: Mutex::default(),
             capa_redirect: AtomicBool::new(false),
             capa_shards: AtomicBool::new(false),
-            routed_by: AtomicU64::new(0),
+            routed_by: AtomicU64::new(match kind {
+                Kind::Routed(version) => version,
+                Kind::Client | Kind::Operator => 0,
+            }),
             routed_from: OnceLock::new(),
             routed_for: AtomicU64::new(0),
+            is_blocked_elsewhere: AtomicBool::new(false),
             has_published: AtomicBool::new(false),
             has_unreachable_script: AtomicBool::new(false),
             shard_tasks: AtomicUsize::new(0),
@@ -563,7 +605,31 @@ impl Clients {
     }
 
     pub fn remove(&self, id: u64) {
-        self.all.lock().remove(&id);
+        let mut all = self.all.lock();
+        if all
+            .remove(&id)
+            .is_some_and(|c| !c.operator && !c.is_routed())
+        {
+            self.counted.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of clients that count toward maxclients.
+    pub(crate) fn counted(&self) -> usize {
+        self.counted.load(Ordering::Relaxed)
+    }
+
+    /// Returns the sessions that are `wanted`, in any order.
+    pub(crate) fn select(&self, wanted: impl Fn(&Client) -> bool) -> Vec<Arc<Client>> {
+        let all = self.all.lock();
+        all.values().filter(|c| wanted(c)).cloned().collect()
+    }
+
+    /// Returns the ids of the clients of any shard that are blocked on this node.
+    pub(crate) fn blocked(&self) -> BTreeSet<u64> {
+        let sessions = self.select(|c| !c.is_shard.load(Ordering::Relaxed) && !c.killed());
+        let blocked = sessions.iter().filter(|c| c.about.lock().blocked);
+        blocked.map(|c| c.owner()).collect()
     }
 
     /// Returns the number of clients, including admin sessions.

@@ -543,7 +543,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     // As in Redis, a reply restarts the idle timeout, even after a long wait.
                     self.active = true;
                     self.stall = None;
-                    self.server.counters.writes.fetch_add(1, Relaxed);
                     self.replies.ready.advance(n);
                     if self.replies.ready.is_empty() {
                         self.replies.recycle_buffer();
@@ -557,7 +556,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
                     self.has_unreported_replies = true;
                     let counters = &self.server.counters;
-                    counters.bytes_out.fetch_add(n as u64, Relaxed);
+                    if !self.session.client.is_internal() {
+                        counters.writes.fetch_add(1, Relaxed);
+                        counters.bytes_out.fetch_add(n as u64, Relaxed);
+                    }
                     if self.session.replication.is_replica {
                         counters.replica_bytes.fetch_add(n as u64, Relaxed);
                     }
@@ -584,11 +586,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             match Pin::new(&mut self.stream).poll_read(cx, &mut buf) {
                 Poll::Ready(Ok(())) => {
                     let filled = buf.filled();
-                    self.server
-                        .counters
-                        .bytes_in
-                        .fetch_add(filled.len() as u64, Relaxed);
-                    self.server.counters.reads.fetch_add(1, Relaxed);
+                    if !self.session.client.is_internal() {
+                        let counters = &self.server.counters;
+                        counters.reads.fetch_add(1, Relaxed);
+                        counters.bytes_in.fetch_add(filled.len() as u64, Relaxed);
+                    }
                     self.active = true;
                     self.bytes_received += filled.len() as u64;
                     self.input.extend_from_slice(filled);

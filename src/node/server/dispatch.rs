@@ -4,6 +4,7 @@
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 //! Everything that a shard session sends is an internal request, so such a session runs no command.
 
+mod accounting;
 mod execute;
 mod prerequisites;
 mod repeat;
@@ -20,11 +21,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+pub(crate) use accounting::FURTHER_PART;
 pub use execute::{count_unblocked, execute, wall_us};
+pub(crate) use execute::{record, record_failure};
 pub(crate) use repeat::LastCommand;
 pub use result::{Abort, Blocked, Delay, DispatchResult};
 pub use slots::CROSS_SLOT;
-pub(crate) use tally::Tally;
+pub(crate) use tally::{Tally, publish as publish_counts};
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::QUEUED_BYTES_MAX;
@@ -271,7 +274,7 @@ fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult
 #[inline]
 fn count_errors(server: &Server, session: &mut Session, errors: u64) {
     let uncounted = errors.saturating_sub(std::mem::take(&mut session.execution.errors_counted));
-    if uncounted > 0 {
+    if uncounted > 0 && !session.client.is_shard.load(Relaxed) {
         server.counters.errors.fetch_add(uncounted, Relaxed);
     }
 }
@@ -394,7 +397,7 @@ fn check_and_execute(
     let repeated = last.take_if_repeated(args);
     let is_internal = shards::is_request(session, args);
     let known = if is_internal {
-        // The statistics and the slow log attribute internal requests to DEBUG.
+        // Internal requests borrow the declaration of DEBUG.
         Some(table::by_full_name(b"debug").expect("the command is declared"))
     } else {
         repeated
@@ -515,6 +518,9 @@ impl Request<'_> {
             && self.session.multi.is_some()
             && !spec.has_property(Properties::NEVER_QUEUED);
         self.check_admission::<REPEATS>(flags, queues)?;
+        if !REPEATS && let Some(shards) = server.live.shards() {
+            self.check_other_shards(shards, queues)?;
+        }
         if queues {
             return Ok(Action::Queue(flags));
         }
@@ -529,6 +535,30 @@ impl Request<'_> {
         Ok(Action::Execute)
     }
 
+    /// Stops a plain client's request that concerns the other shards, whatever its keys are.
+    #[inline]
+    fn check_other_shards(&self, shards: &shards::Shards, queues: bool) -> Result<(), Stop> {
+        let Request {
+            server, spec, args, ..
+        } = *self;
+
+        // Clients detect a runaway script with PING, and a transaction may yet need its shard.
+        let minds_scripts = self.session.multi.is_some() || is(args[0], "ping");
+        if minds_scripts
+            && !spec.has(Flags::ALLOW_BUSY)
+            && shards::gather::sees_service(server, self.core, self.session)
+        {
+            refuse_with(shards.activity.busy_error())?;
+        }
+
+        let is_direct = !queues && !self.session.client.is_routed();
+        if is_direct && shards::gather::applies(server, self.core, self.session, spec, args) {
+            let result = DispatchResult::NeedsProcedure(shards::gather::start);
+            return Err(Stop::Retry(result));
+        }
+        Ok(())
+    }
+
     /// Checks a request of another shard or of a controller, which `shards::requests` answers. It
     /// is not a command, so no client, script or ACL rule can name it.
     #[cold]
@@ -538,7 +568,9 @@ impl Request<'_> {
             return Err(NOT_IN_MULTI.into());
         }
 
-        self.check_admission::<false>(flags, false)?;
+        if !shards::ignores_pause(self.session, self.args) {
+            self.check_admission::<false>(flags, false)?;
+        }
         self.await_cold_values(flags)?;
         Ok(Action::Execute)
     }

@@ -459,22 +459,20 @@ async fn serve_session(
     preamble: Preamble,
     capabilities: Capabilities,
 ) {
-    // A routed session has counted toward the limit of the shard that its client is connected to.
     let is_routed = capabilities.routed_by != 0;
-    let max = if is_routed {
-        usize::MAX
-    } else {
-        crate::memory_guard::client_limit(&server)
-    };
     let addr = preamble.addr.clone();
     let laddr = preamble.laddr.clone();
     let clients = &server.clients;
-    // A restarted node reuses ids, so this one may still belong to a dead session. The client then
-    // gets a new id.
-    let id = Some(preamble.id).filter(|_| !is_routed);
-    let with_same_id =
-        id.and_then(|id| clients.add_with_id(id, addr.clone(), laddr.clone(), -1, max));
-    let Some(client) = with_same_id.or_else(|| clients.add(addr, laddr, -1, max)) else {
+    let admitted = if is_routed {
+        clients.add_routed((addr, laddr), capabilities.routed_by)
+    } else {
+        // A restarted node reuses ids, so this one may still belong to a dead session. The client
+        // then gets a new id.
+        let max = crate::memory_guard::client_limit(&server);
+        let with_same_id = clients.add_with_id(preamble.id, addr.clone(), laddr.clone(), -1, max);
+        with_same_id.or_else(|| clients.add(addr, laddr, -1, max))
+    };
+    let Some(client) = admitted else {
         server.counters.rejected.fetch_add(1, Relaxed);
         return refuse(stream, preamble.framed, super::listener::MAX_CLIENTS_ERROR).await;
     };

@@ -46,12 +46,23 @@ pub(crate) fn are_many(connections: usize) -> bool {
     connections * CONNECTION_BYTES > CLIENT_ALLOWANCE
 }
 
-/// Returns `maxclients`, or 0 while there is no memory for another connection.
+/// Returns [`share_of_maxclients`], or 0 while there is no memory for another connection.
 pub(crate) fn client_limit(server: &Server) -> usize {
     if pressure::is_low() && are_many(server.clients.len()) {
         return 0;
     }
-    server.live.maxclients.load(Relaxed)
+    share_of_maxclients(server)
+}
+
+/// Returns `maxclients` minus the plain clients of the other shards.
+pub(crate) fn share_of_maxclients(server: &Server) -> usize {
+    let shards = server.live.shards();
+    let elsewhere = shards.map_or(0, |shards| shards.activity.clients());
+    server
+        .live
+        .maxclients
+        .load(Relaxed)
+        .saturating_sub(elsewhere)
 }
 
 /// Guards the node's memory for as long as the server exists.

@@ -591,12 +591,12 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
     out.gauge(
         "pontoon_clients",
         "Connected clients.",
-        server.clients.len() as u64,
+        server.clients.select(|c| !c.is_internal()).len() as u64,
     )?;
     out.gauge(
         "pontoon_clients_max",
-        "Maximum number of clients (maxclients).",
-        server.live.maxclients.load(Relaxed) as u64,
+        "Maximum number of clients (maxclients), minus the plain clients of other shards.",
+        crate::memory_guard::share_of_maxclients(server) as u64,
     )?;
 
     let counters = &server.counters;

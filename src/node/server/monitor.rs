@@ -1,11 +1,16 @@
 //! MONITOR: streams executed commands to monitoring clients.
 //!
+//! A plain client of a service with shards also gets the lines of the other shards (`relay`). Its
+//! lines are held for a moment, so that they can be ordered by time.
+//!
 //! Invariants: passwords are never shown. A client that does not read is disconnected at its buffer
-//! limit. Without monitors the cost is one atomic load.
+//! limit. Without monitors the cost is two atomic loads.
+
+mod relay;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -13,14 +18,69 @@ use parking_lot::Mutex;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table;
 
+use self::relay::Relay;
 use super::clients::Client;
+use crate::dispatch::wall_us;
 use crate::limits::MONITORS_MAX;
+
+/// The bytes that are held for one monitor. Beyond that, lines are passed on without waiting.
+const HELD_BYTES_MAX: usize = 256 * 1024;
 
 /// The clients that are running MONITOR.
 #[derive(Default)]
 pub struct Monitors {
-    clients: Mutex<BTreeMap<u64, Arc<Client>>>,
+    clients: Mutex<BTreeMap<u64, Monitor>>,
     count: AtomicUsize,
+    /// The service has shards, and plain clients.
+    is_one_server: AtomicBool,
+    pub(crate) relay: Arc<Relay>,
+}
+
+struct Monitor {
+    client: Arc<Client>,
+    held: Vec<Bytes>,
+    held_bytes: usize,
+    /// How many of the held lines were there at the last release.
+    old: usize,
+}
+
+/// The time at the start of a line. Its width is fixed, so it sorts as text.
+fn time_of(line: &[u8]) -> &[u8] {
+    line.split(|byte| *byte == b' ').next().unwrap_or_default()
+}
+
+impl Monitor {
+    fn new(client: &Arc<Client>) -> Monitor {
+        Monitor {
+            client: client.clone(),
+            held: Vec::new(),
+            held_bytes: 0,
+            old: 0,
+        }
+    }
+
+    fn hold(&mut self, line: Bytes) {
+        self.held_bytes += line.len();
+        self.held.push(line);
+        while self.held_bytes > HELD_BYTES_MAX {
+            self.release();
+        }
+    }
+
+    /// Sends the old lines, and those that belong before one of them.
+    fn release(&mut self) {
+        let latest = self.held[..self.old].last().cloned().unwrap_or_default();
+        self.held.sort_by(|a, b| time_of(a).cmp(time_of(b)));
+        let due = self
+            .held
+            .partition_point(|line| time_of(line) <= time_of(&latest));
+
+        for line in self.held.drain(..due) {
+            self.held_bytes -= line.len();
+            self.client.send(line);
+        }
+        self.old = self.held.len();
+    }
 }
 
 impl Monitors {
@@ -30,7 +90,7 @@ impl Monitors {
         if clients.len() >= MONITORS_MAX {
             return false;
         }
-        clients.insert(client.id, client.clone());
+        clients.insert(client.id, Monitor::new(client));
         self.count.store(clients.len(), Relaxed);
         true
     }
@@ -45,31 +105,80 @@ impl Monitors {
     /// Disconnects all monitors when this node stops being the primary, as they would see nothing
     /// more.
     pub(crate) fn disconnect_all(&self) {
-        self.clients.lock().values().for_each(|c| c.kill());
+        self.clients.lock().values().for_each(|m| m.client.kill());
     }
 
-    /// Whether there is any monitor.
+    /// Whether there is any monitor, on this shard or another.
     pub(crate) fn is_active(&self) -> bool {
-        self.count.load(Relaxed) != 0
+        self.count.load(Relaxed) != 0 || self.relay.is_active()
     }
 
     /// Sends a command to all monitors, with its time in Unix microseconds, database and client
     /// address.
     pub(crate) fn broadcast(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
-        let s = at_us / 1_000_000;
-        let us = at_us % 1_000_000;
-        let mut line = format!("+{s}.{us:06} [{db} {addr}]").into_bytes();
-        for arg in args {
-            line.push(b' ');
-            quote(arg, &mut line);
-        }
-        line.extend_from_slice(b"\r\n");
-
-        let line = Bytes::from(line);
-        for client in self.clients.lock().values() {
-            client.send(line.clone());
+        let line = format_line(at_us, db, addr, args);
+        self.relay.push(&line);
+        for monitor in self.clients.lock().values_mut() {
+            if self.sees_service(&monitor.client) {
+                monitor.hold(line.clone());
+            } else {
+                monitor.client.send(line.clone());
+            }
         }
     }
+
+    fn sees_service(&self, client: &Client) -> bool {
+        self.is_one_server.load(Relaxed) && !client.operator && !client.capa_shards.load(Relaxed)
+    }
+
+    /// Starts a monitor's lines now that the other shards send theirs, except as the `notices` say.
+    pub(crate) fn begin(&self, client: &Arc<Client>, notices: impl Iterator<Item = String>) {
+        if let Some(monitor) = self.clients.lock().get_mut(&client.id) {
+            *monitor = Monitor::new(client);
+            notices.for_each(|notice| monitor.hold(format_notice(&notice)));
+        }
+    }
+
+    /// Takes the lines of another shard. Returns whether any monitor wants them.
+    pub(crate) fn receive(&self, lines: &[&[u8]]) -> bool {
+        let lines: Vec<Bytes> = lines.iter().copied().map(Bytes::copy_from_slice).collect();
+        let mut is_wanted = false;
+        for monitor in self.clients.lock().values_mut() {
+            if self.sees_service(&monitor.client) {
+                is_wanted = true;
+                lines.iter().for_each(|line| monitor.hold(line.clone()));
+            }
+        }
+        is_wanted
+    }
+
+    /// Tells the monitors of the whole service that they are missing something.
+    pub(crate) fn notify(&self, notice: &str) {
+        self.receive(&[&format_notice(notice)[..]]);
+    }
+
+    /// Sends the lines that were already held at the previous call.
+    pub(crate) fn release(&self, is_one_server: bool) {
+        self.is_one_server.store(is_one_server, Relaxed);
+        self.clients.lock().values_mut().for_each(Monitor::release);
+    }
+}
+
+fn format_line(at_us: u64, db: u32, addr: &str, args: &[&[u8]]) -> Bytes {
+    let s = at_us / 1_000_000;
+    let us = at_us % 1_000_000;
+    let mut line = format!("+{s}.{us:06} [{db} {addr}]").into_bytes();
+    for arg in args {
+        line.push(b' ');
+        quote(arg, &mut line);
+    }
+    line.extend_from_slice(b"\r\n");
+    line.into()
+}
+
+/// Formats a notice as a command, which every driver can parse.
+fn format_notice(notice: &str) -> Bytes {
+    format_line(wall_us(), 0, "pontoon:0", &[b"ECHO", notice.as_bytes()])
 }
 
 /// Appends `text` in quotes, with Redis's escapes.

@@ -185,6 +185,8 @@ pub struct Execution {
 pub struct Attempts {
     pub(crate) commands: CommandCount,
     pub(crate) search: SearchProgress,
+    /// A router has sent [`crate::dispatch::FURTHER_PART`] before the request.
+    pub(crate) is_further_part: bool,
     /// When the request first had to wait for its slot.
     pub(crate) slot_wait_start: Option<Instant>,
     /// The other shards have been asked for the scripts that the request names.

@@ -7,6 +7,8 @@
 //! - `scripts` fetches the scripts that other shards have cached.
 //! - `liveness` notices the failovers and outages of other shards.
 //! - `guests` serves the clients of the service URI at the shards other than 0.
+//! - `gather` makes INFO and similar commands cover all shards. `activity` does so for MONITOR and
+//!   `maxclients`.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
 //! Shards talk over a `link`, which is one of the `sessions` on another shard's primary, where
@@ -15,6 +17,8 @@
 //! Invariants: shards send each other only committed state. A shard serves its slots whether or not
 //! it reaches the others.
 
+mod activity;
+pub(crate) mod gather;
 pub mod guests;
 mod link;
 mod liveness;
@@ -42,17 +46,17 @@ use tokio::sync::{Semaphore, watch};
 
 use pontoon_common::background;
 use pontoon_engine::EngineState;
-use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Spec;
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
 
 pub(crate) use self::liveness::is_ping;
 use self::messages::Outbox;
 pub(crate) use self::moves::import::{free_hidden_keys, imported_mutations};
-pub(crate) use self::requests::{flags_of, is_request, serve};
+pub(crate) use self::requests::{flags_of, ignores_pause, is_request, serve, serve_during_script};
 pub use self::sessions::{Connections, Connector, TlsConnector, receiver};
-use crate::dispatch::Handler;
+use crate::dispatch::{Exec, Handler};
 use crate::{Server, Session};
 
 const _: () = assert!(SHARDS_MAX == pontoon_resp::slot::SHARDS_MAX);
@@ -63,9 +67,9 @@ pub(crate) const UNSUPPORTED: CommandError =
 /// How often the directory is read again, because nodes and shards come and go.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The sessions that one shard can have on another: for pings, messages, maps, scripts, a move, a
-/// change and a copy of the rules, links that are being opened, and those that a failed primary has
-/// left behind.
-const SESSIONS_PER_SHARD: usize = 18;
+/// change and a copy of the rules, gathered commands, reports of activity, links that are being
+/// opened, and those that a failed primary has left behind.
+const SESSIONS_PER_SHARD: usize = 22;
 /// The connections from all shards: their sessions, and a link from each of their client threads.
 const CONNECTIONS_MAX: usize = 4096;
 
@@ -102,6 +106,8 @@ pub(crate) struct Shards {
     links: router::Links,
     liveness: liveness::State,
     scripts: scripts::State,
+    gather: gather::State,
+    pub activity: activity::State,
     pub survey: survey::State,
 }
 
@@ -132,6 +138,8 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         links: router::Links::default(),
         liveness: liveness::State::default(),
         scripts: scripts::State::default(),
+        gather: gather::State::default(),
+        activity: activity::State::default(),
         survey: survey::State::default(),
     };
 
@@ -182,8 +190,15 @@ pub(crate) fn speaks_cluster(server: &Server, session: &Session) -> bool {
 
 /// Returns the handler of a command that must take effect on all shards.
 #[inline]
-pub(crate) fn handler_of(server: &Server, core: &EngineState, spec: &Spec) -> Option<Handler> {
-    let shards = server.live.shards()?;
+pub(crate) fn handler_of(exec: &Exec<'_>, spec: &Spec, args: Args<'_>) -> Option<Handler> {
+    let core = &*exec.core;
+    let shards = exec.server.live.shards()?;
+    if exec.session.execution.is_nested
+        && gather::applies(exec.server, core, exec.session, spec, args)
+    {
+        return Some(gather::run_nested as Handler);
+    }
+
     let has_shards = Ownership::of(&core.ks.system).is_some() || shards.needs_map();
     (has_shards && rules::is_change(spec)).then_some(rules::change as Handler)
 }
@@ -282,6 +297,10 @@ impl Shards {
                 if started != self.number {
                     tokio::spawn(self.clone().send_messages(started));
                     tokio::spawn(self.clone().send_maps(started));
+                    tokio::spawn(self.clone().send_activity(started));
+                }
+                if started == 0 {
+                    tokio::spawn(self.clone().release_monitor_lines());
                 }
                 started += 1;
             }

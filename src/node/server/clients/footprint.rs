@@ -20,7 +20,7 @@ pub(crate) const CONNECTION_BYTES: usize = 20 * 1024;
 /// Estimated bytes of encrypted output that rustls buffers while a socket's send buffer is full.
 pub(crate) const TLS_BACKLOG_BYTES: usize = 64 * 1024;
 /// Bytes that a message in an inbox takes apart from its text.
-pub(super) const MESSAGE_OVERHEAD: usize = 96;
+pub(crate) const MESSAGE_OVERHEAD: usize = 96;
 /// How long the memory guard avoids closing a client after a large request that frees memory, such
 /// as an LPOP of many elements. The client needs this time to finish and to read the reply.
 const SPARE_TIME: Duration = Duration::from_secs(30);

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use pontoon_engine::EngineState;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
@@ -13,6 +14,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::client_filter::{Filter, Purpose};
+use crate::Server;
 use crate::clients::{Client, ClientInfo};
 use crate::dispatch::{Exec, Handler};
 use crate::durability::Choice;
@@ -62,7 +64,10 @@ pub(super) fn flags(client: &Client, about: &ClientInfo) -> String {
         (about.source, 'M'),
         (about.all_subscriptions() > 0, 'P'),
         (about.multi >= 0, 'x'),
-        (about.blocked, 'b'),
+        (
+            about.blocked || client.is_blocked_elsewhere.load(Relaxed),
+            'b',
+        ),
         (about.tracking, 't'),
         (about.redirect_broken, 'R'),
         (about.broadcast, 'B'),
@@ -348,14 +353,31 @@ fn unblock(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     };
 
     let id = args::int(args[2])?;
-    let unblocked = if error {
-        let message = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-        exec.core.unblock(id as u64, |out| out.error(message))
-    } else {
-        exec.server.end_wait(exec.core, id as u64)
-    };
-    out.int(unblocked.into());
+    out.int(unblock_sessions(exec.server, exec.core, id as u64, error).into());
     Ok(())
+}
+
+/// Ends the wait of client `id` on this node, also in a routed session. Returns whether it had one.
+pub(crate) fn unblock_sessions(
+    server: &Server,
+    core: &mut EngineState,
+    id: u64,
+    with_error: bool,
+) -> bool {
+    let mut sessions = vec![id];
+    if server.live.shards().is_some() {
+        let routed = server.clients.select(|c| c.id != id && c.owner() == id);
+        sessions.extend(routed.iter().map(|session| session.id));
+    }
+
+    sessions.into_iter().any(|id| {
+        if with_error {
+            let message = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+            core.unblock(id, |out| out.error(message))
+        } else {
+            server.end_wait(core, id)
+        }
+    })
 }
 
 /// CLIENT DURABILITY [SYNC | ASYNC | DEFAULT]

@@ -283,6 +283,10 @@ impl<'a> Filter<'a> {
             self.ids.iter().filter_map(|id| clients.get(*id)).collect()
         };
 
+        // Only CLIENT CAPA SHARDS reveals the sessions of other shards.
+        if !exec.session.client.capa_shards.load(Relaxed) {
+            selected.retain(|client| !client.is_internal());
+        }
         selected.retain(|client| {
             let is_skipped = self.skips_caller && client.id == exec.session.client.id;
             if is_skipped || self.excluded_ids.contains(&client.id) {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
+use pontoon_engine::EngineState;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{Flags, Spec};
@@ -137,6 +138,20 @@ pub(crate) fn record(
         (session.client.addr.as_str(), name)
     };
     log.lock().add(shown, value, max, addr, &name);
+}
+
+/// The log that a valid SLOWLOG or COMMANDLOG request reads, and its maximum length.
+pub(crate) fn named_by<'a>(
+    server: &'a Server,
+    core: &EngineState,
+    args: Args<'_>,
+) -> (&'a Mutex<Slowlog>, usize) {
+    let log = match args.last() {
+        Some(name) if is(name, "large-request") => &server.stats.large_requests,
+        Some(name) if is(name, "large-reply") => &server.stats.large_replies,
+        _ => return (&server.slowlog, core.settings.slowlog_len_max),
+    };
+    (&log.entries, log.len_max())
 }
 
 fn by_type<'a>(server: &'a Server, name: &[u8]) -> Result<&'a Mutex<Slowlog>, CommandError> {

@@ -15,7 +15,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_settings::Setting;
 
 use crate::dispatch::{Exec, Handler};
-use crate::shards::guests;
+use crate::shards::{gather, guests};
 
 pub use memory::Memory;
 pub use sections::replication_id;
@@ -83,6 +83,13 @@ fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
         }
         text += &format!("# {title}\r\n");
         write(exec, &mut text);
+    }
+
+    // This note remains unless `gather` can ask the other shards.
+    if let Some(shards) = exec.server.live.shards()
+        && gather::sees_service(exec.server, exec.core, exec.session)
+    {
+        gather::note_missing(&mut text, &shards.others_in_use(exec.core));
     }
 
     out.verbatim(*b"txt", text.as_bytes());

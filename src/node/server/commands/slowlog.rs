@@ -26,7 +26,9 @@ const ARG_LEN_MAX: usize = 128;
 #[derive(Default)]
 pub struct Slowlog {
     entries: VecDeque<Entry>,
-    next_id: u64,
+    /// When each entry was added, in Unix microseconds. That orders the entries of several shards.
+    pub(crate) times: VecDeque<u64>,
+    pub(crate) next_id: u64,
     pub(crate) bytes: usize,
 }
 
@@ -56,9 +58,11 @@ impl Entry {
 impl Slowlog {
     /// Records a command, and keeps at most `max` entries.
     pub fn add(&mut self, args: Args<'_>, micros: u64, max: usize, addr: &str, name: &str) {
+        let now_us = crate::dispatch::wall_us();
+        self.times.push_front(now_us);
         self.entries.push_front(Entry {
             id: self.next_id,
-            at: crate::dispatch::wall_us() / 1_000_000,
+            at: now_us / 1_000_000,
             micros,
             args: truncate_args(args),
             addr: addr.into(),
@@ -77,6 +81,8 @@ impl Slowlog {
             self.bytes -= oldest.bytes();
         }
         self.entries.shrink_to(4 * self.entries.len());
+        self.times.truncate(self.entries.len());
+        self.times.shrink_to(4 * self.entries.len());
     }
 
     pub(super) fn entry_count(&self) -> usize {

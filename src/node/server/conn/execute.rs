@@ -257,6 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             let mut args = SmallVec::<[&[u8]; 16]>::new();
             args.extend(requests.words(&self.input[turn.consumed..]));
             if args.is_empty() {
+                self.session.attempts.is_further_part = true;
                 return Continue(());
             }
             // Consecutive subscription changes wait for earlier messages together. Any other

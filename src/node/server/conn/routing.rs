@@ -111,6 +111,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let had_procedure = router.has_procedure();
         let is_pushing = !self.pushing.is_empty();
         let has_replies = router.collect(&self.session, &mut self.replies, is_pushing, cx);
+        let client = &self.session.client;
+        client
+            .is_blocked_elsewhere
+            .store(router.is_blocked(), Relaxed);
         if had_procedure {
             let is_blocked = router.is_blocked() || self.blocked.is_some();
             self.count_blocked(is_blocked);

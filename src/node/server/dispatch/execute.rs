@@ -24,6 +24,7 @@ use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes, tiering};
 use pontoon_resp::ReplyBuffer;
 
+use super::accounting::Share;
 use super::{Abort, Blocked, Delay, DispatchResult, Exec, search, slots, tally};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
@@ -264,7 +265,7 @@ impl<'a> Call<'a> {
             core.rollback(self.savepoint);
             outcome.wait = 0;
         }
-        if session.should_count() {
+        if session.should_count() && !session.client.is_shard.load(Relaxed) {
             self.server.stats.count_error(error.as_str().as_bytes());
         }
         out.truncate(self.reply_at);
@@ -301,15 +302,22 @@ impl<'a> Call<'a> {
         session.timing.last_end = Some(ended);
 
         // A blocked command is counted when it gets its reply.
-        if session.should_count() && !is_blocked {
+        let share = Share::of(server, session, spec, args);
+        if session.should_count() && !is_blocked && share != Share::Internal {
             let elapsed = ended.saturating_duration_since(self.started);
             let own_errors = spec.control != Control::Exec && out.error_count() != self.errors;
-            tally::count(server, spec, elapsed, failed || own_errors);
+            if share == Share::Call {
+                tally::count(server, spec, elapsed, failed || own_errors);
+            } else {
+                let [_, usec, ..] = server.counters.calls.at(spec.id);
+                usec.fetch_add(elapsed.as_micros() as u64, Relaxed);
+            }
             log_if_slow(server, core, session, spec, args, elapsed);
             let reply_len = out.len().saturating_sub(self.reply_at);
             commandlog::log_if_large(server, session, spec, args, self.args_len, reply_len);
         }
-        if session.should_count() && server.monitors.is_active() {
+        let is_shown = matches!(share, Share::Call | Share::Keys);
+        if server.monitors.is_active() && session.should_count() && is_shown {
             feed_monitors(server, session, spec, args);
         }
         session.attempts.commands.increment();
@@ -447,7 +455,7 @@ fn call_handler(
         let handler = if shards::is_request(exec.session, args) {
             shards::serve
         } else {
-            shards::handler_of(server, exec.core, spec).unwrap_or(handler)
+            shards::handler_of(&exec, spec, args).unwrap_or(handler)
         };
         let result = handler(&mut exec, args, out);
         let standbys = exec.acks.map(Pending::Standbys);
@@ -562,6 +570,10 @@ pub fn count_unblocked(
     command: CommandId,
     delivery: &BlockedReply,
 ) {
+    if Share::of(server, session, command.spec(), &[]) != Share::Call {
+        return;
+    }
+
     let error = delivery.reply.strip_prefix(b"-");
     if let Some(error) = error {
         server.stats.count_error(error.trim_ascii_end());
@@ -584,6 +596,30 @@ pub fn count_unblocked(
         let args_len = args.iter().map(|a| a.len()).sum();
         commandlog::log_if_large(server, session, spec, &args, args_len, delivery.reply.len());
     }
+}
+
+/// Reports a command that does not pass [`execute`] to the statistics, the slow log and MONITOR.
+pub(crate) fn record(
+    server: &Server,
+    core: &EngineState,
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+    elapsed: Duration,
+) {
+    tally::count(server, spec, elapsed, false);
+    log_if_slow(server, core, session, spec, args, elapsed);
+    if server.monitors.is_active() {
+        feed_monitors(server, session, spec, args);
+    }
+}
+
+/// Counts the `error` with which such a command has ended.
+pub(crate) fn record_failure(server: &Server, spec: &Spec, error: &str) {
+    let [_, _, failed, _] = server.counters.calls.at(spec.id);
+    failed.fetch_add(1, Relaxed);
+    server.counters.errors.fetch_add(1, Relaxed);
+    server.stats.count_error(error.as_bytes());
 }
 
 /// Records a command in the slow log and the latency monitor, if it reached their thresholds.

@@ -59,7 +59,7 @@ pub(super) fn count(server: &Server, spec: &Spec, took: Duration, is_failure: bo
 }
 
 /// Adds this thread's collected calls to the server's statistics.
-pub(super) fn publish(server: &Server) {
+pub(crate) fn publish(server: &Server) {
     CALLS.with_borrow_mut(|calls| {
         if calls.is_empty() {
             return;

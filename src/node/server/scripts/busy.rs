@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use pontoon_engine::EngineState;
-use pontoon_engine::command::Args;
 use pontoon_engine::command::table::{self, Control, Flags};
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 
 use crate::commands::functions;
@@ -22,6 +22,12 @@ pub fn starts_at(server: &Server) -> Option<Instant> {
     (threshold > Duration::ZERO).then(|| started + threshold)
 }
 
+/// Returns the BUSY error that clients get at this moment, if any.
+pub(crate) fn current_error(server: &Server) -> Option<CommandError> {
+    let error = server.scripts.running()?.busy();
+    (starts_at(server)? <= Instant::now()).then_some(error)
+}
+
 /// Answers a request without the engine lock. Returns false if the request must wait. `core` is an
 /// empty stand-in for the engine's state, which is enough for connection commands.
 pub fn answer(
@@ -36,7 +42,10 @@ pub fn answer(
     };
 
     if crate::shards::is_request(session, args) {
-        dispatch::refuse(server, session, None, out, &running.busy());
+        if let Err(error) = crate::shards::serve_during_script(server, session, &running, args, out)
+        {
+            out.error(error.as_str());
+        }
         return true;
     }
 

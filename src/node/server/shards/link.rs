@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_net::shard_requests::{Dialect, ShardRequest};
 use pontoon_net::transport::Stream;
-use pontoon_resp::Value;
+use pontoon_resp::{Value, put_request};
 use pontoon_resp_client::AsyncClient;
 
 use super::{Connections, Shards};
@@ -150,6 +150,22 @@ impl Link {
         }
         link.probe().await?;
         Ok(link)
+    }
+
+    /// Whether the node runs release 0.4.0.
+    pub(super) fn is_legacy(&self) -> bool {
+        self.dialect == Dialect::Legacy
+    }
+
+    /// Runs a command in RESP3 on a node of release 0.4.0, where a link is an admin session.
+    pub(super) async fn run_as_admin(&mut self, command: &[&[u8]]) -> anyhow::Result<Value> {
+        let mut requests = Vec::new();
+        put_request(&mut requests, &["HELLO", "3"]);
+        put_request(&mut requests, command);
+        timeout(REPLY_TIMEOUT, self.client.send_bytes(&requests)).await??;
+
+        self.receive().await?;
+        self.receive().await
     }
 
     /// Fails unless the node still is the primary.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use pontoon_engine::command::batch::Event;
-use pontoon_engine::command::blocking::{BlockedReply, ReplySlot};
+use pontoon_engine::command::blocking::{BlockedReply, Ran, ReplySlot};
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_net::shard_requests::{
@@ -19,10 +19,11 @@ use pontoon_net::shard_requests::{
 use pontoon_resp::{Proto, ReplyBuffer, Value};
 
 use super::moves::import;
-use super::{Shards, rules, status};
-use crate::Session;
+use super::{Shards, gather, rules, status};
 use crate::commands::{self, config};
 use crate::dispatch::Exec;
+use crate::scripts::Running;
+use crate::{Server, Session};
 
 pub(super) const NOT_PRIMARY: CommandError =
     CommandError::new("TRYAGAIN this node is not the primary");
@@ -59,6 +60,35 @@ pub(crate) fn flags_of(
         }
         _ => flags,
     })
+}
+
+/// Whether a request is answered even during CLIENT PAUSE, because it may be the one that ends it.
+pub(crate) fn ignores_pause(session: &Session, args: Args<'_>) -> bool {
+    use ShardRequest::{Activity, CloseRouted, Gather};
+    matches!(
+        decode(session, args),
+        Ok(Request::Shard(Gather { .. } | CloseRouted(_) | Activity(_)))
+    )
+}
+
+/// Answers a request while a slow script holds the engine's lock.
+pub(crate) fn serve_during_script(
+    server: &Server,
+    session: &Session,
+    running: &Running,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    match (decode(session, args), server.live.shards()) {
+        (Ok(Request::Shard(ShardRequest::Gather { command, .. })), _) => {
+            gather::serve_during_script(server, running, command, out)
+        }
+        (Ok(Request::Shard(ShardRequest::Activity(activity))), Some(shards)) => {
+            shards.activity.receive(server, &activity, out);
+            Ok(())
+        }
+        _ => Err(running.busy()),
+    }
 }
 
 /// Answers a request that has passed dispatch.
@@ -131,6 +161,14 @@ fn serve_shard(
         } => {
             return import::receive(&shards, exec, (epoch, number), (kind, payload), out);
         }
+        ShardRequest::Gather { origin, command } => {
+            return gather::serve(exec, origin, command, out);
+        }
+        ShardRequest::CloseRouted(clients) => {
+            gather::close_routed(exec.server, &clients);
+            out.ok();
+        }
+        ShardRequest::Activity(activity) => shards.activity.receive(exec.server, &activity, out),
         ShardRequest::Route => {
             exec.session.client.becomes_link.store(true, Relaxed);
             exec.session.closing = true;
@@ -220,6 +258,15 @@ pub(super) fn reply_later(
     exec: &mut Exec<'_>,
     work: impl Future<Output = Result<Value, CommandError>> + Send + 'static,
 ) -> Result<(), CommandError> {
+    reply_later_to(exec, None, work)
+}
+
+/// Like [`reply_later`]. A client's `command` then enters the slow log as a blocked one would.
+pub(super) fn reply_later_to(
+    exec: &mut Exec<'_>,
+    command: Option<Vec<Bytes>>,
+    work: impl Future<Output = Result<Value, CommandError>> + Send + 'static,
+) -> Result<(), CommandError> {
     if exec.session.execution.is_nested {
         return Err(CommandError::new(
             "ERR this command affects all shards, so it cannot be part of a transaction",
@@ -241,7 +288,11 @@ pub(super) fn reply_later(
             reply: reply.take(),
             era: 0,
             wait: 0,
-            ran: None,
+            ran: command.map(|args| Ran {
+                args,
+                took: Duration::ZERO,
+                denied: None,
+            }),
             unserved: None,
         });
     });

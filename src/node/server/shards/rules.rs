@@ -28,7 +28,7 @@ use pontoon_net::shard_requests::ShardRequest;
 use pontoon_resp::{ReplyBuffer, Value};
 
 use super::link::Link;
-use super::requests::reply_later;
+use super::requests::reply_later_to;
 use super::{Shards, UNSUPPORTED};
 use crate::commands::{config, debug};
 use crate::dispatch::Exec;
@@ -80,7 +80,7 @@ pub(super) fn change(
 ) -> Result<(), CommandError> {
     let shards = exec.server.live.shards().cloned().ok_or(UNSUPPORTED)?;
     let command = blocking::own(args);
-    reply_later(exec, async move {
+    reply_later_to(exec, Some(command.clone()), async move {
         let command: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
         let _turn = shards.rules.changing.lock().await;
         if sets_tiering(&command) {

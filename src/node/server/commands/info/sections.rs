@@ -106,7 +106,7 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
 }
 
 pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
-    let all = exec.server.clients.list();
+    let all = exec.server.clients.select(|c| !c.is_internal());
     let max_of = |of: fn(&crate::clients::ClientInfo) -> usize| {
         all.iter().map(|c| of(&c.about.lock())).max().unwrap_or(0)
     };
@@ -125,8 +125,14 @@ pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
         "client_recent_max_output_buffer",
         max_of(|a| a.output),
     );
-    field(text, "blocked_clients", load(&exec.server.counters.blocked));
-    field(text, "tracking_clients", exec.core.tracking.clients());
+    if exec.server.live.shards().is_some() {
+        let trackers = all.iter().filter(|c| c.about.lock().tracking);
+        field(text, "blocked_clients", exec.server.clients.blocked().len());
+        field(text, "tracking_clients", trackers.count());
+    } else {
+        field(text, "blocked_clients", load(&exec.server.counters.blocked));
+        field(text, "tracking_clients", exec.core.tracking.clients());
+    }
 
     let blocking = &exec.core.blocking;
     field(text, "clients_in_timeout_table", blocking.timed());
@@ -204,7 +210,7 @@ pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
 
 fn durability(exec: &Exec<'_>, text: &mut String) {
     let status = pontoon_engine::durability::status(exec.core);
-    let clients = exec.server.clients.list();
+    let clients = exec.server.clients.select(|c| !c.is_internal());
     let async_clients = clients.iter().filter(|client| client.is_async(exec.core));
 
     field(text, "durability", status.mode.name());

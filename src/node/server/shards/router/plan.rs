@@ -306,6 +306,9 @@ impl Plan {
             let words = keys.iter().flat_map(|key| words_of(*key));
             let words: Vec<&Bytes> = args[..1].iter().chain(words).chain(trailing).collect();
             let mut request = prefix.clone();
+            if keys[0] != 0 {
+                request.extend_from_slice(crate::dispatch::FURTHER_PART);
+            }
             put_request(&mut request, &words);
             Part {
                 keys,
