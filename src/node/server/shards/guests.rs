@@ -162,10 +162,8 @@ impl Shards {
 
             let is_offering = has_slots && !is_removed && self.is_uri_shared(&server);
             self.guests.is_offering.store(is_offering, Relaxed);
-            self.dismiss(
-                &server,
-                removal.update(is_removed, has_slots, Instant::now()),
-            );
+            let dismissal = removal.update(is_removed, has_slots, Instant::now());
+            self.dismiss(&server, dismissal).await;
             self.return_cluster_clients(&server);
 
             drop(server);
@@ -182,11 +180,20 @@ impl Shards {
     }
 
     /// Makes the connection of each guest check whether it can close.
-    fn dismiss(self: &Arc<Self>, server: &Server, dismissal: Option<Dismissal>) {
+    async fn dismiss(&self, server: &Server, dismissal: Option<Dismissal>) {
         let guests: Vec<_> = dismissal.iter().flat_map(|_| served_here(server)).collect();
         *self.guests.dismissal.lock() = dismissal;
         self.guests.is_dismissing.store(!guests.is_empty(), Relaxed);
         guests.iter().for_each(|guest| guest.wake());
+
+        // Closing a blocked guest could lose an element that is on its way, so its wait ends first.
+        if dismissal >= Some(Dismissal::WhenAnswered) {
+            for guest in guests {
+                if server.clients.get(guest.id).is_some() {
+                    self.unblock_everywhere(guest.id).await;
+                }
+            }
+        }
     }
 }
 
