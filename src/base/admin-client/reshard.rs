@@ -69,6 +69,9 @@ pub async fn survey(session: &mut AdminSession, time: Duration) -> io::Result<Su
         *count = count.saturating_sub(before.refused.get(name).copied().unwrap_or(0));
         *count > 0
     });
+    for (shards, count) in &mut survey.crossing {
+        *count = count.saturating_sub(before.crossing.get(shards).copied().unwrap_or(0));
+    }
     survey.requests += survey.standing.values().sum::<u64>();
     survey.refused.append(&mut survey.standing);
     Ok(survey)

@@ -89,6 +89,10 @@ pub struct Survey {
     pub refused: BTreeMap<String, u64>,
     /// The connections and blocked requests that would fail as they are now, by reason.
     pub standing: BTreeMap<String, u64>,
+    /// For each number of shards, the requests that would be atomic across several of them. Release
+    /// 0.4.0 reports none, because it refuses them.
+    #[serde(default)]
+    pub crossing: BTreeMap<u16, u64>,
 }
 
 impl MapSummary {

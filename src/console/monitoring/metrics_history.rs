@@ -160,7 +160,6 @@ impl Snapshot {
                 .filter(|_| self.field("tiered") == Some(1.0))
         };
         let ratio = |part: &str, whole: &str, scale: f64| {
-            if_tiered(part)?;
             let whole = increase(&[whole])?;
             Some((increase(&[part])? / whole * scale, whole))
         };
@@ -191,8 +190,19 @@ impl Snapshot {
             Metric::UsedData => if_tiered("used_data").map(once),
             Metric::Maxdata => if_tiered("maxdata").filter(|max| *max > 0.0).map(once),
             Metric::UsedCapacity => if_tiered("used_capacity_perc").map(once),
-            Metric::DiskReads => ratio("disk_reads", "value_lookups", 100.0),
-            Metric::DiskReadLatency => ratio("disk_read_usec", "disk_reads", 1.0),
+            Metric::DiskReads => {
+                if_tiered("disk_reads").and(ratio("disk_reads", "value_lookups", 100.0))
+            }
+            Metric::DiskReadLatency => {
+                if_tiered("disk_reads").and(ratio("disk_read_usec", "disk_reads", 1.0))
+            }
+            Metric::CrossingRequests => ratio(
+                "cluster_crossing_requests",
+                "total_commands_processed",
+                100.0,
+            ),
+            Metric::LockWaits => rate(&["cluster_lock_waits"]),
+            Metric::LockWaitTime => ratio("cluster_lock_wait_usec", "cluster_lock_waits", 1.0),
         });
         (sample, reading)
     }

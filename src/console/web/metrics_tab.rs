@@ -147,11 +147,36 @@ const TIERING_CHARTS: [Chart; 3] = [
     },
 ];
 
+/// The further charts of a service that had shards in the period.
+const SHARD_CHARTS: [Chart; 3] = [
+    Chart {
+        id: "crossing",
+        title: "Requests across shards",
+        lines: &[(Metric::CrossingRequests, "Share")],
+        hint: "Requests that were atomic across shards, as a share of all commands. Keys with one \
+               hash tag stay on one shard, which is faster.",
+    },
+    Chart {
+        id: "lock-waits",
+        title: "Lock waits",
+        lines: &[(Metric::LockWaits, "Requests")],
+        hint: "Requests that waited for a key that a transaction across shards had locked.",
+    },
+    Chart {
+        id: "lock-wait-time",
+        title: "Lock wait time",
+        lines: &[(Metric::LockWaitTime, "Mean")],
+        hint: "How long a request waited for locked keys.",
+    },
+];
+
 fn charts(metrics: &Metrics) -> impl Iterator<Item = &'static Chart> {
     let was_tiered = !metrics.values(Metric::UsedData).is_empty();
+    let had_shards = !metrics.values(Metric::LockWaits).is_empty();
     CHARTS
         .iter()
         .chain(TIERING_CHARTS.iter().filter(move |_| was_tiered))
+        .chain(SHARD_CHARTS.iter().filter(move |_| had_shards))
 }
 
 /// Returns the routes for the Metrics tab and its static files.
@@ -389,7 +414,7 @@ mod tests {
                 .into_string()
         };
         let stale = page(&[Some(2048.0), None, None]);
-        assert_eq!(stale.matches(">no data<").count(), 23);
+        assert_eq!(stale.matches(">no data<").count(), 26);
         assert!(page(&[]).contains("No metrics were recorded in the last hour."));
     }
 }

@@ -20,7 +20,9 @@ use std::fmt;
 use pontoon_net::shard_status::{MapSummary, Stage, Status};
 use pontoon_resp::slot;
 
-pub use self::admission::{OptionNames, Refusal, Request, SURVEY_TIME, admit, describe_survey};
+pub use self::admission::{
+    OptionNames, Refusal, Request, SURVEY_TIME, admit, describe_crossing, describe_survey,
+};
 pub use self::driver::Driver;
 
 /// How the description of a stalled change starts.

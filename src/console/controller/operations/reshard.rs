@@ -52,6 +52,8 @@ pub struct ReshardResult {
     pub observed_requests: u64,
     /// Those that would fail with shards, by command and reason.
     pub failing_requests: BTreeMap<String, u64>,
+    /// Those that would work, but more slowly, because they are atomic across several shards.
+    pub crossing_requests: u64,
 }
 
 fn conflict(error: impl ToString) -> Error {
@@ -122,6 +124,7 @@ impl Operations {
         Ok(ReshardResult {
             shards: goal,
             observed_requests: survey.requests,
+            crossing_requests: survey.crossing.values().sum(),
             failing_requests: survey.refused,
         })
     }

@@ -39,6 +39,9 @@ pub enum Metric {
     UsedCapacity,
     DiskReads,
     DiskReadLatency,
+    CrossingRequests,
+    LockWaits,
+    LockWaitTime,
 }
 
 /// The unit of a series.
@@ -58,9 +61,10 @@ impl Metric {
     pub fn unit(self) -> Unit {
         use Metric::*;
         match self {
-            Operations | Evictions => Unit::PerSecond,
+            Operations | Evictions | LockWaits => Unit::PerSecond,
             CommitP50 | CommitP99 | ExecutionP50 | ExecutionP99 | AsyncLag => Unit::Microseconds,
-            DiskReadLatency => Unit::Microseconds,
+            DiskReadLatency | LockWaitTime => Unit::Microseconds,
+            CrossingRequests => Unit::Percent,
             UsedMemory | Maxmemory | Disk | UsedData | Maxdata => Unit::Bytes,
             HitRate | HitRateHalf | HitRateDouble | Cpu | UsedCapacity | DiskReads => Unit::Percent,
             Connections | Lag => Unit::Count,

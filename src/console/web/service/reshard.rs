@@ -2,11 +2,12 @@
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
 
 use pontoon_common::input;
-use pontoon_console_controller::operations::ReshardRequest;
+use pontoon_console_controller::operations::{ReshardRequest, ReshardResult};
 use pontoon_console_provisioning::Error;
+use pontoon_control::resharding::describe_crossing;
 use pontoon_control::shards::SHARDS_MAX;
 
 use super::confirm::changeable;
@@ -17,17 +18,24 @@ use crate::tabs::{Tab, tab_error, tab_page};
 use crate::user::SessionUser;
 
 pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> Response {
-    let page = render(&caller, &id, &FormState::default());
+    let page = render(&caller, &id, &FormState::default(), None);
     page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+fn render(
+    caller: &SessionUser,
+    id: &str,
+    form: &FormState,
+    checked: Option<&ReshardResult>,
+) -> Result<Response, Error> {
     changeable(caller, id)?;
     let count = caller.console().services.shard_count(id)?;
     let change = caller.console().store.resharding(id)?;
+    let goal = change.map_or(count, |change| change.goal);
     let path = Tab::Overview.path(id);
 
     let body = html! {
+        @if let Some(result) = checked { (report(result)) }
         form.card method="post" action={ (path) "/shards" } {
             (csrf_field(caller))
             h2 { "Shards" }
@@ -37,13 +45,15 @@ fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, 
             }
             div.fields {
                 (form.select("shards", "shards", "Number of shards", (1..=SHARDS_MAX).map(|n| (n, n)))
-                    .value(change.map_or(count, |change| change.goal)))
+                    .value(checked.map_or(goal, |result| result.shards)))
             }
             @if count == 1 {
                 (form.checkbox("force", "force", "Convert the service although requests would fail")
-                    .hint("With shards, a transaction or script needs keys with one hash tag, and \
-                           only database 0 exists. The service's requests are observed for ten \
-                           seconds first, and those that would fail are reported."))
+                    .hint("With shards, there is no search and only database 0. The service's \
+                           requests are observed for ten seconds first, and those that would fail \
+                           are reported."))
+                (form.checkbox("check", "check", "Only check")
+                    .hint("Changes nothing, and also reports how often requests would cross shards."))
             } @else {
                 (form.checkbox("evict", "evict", "Evict the keys that do not fit in their new shard")
                     .hint("This needs an eviction policy for all keys."))
@@ -57,6 +67,22 @@ fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, 
     Ok(form.respond(tab_page(caller, id, Tab::Overview, &body)?))
 }
 
+fn report(result: &ReshardResult) -> Markup {
+    let failing: u64 = result.failing_requests.values().sum();
+    html! {
+        section.card {
+            h2 { "Result of the check" }
+            p {
+                (failing) " of " (result.observed_requests) " requests would fail, and "
+                (describe_crossing(result.crossing_requests, result.observed_requests)) "."
+            }
+            @for (name, count) in &result.failing_requests {
+                p { (count) " times " code { (name) } }
+            }
+        }
+    }
+}
+
 pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -64,18 +90,22 @@ pub(super) async fn submit(
 ) -> PageResult {
     caller.check_csrf(field(&fields, "csrf"))?;
     let answer = apply(&caller, &id, &fields).await;
-    let answer = answer.or_else(|error| render(&caller, &id, &error.into_form(&fields)?));
+    let answer = answer.or_else(|error| render(&caller, &id, &error.into_form(&fields)?, None));
     answer.map_err(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
 async fn apply(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
     let request = ReshardRequest {
         shards: input::number(field(fields, "shards")).at("shards")?,
+        check: field(fields, "check") == "yes",
         force: field(fields, "force") == "yes",
         evict: field(fields, "evict") == "yes",
         ..ReshardRequest::default()
     };
     let result = caller.operations.reshard(id, &request).await.at("shards")?;
+    if request.check {
+        return render(caller, id, &FormState::default(), Some(&result)).at("shards");
+    }
 
     let notice = format!("The number of shards was set to {}.", result.shards);
     Ok(redirect_with_notice(&Tab::Overview.path(id), &notice))

@@ -79,12 +79,13 @@ pub async fn admit(
         _ => return Ok(None),
     };
     let survey = reshard::survey(session, request.survey_time).await;
-    let survey = survey.map_err(|error| Refusal::State(error.to_string()))?;
+    let mut survey = survey.map_err(|error| Refusal::State(error.to_string()))?;
+    survey.crossing.retain(|shards, _| *shards == request.goal);
     if survey.refused.is_empty() || request.is_forced {
         return Ok(Some(survey));
     }
     Err(Refusal::Requests(format!(
-        "{}; give such keys one hash tag, or {}",
+        "{}; change those requests, or {}",
         describe_survey(&survey, request.survey_time),
         request.options.force
     )))
@@ -101,7 +102,15 @@ pub fn describe_survey(survey: &Survey, time: Duration) -> String {
     for (name, count) in &survey.refused {
         text += &format!("; {count} times {name}");
     }
+    let crossing = survey.crossing.values().sum();
+    text += &format!("; {}", describe_crossing(crossing, survey.requests));
     text
+}
+
+/// Describes how many of the observed `requests` would cross shards.
+pub fn describe_crossing(crossing: u64, requests: u64) -> String {
+    let percent = 100.0 * crossing as f64 / requests.max(1) as f64;
+    format!("{crossing} requests ({percent:.1} %) would cross shards")
 }
 
 async fn check_data(

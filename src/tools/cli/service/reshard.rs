@@ -3,6 +3,7 @@
 use reqwest::Method;
 use serde_json::json;
 
+use pontoon_control::resharding::describe_crossing;
 use pontoon_control::shards::SHARDS_MAX;
 
 use super::lookup::ServiceSelector;
@@ -53,6 +54,11 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     };
     for (name, count) in result["failing_requests"].as_object().into_iter().flatten() {
         text += &format!("\nfails with shards: {count} times {name}");
+    }
+    if let Some(requests @ 1..) = result["observed_requests"].as_u64()
+        && let Some(crossing) = result["crossing_requests"].as_u64()
+    {
+        text += &format!("\n{}", describe_crossing(crossing, requests));
     }
     service.console.print(&result, &text);
     Ok(())
