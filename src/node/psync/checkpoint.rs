@@ -33,7 +33,7 @@ impl Checkpoint {
 /// The saved replication positions of an import, one for each shard of the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportCheckpoint {
-    /// A checksum of how a cluster's slots are divided; `None` for a single server.
+    /// A checksum of the shards of the source and the service; `None` if neither has any.
     pub layout: Option<u64>,
     /// One checkpoint per shard, ordered by slots.
     pub shards: Vec<Checkpoint>,

@@ -9,6 +9,7 @@
 mod checkpoint;
 mod conn;
 pub mod import_lease;
+pub mod join;
 pub mod limits;
 mod rewrite;
 mod source;

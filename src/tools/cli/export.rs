@@ -35,7 +35,7 @@ pub(super) struct Args {
     file: PathBuf,
     #[command(flatten)]
     service: ServiceArgs,
-    /// Shard to export; required if the service has shards
+    /// Export only this shard
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
     /// Overwrite the file if it exists

@@ -17,6 +17,14 @@ pub(super) struct ServiceArgs {
     /// Cluster directory from which to read the service URI and CA
     #[arg(long, value_name = "DIR", conflicts_with_all = ["service", "ca"])]
     dir: Option<PathBuf>,
+    /// Addresses of all shards in order, if this host cannot reach the announced ones
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        conflicts_with = "dir"
+    )]
+    shard_addresses: Vec<String>,
 }
 
 impl ServiceArgs {
@@ -26,6 +34,7 @@ impl ServiceArgs {
             (Some(uri), _) => Service::Uri {
                 uri: uri.clone(),
                 ca: self.ca.clone(),
+                shard_addresses: self.shard_addresses.clone(),
             },
             (None, Some(dir)) => {
                 pontoon_supervisor::refuse_copy(dir)?;

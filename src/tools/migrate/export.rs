@@ -1,14 +1,16 @@
-//! Writes a service's data to an RDB file.
+//! Writes the data of a service, or of one of its shards, to an RDB file.
 //!
 //! **Invariants.** The file appears under its final name only when it is complete and has been read
 //! back. A key's value and expiry time are read atomically, but different keys are read at
-//! different times. Whatever the file's format cannot hold is reported.
+//! different times. Whatever the file's format cannot hold is reported. The export fails if keys
+//! may have moved between shards meanwhile.
 
 mod large;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,13 +21,15 @@ use indicatif::HumanBytes;
 use pontoon_keyspace::rdb::{Dialect, Reader, Record, Writer, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_psync::Conn;
+use pontoon_psync::join::Functions;
 use pontoon_resp::Value;
 use pontoon_term::progress::Progress;
 
-use self::large::{Connect, Names};
+use self::large::Names;
 use crate::read::large::oversized;
-use crate::read::reply::is_size_refusal;
+use crate::read::reply::{ask_optional, is_size_refusal};
 use crate::service::Service;
+use crate::shards::{Placement, Shards};
 
 /// The COUNT argument of SCAN.
 const KEYS_PER_SCAN: &[u8] = b"256";
@@ -41,7 +45,7 @@ const KEYS_NAMED_MAX: usize = 10;
 pub struct Options {
     pub file: PathBuf,
     pub service: Service,
-    /// The shard to export, if the service has shards.
+    /// The shard to export; `None` for the whole service.
     pub shard: Option<u16>,
     /// Replace the file if it exists.
     pub overwrite: bool,
@@ -52,8 +56,9 @@ pub struct Options {
 /// An export that has connected to the service, and has not created a file yet.
 pub struct Export<'a> {
     options: &'a Options,
-    shard: Option<Service>,
-    service: Conn,
+    shards: Shards<'a>,
+    /// The numbers of the shards to export.
+    chosen: Range<usize>,
     stop: Arc<AtomicBool>,
 }
 
@@ -71,14 +76,13 @@ impl<'a> Export<'a> {
         }
 
         let mut service = options.service.open_until(stop.clone())?;
-        let shard = choose_shard(options.service.shards(&mut service)?, options.shard)?;
-        if let Some(shard) = &shard {
-            service = shard.open_until(stop.clone())?;
-        }
+        let shards = Shards::discover(&options.service, &mut service)?;
+        let chosen = choose_shards(shards.count(), options.shard)?;
+        warn_about_indexes(&mut service);
         Ok(Export {
             options,
-            shard,
-            service,
+            shards,
+            chosen,
             stop,
         })
     }
@@ -87,32 +91,175 @@ impl<'a> Export<'a> {
     ///
     /// # Errors
     /// Fails if the export fails or is stopped. No partial file remains.
-    pub fn run(mut self) -> anyhow::Result<Report> {
-        warn_about_indexes(&mut self.service);
+    pub fn run(self) -> anyhow::Result<Report> {
+        let file = &self.options.file;
+        let mut name = file
+            .file_name()
+            .context("the path has no file name")?
+            .to_owned();
+        name.push(".part");
+        let part = file.with_file_name(name);
 
-        let options = self.options;
-        let source = self.shard.as_ref().unwrap_or(&options.service);
-        let connect = || source.open_until(self.stop.clone());
-        export(
-            &options.file,
-            self.service,
-            &connect,
-            options.dialect,
-            &self.stop,
-        )
+        self.write_and_rename(&part).map_err(|error| {
+            let _ = std::fs::remove_file(&part);
+            if self.stop.load(Relaxed) {
+                anyhow!("interrupted; nothing was exported")
+            } else {
+                error
+            }
+        })
+    }
+
+    fn write_and_rename(&self, part: &Path) -> anyhow::Result<Report> {
+        let before = self.placements()?;
+        let report = self.write_in_dialect(part)?;
+        ensure!(
+            self.placements()? == before,
+            "the shards were changed during the export; try again when that has finished"
+        );
+
+        let verified = verify_file(part, &report, &self.stop);
+        verified.context("verification of the exported file failed")?;
+        std::fs::rename(part, &self.options.file)?;
+        Ok(report)
+    }
+
+    /// Each step opens its own connections, because the service may close idle ones.
+    fn open(&self, shard: usize) -> anyhow::Result<Conn> {
+        self.shards.open_until(shard, self.stop.clone())
+    }
+
+    fn placements(&self) -> anyhow::Result<Vec<Placement>> {
+        let placement = |shard: usize| self.shards.placement(&mut self.open(shard)?);
+        self.chosen.clone().map(placement).collect()
+    }
+
+    /// Writes the file in the chosen RDB format, or else in the oldest Redis format that loses no
+    /// data. The version is in the file's header, so a key that needs a newer version restarts the
+    /// export.
+    fn write_in_dialect(&self, path: &Path) -> anyhow::Result<Report> {
+        let chosen = self.options.dialect;
+        if chosen.is_none() {
+            for dialect in [Dialect::Redis72, Dialect::Redis74] {
+                let report = self.write(path, dialect)?;
+                if !self.must_restart(&report) {
+                    return Ok(report);
+                }
+            }
+        }
+        self.write(path, chosen.unwrap_or(Dialect::Redis88))
+    }
+
+    /// Whether a key needs a newer format, and the export may choose one.
+    fn must_restart(&self, report: &Report) -> bool {
+        let has_choice = self.options.dialect.is_none() && report.dialect != Dialect::Redis88;
+        has_choice && !report.losses.is_empty()
+    }
+
+    /// Writes the functions and keys to `path`. Leaves the file incomplete if the export must
+    /// restart.
+    fn write(&self, path: &Path, dialect: Dialect) -> anyhow::Result<Report> {
+        let mut writer = create_file(path, &mut self.open(self.chosen.start)?, dialect)?;
+        let functions = self.read_functions()?;
+        writer.functions(&functions.encode())?;
+
+        let mut report = Report {
+            dialect,
+            functions: functions.count(),
+            ..Report::default()
+        };
+        let progress = Progress::new("keys");
+        for shard in self.chosen.clone() {
+            self.write_shard(shard, &mut writer, &progress, &mut report)?;
+            if self.must_restart(&report) {
+                return Ok(report);
+            }
+        }
+
+        writer.finish()?.into_inner()?.sync_all()?;
+        Ok(report)
+    }
+
+    fn read_functions(&self) -> anyhow::Result<Functions> {
+        let mut functions = Functions::default();
+        for shard in self.chosen.clone() {
+            match ask_optional(&mut self.open(shard)?, &[b"FUNCTION", b"DUMP"])? {
+                Ok(dump) => {
+                    let dump = dump.as_bytes().unwrap_or_default();
+                    let body = payload::strip_known_footer(dump).context("FUNCTION DUMP")?;
+                    functions.add_dump(body)?;
+                }
+                // The service does not support functions, or the user lacks the permission.
+                Err(reason) => {
+                    eprintln!("warning: functions were not exported: {reason}");
+                    break;
+                }
+            }
+        }
+        Ok(functions)
+    }
+
+    fn write_shard(
+        &self,
+        shard: usize,
+        writer: &mut Writer<BufWriter<File>>,
+        progress: &Progress,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let mut service = self.open(shard)?;
+        let mut large_keys = Names::new();
+        for (db, keys, expires) in service.databases()? {
+            service.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+            writer.database(db, keys, expires)?;
+            report.databases.entry(db).or_default();
+
+            let mut cursor = b"0".to_vec();
+            loop {
+                let reply = service.ask(&[b"SCAN", &cursor, b"COUNT", KEYS_PER_SCAN])?;
+                let [next, keys] = reply.as_slice().unwrap_or_default() else {
+                    bail!("unexpected reply to SCAN: {reply:?}");
+                };
+                let keys = keys.as_slice().unwrap_or_default().iter();
+                let keys: Vec<&[u8]> = keys.filter_map(Value::as_bytes).collect();
+
+                let left = write_page(writer, &mut service, db, &keys, report)?;
+                large_keys.extend(left.into_iter().map(|key| (db, key.to_vec())));
+                progress.advance(keys.len() as u64, || {
+                    HumanBytes(writer.written()).to_string()
+                });
+
+                if self.must_restart(report) {
+                    return Ok(());
+                }
+                cursor = next.as_bytes().unwrap_or(b"0").to_vec();
+                if cursor == b"0" {
+                    break;
+                }
+            }
+        }
+
+        large::read(&|| self.open(shard), large_keys, |key| {
+            let value = key.value.view();
+            value.write_to(writer, key.db, &key.key, key.expire_at, &Limits::default())?;
+            report.add(key.db, &key.key, value.loss_in(report.dialect));
+            Ok(())
+        })
     }
 }
 
-/// Returns the shard with this `number`. It must be given if, and only if, there are `shards`.
-fn choose_shard(shards: Vec<Service>, number: Option<u16>) -> anyhow::Result<Option<Service>> {
-    let Some(last) = shards.len().checked_sub(1) else {
-        ensure!(number.is_none(), "the service has no shards; omit --shard");
-        return Ok(None);
+/// Returns the shard with this `number`, or else all `count` shards.
+fn choose_shards(count: usize, number: Option<u16>) -> anyhow::Result<Range<usize>> {
+    let Some(number) = number.map(usize::from) else {
+        return Ok(0..count);
     };
-    let shard = number.and_then(|number| shards.into_iter().nth(number.into()));
-    shard.map(Some).with_context(|| {
-        format!("the service has shards 0 to {last}; export each to its own file with --shard N")
-    })
+
+    ensure!(count > 1, "the service has no shards; omit --shard");
+    ensure!(
+        number < count,
+        "the service has no shard {number}; choose one from 0 to {}, or omit --shard",
+        count - 1
+    );
+    Ok(number..number + 1)
 }
 
 fn warn_about_indexes(service: &mut Conn) {
@@ -125,57 +272,6 @@ fn warn_about_indexes(service: &mut Conn) {
              them again after loading the file"
         );
     }
-}
-
-/// Writes the file. If this fails or `stop` is set, the partial file is removed.
-fn export(
-    file: &Path,
-    service: Conn,
-    connect: Connect<'_>,
-    dialect: Option<Dialect>,
-    stop: &AtomicBool,
-) -> anyhow::Result<Report> {
-    let mut name = file
-        .file_name()
-        .context("the path has no file name")?
-        .to_owned();
-    name.push(".part");
-    let part = file.with_file_name(name);
-
-    let written = write_with_fixed_slots(&part, service, connect, dialect).and_then(|report| {
-        verify_file(&part, &report, stop).context("verification of the exported file failed")?;
-        std::fs::rename(&part, file)?;
-        Ok(report)
-    });
-    written.map_err(|error| {
-        let _ = std::fs::remove_file(&part);
-        if stop.load(Relaxed) {
-            anyhow!("interrupted; nothing was exported")
-        } else {
-            error
-        }
-    })
-}
-
-/// Like [`write_in_dialect`], but fails if keys may have moved to another shard meanwhile.
-fn write_with_fixed_slots(
-    path: &Path,
-    mut service: Conn,
-    connect: Connect<'_>,
-    dialect: Option<Dialect>,
-) -> anyhow::Result<Report> {
-    let slots = |service: &mut Conn| -> anyhow::Result<Vec<Option<String>>> {
-        let fields = ["cluster_shards", "cluster_slots_version"].into_iter();
-        fields.map(|name| service.info("cluster", name)).collect()
-    };
-
-    let before = slots(&mut service)?;
-    let report = write_in_dialect(path, service, connect, dialect)?;
-    ensure!(
-        slots(&mut connect()?)? == before,
-        "the shards were changed during the export; try again when that has finished"
-    );
-    Ok(report)
 }
 
 /// A summary of the data in an exported file.
@@ -216,44 +312,12 @@ pub struct Loss {
     pub examples: Vec<String>,
 }
 
-/// Writes the file in the `chosen` RDB format, or else in the oldest Redis format that loses no
-/// data. The version is in the file's header, so a key that needs a newer version restarts the
-/// export.
-fn write_in_dialect(
-    path: &Path,
-    mut service: Conn,
-    connect: Connect<'_>,
-    chosen: Option<Dialect>,
-) -> anyhow::Result<Report> {
-    if chosen.is_none() {
-        for dialect in [Dialect::Redis72, Dialect::Redis74] {
-            let report = write(path, &mut service, connect, dialect, true)?;
-            if report.losses.is_empty() {
-                return Ok(report);
-            }
-            // The service may have closed the idle connection while large keys were read.
-            service = connect()?;
-        }
-    }
-
-    write(
-        path,
-        &mut service,
-        connect,
-        chosen.unwrap_or(Dialect::Redis88),
-        false,
-    )
-}
-
-/// Writes the service's functions and keys to `path`. With `stops_at_loss`, returns early and
-/// leaves the file incomplete if `dialect` cannot represent a key exactly.
-fn write(
+/// Creates the file, and writes its header.
+fn create_file(
     path: &Path,
     service: &mut Conn,
-    connect: Connect<'_>,
     dialect: Dialect,
-    stops_at_loss: bool,
-) -> anyhow::Result<Report> {
+) -> anyhow::Result<Writer<BufWriter<File>>> {
     let file = File::create(path).with_context(|| path.display().to_string())?;
     let version = service.info("server", "redis_version")?.unwrap_or_default();
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
@@ -263,74 +327,9 @@ fn write(
         ("ctime", &now.as_secs().to_string()),
         ("aof-base", "0"),
     ];
-    let mut writer = Writer::with_dialect(
-        BufWriter::with_capacity(BUFFER_LEN, file),
-        dialect,
-        &aux_fields,
-    )?;
 
-    let mut report = Report {
-        dialect,
-        ..Report::default()
-    };
-    match service.ask(&[b"FUNCTION", b"DUMP"]) {
-        Ok(dump) => {
-            let dump = dump.as_bytes().unwrap_or_default();
-            writer.functions(payload::strip_known_footer(dump).context("FUNCTION DUMP")?)?;
-        }
-        // The service does not support functions, or the user lacks the permission.
-        Err(reason) => eprintln!("warning: functions were not exported: {reason:#}"),
-    }
-
-    let mut large_keys = Names::new();
-    let progress = Progress::new("keys");
-    for (db, keys, expires) in service.databases()? {
-        service.ask(&[b"SELECT", db.to_string().as_bytes()])?;
-        writer.database(db, keys, expires)?;
-        report.databases.insert(db, 0);
-        let mut cursor = b"0".to_vec();
-        loop {
-            let reply = service.ask(&[b"SCAN", &cursor, b"COUNT", KEYS_PER_SCAN])?;
-            let [next, keys] = reply.as_slice().unwrap_or_default() else {
-                bail!("unexpected reply to SCAN: {reply:?}");
-            };
-            let keys = keys.as_slice().unwrap_or_default().iter();
-            let keys: Vec<&[u8]> = keys.filter_map(Value::as_bytes).collect();
-
-            let left = write_page(&mut writer, service, db, &keys, &mut report)?;
-            large_keys.extend(left.into_iter().map(|key| (db, key.to_vec())));
-            progress.advance(keys.len() as u64, || {
-                HumanBytes(writer.written()).to_string()
-            });
-
-            if stops_at_loss && !report.losses.is_empty() {
-                return Ok(report);
-            }
-            cursor = next.as_bytes().unwrap_or(b"0").to_vec();
-            if cursor == b"0" {
-                break;
-            }
-        }
-    }
-
-    large::read(connect, large_keys, |key| {
-        let value = key.value.view();
-        value.write_to(
-            &mut writer,
-            key.db,
-            &key.key,
-            key.expire_at,
-            &Limits::default(),
-        )?;
-        report.add(key.db, &key.key, value.loss_in(dialect));
-        Ok(())
-    })?;
-
-    let file = writer.finish()?.into_inner()?;
-    file.sync_all()?;
-    drop(progress);
-    report.functions = count_functions(path)?;
-    Ok(report)
+    let file = BufWriter::with_capacity(BUFFER_LEN, file);
+    Ok(Writer::with_dialect(file, dialect, &aux_fields)?)
 }
 
 /// Dumps one SCAN page of keys into the file. Returns the keys that were not written because they
@@ -401,28 +400,10 @@ fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, Option<u64>)> {
     }
 }
 
-fn open_reader(path: &Path) -> anyhow::Result<Reader<BufReader<File>>> {
-    let file = BufReader::with_capacity(BUFFER_LEN, File::open(path)?);
-    Ok(Reader::new(file, Limits::default())?)
-}
-
-fn count_functions(path: &Path) -> anyhow::Result<u64> {
-    let mut reader = open_reader(path)?;
-    let mut count = 0;
-    // Functions precede the keys.
-    while let Some(record) = reader.next_record()? {
-        match record {
-            Record::Function(_) => count += 1,
-            Record::About { .. } => {}
-            _ => break,
-        }
-    }
-    Ok(count)
-}
-
 /// Reads the file back and checks that each database has the number of keys that was written.
 fn verify_file(path: &Path, report: &Report, stop: &AtomicBool) -> anyhow::Result<()> {
-    let mut reader = open_reader(path)?;
+    let file = BufReader::with_capacity(BUFFER_LEN, File::open(path)?);
+    let mut reader = Reader::new(file, Limits::default())?;
     let mut found = BTreeMap::<u32, u64>::new();
     while let Some(record) = reader.next_record()? {
         ensure!(!stop.load(Relaxed), "interrupted");
@@ -445,9 +426,6 @@ fn verify_file(path: &Path, report: &Report, stop: &AtomicBool) -> anyhow::Resul
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
-    use std::time::Duration;
-
-    use pontoon_psync::Uri;
 
     use super::*;
 
@@ -459,22 +437,33 @@ mod tests {
 
         let stop = Arc::<AtomicBool>::default();
         let server_stop = stop.clone();
-        // The mock replies to PING, and sets the stop flag instead of answering the next request.
+        let part = dir.path().join("dump.rdb.part");
+        // The mock replies OK until the partial file exists, and then sets the stop flag instead.
         let server = std::thread::spawn(move || {
-            let (mut client, _) = listener.accept().unwrap();
-            let mut request = [0; 512];
-            assert!(client.read(&mut request).unwrap() > 0);
-            client.write_all(b"+PONG\r\n").unwrap();
-            assert!(client.read(&mut request).unwrap() > 0);
-            server_stop.store(true, Relaxed);
-            client
+            loop {
+                let (mut client, _) = listener.accept().unwrap();
+                while let Ok(1..) = client.read(&mut [0; 512]) {
+                    if part.exists() {
+                        server_stop.store(true, Relaxed);
+                        return;
+                    }
+                    client.write_all(b"+OK\r\n").unwrap();
+                }
+            }
         });
 
-        let uri = Uri::parse(&uri).unwrap();
-        let tick = Duration::from_millis(10);
-        let connect = || Conn::open_until(&uri, None, tick, stop.clone());
-        let file = dir.path().join("dump.rdb");
-        let result = export(&file, connect().unwrap(), &connect, None, &stop);
+        let options = Options {
+            file: dir.path().join("dump.rdb"),
+            service: Service::Uri {
+                uri,
+                ca: None,
+                shard_addresses: Vec::new(),
+            },
+            shard: None,
+            overwrite: false,
+            dialect: None,
+        };
+        let result = Export::connect(&options, stop).unwrap().run();
 
         let error = result.err().unwrap().to_string();
         assert!(error.contains("nothing was exported"), "{error}");

@@ -1,7 +1,7 @@
 //! Imports files, or a running Redis or Valkey, into a service.
 //!
-//! `file` reads files and `live` follows a server. `loader` writes their keys into the service, and
-//! `verify` checks the result. [`dry_run()`] only reads the source.
+//! `file` reads files and `live` follows a server. `target` passes each key to the `loader` of its
+//! shard, and `verify` checks the result. [`dry_run()`] only reads the source.
 //!
 //! **Invariants.** [`Report::is_clean`] is true only if all data was imported; otherwise the report
 //! lists the missing data. A service that holds data is changed only as [`ExistingData`] allows.
@@ -17,6 +17,7 @@ mod report;
 mod snapshot;
 mod source_options;
 mod spool;
+mod target;
 mod verify;
 
 use pontoon_psync::{Conn, Uri};
@@ -26,7 +27,6 @@ pub use self::leftovers::{Audience, Changes, Leftovers};
 pub use self::options::{AddressMapping, ExistingData, LiveOptions, Method, Options, Signals};
 pub use self::report::Report;
 pub use self::source_options::SourceOptions;
-use crate::service::shard_count;
 
 /// An import that has connected to the service, and has not changed it yet.
 pub struct Import<'a> {
@@ -43,12 +43,7 @@ impl<'a> Import<'a> {
     /// Fails if the source is invalid, or the service cannot be reached.
     pub fn connect(options: &'a Options) -> anyhow::Result<Self> {
         let source_uri = options.uri()?;
-        let mut service = options.service.open()?;
-        anyhow::ensure!(
-            source_uri.is_none() || shard_count(&mut service) == 1,
-            "a service with shards imports only files; save the source with `redis-cli --rdb \
-             FILE`, and import that"
-        );
+        let service = options.service.open()?;
         Ok(Import {
             options,
             source_uri,

@@ -10,5 +10,6 @@ pub mod export;
 pub mod import;
 mod read;
 mod service;
+mod shards;
 
 pub use service::Service;

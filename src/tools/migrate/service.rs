@@ -9,10 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use pontoon_psync::{Conn, Uri};
-use pontoon_resp::{Value, slot};
+use pontoon_resp::Value;
 
-/// Makes a session see each shard by itself, also where plain clients see one server.
-const CAPA_SHARDS: &[&[u8]] = &[b"CLIENT", b"CAPA", b"SHARDS"];
+pub(crate) const ONLY_DATABASE_0: &str = "with shards or `redirect`, there is only database 0";
 
 /// The location of a service. It is resolved again for each connection.
 #[derive(Default)]
@@ -21,11 +20,14 @@ pub enum Service {
     #[default]
     Unspecified,
     /// A URI with credentials, and the CA certificate that verifies the service (PEM).
-    Uri { uri: String, ca: Option<PathBuf> },
+    Uri {
+        uri: String,
+        ca: Option<PathBuf>,
+        /// HOST:PORT of each shard, if those that the service announces cannot be reached.
+        shard_addresses: Vec<String>,
+    },
     /// The directory of a cluster that has been started.
     Directory(PathBuf),
-    /// One shard of a service.
-    Shard { uri: Uri, ca: Option<PathBuf> },
 }
 
 impl Service {
@@ -39,82 +41,41 @@ impl Service {
 
     /// Opens a connection whose reads fail within a second after `halt` is set.
     pub(crate) fn open_until(&self, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
-        let (uri, ca) = self.endpoint()?;
-        let mut conn = Conn::open_until(&uri, ca.as_deref(), Duration::from_secs(1), halt)?;
+        self.open_at(&self.endpoint()?.0, halt)
+    }
+
+    /// Like [`Service::open_until`], for any address of the service.
+    pub(crate) fn open_at(&self, uri: &Uri, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
+        let (_, ca) = self.endpoint()?;
+        let mut conn = Conn::open_until(uri, ca.as_deref(), Duration::from_secs(1), halt)?;
         request_sync(&mut conn).context("CLIENT DURABILITY")?;
-        if matches!(self, Service::Shard { .. }) {
-            conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
-        }
         Ok(conn)
     }
 
-    fn endpoint(&self) -> anyhow::Result<(Uri, Option<PathBuf>)> {
+    pub(crate) fn endpoint(&self) -> anyhow::Result<(Uri, Option<PathBuf>)> {
         match self {
-            Service::Uri { uri, ca } => Ok((Uri::parse(uri).context("--service")?, ca.clone())),
+            Service::Uri { uri, ca, .. } => Ok((Uri::parse(uri).context("--service")?, ca.clone())),
             Service::Directory(dir) => read_endpoint(dir),
-            Service::Shard { uri, ca } => Ok((uri.clone(), ca.clone())),
             Service::Unspecified => {
                 bail!("specify the service with --service URI and --ca FILE, or with --dir DIR")
             }
         }
     }
 
-    /// Returns the shards by number, or none if the service has no shards. `conn` is a connection
-    /// to this service.
-    pub(crate) fn shards(&self, conn: &mut Conn) -> anyhow::Result<Vec<Service>> {
-        // While a service shrinks to one shard, the count is already 1.
-        let resharding = conn.info("cluster", "cluster_resharding").ok().flatten();
-        anyhow::ensure!(
-            resharding.as_deref() != Some("1"),
-            "slots are being moved between the shards; try again when that has finished"
-        );
-        let count = shard_count(conn);
-        if count == 1 {
-            return Ok(Vec::new());
+    pub(crate) fn shard_addresses(&self) -> &[String] {
+        match self {
+            Service::Uri {
+                shard_addresses, ..
+            } => shard_addresses,
+            _ => &[],
         }
-
-        let (uri, ca) = self.endpoint()?;
-        let shard = |range: &Value| {
-            let primary = range.as_slice()?.get(2)?.as_slice()?;
-            let uri = Uri {
-                host: String::from_utf8_lossy(primary.first()?.as_bytes()?).into(),
-                port: primary.get(1)?.as_int()?.try_into().ok()?,
-                ..uri.clone()
-            };
-            Some(Service::Shard {
-                uri,
-                ca: ca.clone(),
-            })
-        };
-
-        conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
-        let map = conn.ask(&[b"CLUSTER", b"SLOTS"])?;
-        let of_number = |number: u16| {
-            let first = i64::from(
-                *slot::ranges_of(slot::layout(count), number)
-                    .first()?
-                    .start(),
-            );
-            let starts = |range: &&Value| {
-                range.as_slice().and_then(<[_]>::first) == Some(&Value::Int(first))
-            };
-            shard(map.as_slice()?.iter().find(starts)?)
-        };
-        let shards: Option<Vec<Service>> = (0..count).map(of_number).collect();
-        shards.context("the service's reply to CLUSTER SLOTS does not list its shards")
     }
-}
-
-/// The number of the service's shards. A user who may not run INFO fails at a later step.
-pub(crate) fn shard_count(service: &mut Conn) -> u16 {
-    let count = service.info("cluster", "cluster_shards").ok().flatten();
-    count.and_then(|count| count.parse().ok()).unwrap_or(1)
 }
 
 /// The reason why a service lacks database `db`, from the `error` with which it refused SELECT.
 pub(crate) fn missing_database(db: u32, error: &str) -> String {
     let fix = if error.contains("cluster mode") {
-        "with shards or `redirect`, there is only database 0"
+        ONLY_DATABASE_0
     } else {
         "raise `databases`"
     };

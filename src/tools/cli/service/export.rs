@@ -42,7 +42,7 @@ pub(super) enum Action {
         /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
-        /// Shard to export; required if the service has shards
+        /// Export only this shard
         #[arg(long, value_name = "N")]
         shard: Option<u16>,
     },

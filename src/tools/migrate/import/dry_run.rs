@@ -22,7 +22,9 @@ use super::file::Files;
 use super::live;
 use super::options::Options;
 use super::report::Report;
-use crate::service::{select_database, shard_count};
+use crate::service::select_database;
+use crate::shards::{Shards, owner};
+
 /// A tiered service keeps maxmemory divided by this for the values in use and the store's cache.
 const TIERED_RESERVE_SHARE: u64 = 3;
 
@@ -32,11 +34,44 @@ struct Target {
     /// The memory limit in bytes (0 = unlimited); `None` if neither a service nor --maxmemory was
     /// given.
     maxmemory: Option<u64>,
-    /// The memory used by the service's existing keys, in bytes, if --merge would keep them.
-    kept: u64,
     /// The limit on the data in bytes (0 = unlimited), if the service is tiered.
     maxdata: Option<u64>,
     missing_databases: Vec<u32>,
+}
+
+/// The data that one shard would hold, in bytes.
+#[derive(Clone, Default)]
+struct Share {
+    /// The memory used by existing keys, if --merge would keep them.
+    kept: u64,
+    imported: u64,
+    /// The part of `imported` that a tiered service could not move to disk.
+    resident: u64,
+}
+
+impl Share {
+    fn needed_memory(&self) -> u64 {
+        MEMORY_BASE + self.kept + self.imported
+    }
+
+    /// Says which of a shard's limits the data would exceed.
+    fn size_problem(&self, maxmemory: u64, maxdata: Option<u64>) -> Option<String> {
+        let exceeds = |what: &str, needed: u64, name: &str, limit: u64| {
+            let [needed_text, limit_text] = [needed, limit].map(HumanBytes);
+            (limit > 0 && needed > limit)
+                .then(|| format!("{what} about {needed_text}, but {name} is {limit_text}"))
+        };
+        let total = self.needed_memory();
+        let Some(maxdata) = maxdata else {
+            return exceeds("the data needs", total, "maxmemory", maxmemory);
+        };
+
+        // Small values need no room for the values in use, or for the store's cache.
+        let movable = self.imported.saturating_sub(self.resident);
+        let needed = MEMORY_BASE + self.resident + movable.min(maxmemory / TIERED_RESERVE_SHARE);
+        exceeds("the data needs", total, "maxdata", maxdata)
+            .or_else(|| exceeds("keys and small values need", needed, "maxmemory", maxmemory))
+    }
 }
 
 /// The result of a dry run.
@@ -46,8 +81,8 @@ pub struct Preview {
     source_bytes: u64,
     /// The estimated memory that the keys would use in Pontoon, in bytes, by value type.
     memory: BTreeMap<&'static str, u64>,
-    /// The part of `memory` that a tiered service could not move to disk.
-    resident: u64,
+    /// The data by shard.
+    shares: Vec<Share>,
     /// The database, name and size in bytes of the largest key.
     largest: Option<(u32, String, u64)>,
     target: Target,
@@ -61,22 +96,25 @@ pub struct Preview {
 /// Fails if the source cannot be read, or the service cannot be reached.
 pub fn dry_run(options: &Options, maxmemory: Option<u64>) -> anyhow::Result<Preview> {
     // Check the connection before the slow read of the source, and reconnect afterwards.
-    let connect = || options.service.is_given().then(|| options.service.open());
-    connect().transpose()?;
+    let discover = || Shards::discover(&options.service, &mut options.service.open()?);
+    let shards = options.service.is_given().then(discover).transpose()?;
 
     let mut preview = Preview {
         report: Report::new(options.names().join(", ")),
         source_bytes: 0,
         memory: BTreeMap::new(),
-        resident: 0,
+        shares: vec![Share::default(); shards.as_ref().map_or(1, Shards::count)],
         largest: None,
         target: Target::default(),
         service_problems: Vec::new(),
     };
     preview.read(options)?;
 
-    if let Some(mut service) = connect().transpose()? {
-        preview.inspect(options, &mut service)?;
+    if let Some(shards) = shards {
+        for number in 0..shards.count() {
+            preview.measure(options, number, &mut shards.open(number)?)?;
+        }
+        preview.check_features(&mut shards.open(0)?);
     }
     preview.target.maxmemory = maxmemory.or(preview.target.maxmemory);
     Ok(preview)
@@ -116,7 +154,7 @@ impl Preview {
 
         if let Some(uri) = options.uri()? {
             self.report.source = uri.shown();
-            let notes = live::survey(options, &uri, &mut |item| {
+            let notes = live::survey(options, &uri, self.shares.len(), &mut |item| {
                 self.add(item, now, &progress);
                 Ok(())
             })?;
@@ -151,7 +189,10 @@ impl Preview {
         let entry = entry_of(key);
         let bytes = entry.bytes();
 
-        self.resident += pontoon_keyspace::tiering::resident_bytes(&entry);
+        let shard = owner(&name, self.shares.len());
+        self.shares[shard].imported += bytes;
+        self.shares[shard].resident += pontoon_keyspace::tiering::resident_bytes(&entry);
+
         *self.memory.entry(kind).or_default() += bytes;
         if self.largest.as_ref().is_none_or(|old| bytes > old.2) {
             self.largest = Some((db, name.escape_ascii().to_string(), bytes));
@@ -159,36 +200,40 @@ impl Preview {
         progress.advance(1, String::new);
     }
 
-    fn inspect(&mut self, options: &Options, service: &mut Conn) -> anyhow::Result<()> {
+    /// Adds the limits and the existing data of one shard.
+    fn measure(
+        &mut self,
+        options: &Options,
+        shard: usize,
+        service: &mut Conn,
+    ) -> anyhow::Result<()> {
         let mut number = |name: &str| -> anyhow::Result<Option<u64>> {
             Ok(service
                 .info("everything", name)?
                 .and_then(|n| n.parse().ok()))
         };
-        self.target.maxmemory = number("maxmemory")?;
+        let add = |sum: Option<u64>, part: Option<u64>| {
+            part.map(|part| part.saturating_add(sum.unwrap_or(0)))
+        };
+
+        self.target.maxmemory = add(self.target.maxmemory, number("maxmemory")?);
         if number("tiered")? == Some(1) {
-            self.target.maxdata = number("maxdata")?;
+            self.target.maxdata = add(self.target.maxdata, number("maxdata")?);
         }
         if options.merges() {
             let on_disk = number("bytes_on_disk")?.unwrap_or(0);
-            self.target.kept = number("used_memory_dataset")?.unwrap_or(0) + on_disk;
-        }
-
-        let shards = u64::from(shard_count(service));
-        if shards > 1 {
-            let target = &mut self.target;
-            target.maxmemory = target.maxmemory.map(|bytes| bytes.saturating_mul(shards));
-            target.maxdata = target.maxdata.map(|bytes| bytes.saturating_mul(shards));
-            target.kept *= shards;
-            let note = format!("the limit is that of {shards} shards that fill evenly");
-            self.report.note(note);
+            self.shares[shard].kept = number("used_memory_dataset")?.unwrap_or(0) + on_disk;
         }
 
         if !options.merges() && !options.flushes() && !service.databases()?.is_empty() {
             let note = "the service already holds data, so the import needs --flush or --merge";
             self.report.note(note);
         }
+        Ok(())
+    }
 
+    /// Checks that the service has the source's databases, and accepts its functions.
+    fn check_features(&mut self, service: &mut Conn) {
         for db in self.report.keys.keys() {
             if let Err(error) = select_database(service, *db) {
                 self.target.missing_databases.push(*db);
@@ -202,12 +247,11 @@ impl Preview {
             let problem = format!("the service refuses function libraries: {error}");
             self.service_problems.push(problem);
         }
-        Ok(())
     }
 
     /// The estimated `used_memory` after the import.
     fn needed_memory(&self) -> u64 {
-        MEMORY_BASE + self.target.kept + self.memory.values().sum::<u64>()
+        self.shares.iter().map(Share::needed_memory).sum()
     }
 
     /// Returns the smallest plan size, in MiB, whose default maxmemory would hold the data.
@@ -219,32 +263,23 @@ impl Preview {
         self.target.maxmemory.map(|_| self.size_problem().is_none())
     }
 
-    /// Says which limit the data would exceed.
+    /// Says which limit the data would exceed. Hash tags and large keys can fill a single shard.
     fn size_problem(&self) -> Option<String> {
-        let maxmemory = self.target.maxmemory.filter(|limit| *limit > 0)?;
-        let exceeds = |what: &str, needed: u64, name: &str, limit: u64| {
-            let [needed_text, limit_text] = [needed, limit].map(HumanBytes);
-            (limit > 0 && needed > limit)
-                .then(|| format!("{what} about {needed_text}, but {name} is {limit_text}"))
-        };
-        let Some(maxdata) = self.target.maxdata else {
-            return exceeds(
-                "the data needs",
-                self.needed_memory(),
-                "maxmemory",
-                maxmemory,
-            );
-        };
+        let count = self.shares.len() as u64;
+        let maxmemory = self
+            .target
+            .maxmemory
+            .filter(|limit| *limit > 0)?
+            .div_ceil(count);
+        let maxdata = self.target.maxdata.map(|limit| limit.div_ceil(count));
 
-        // Small values need no room for the values in use, or for the store's cache.
-        let movable = self
-            .memory
-            .values()
-            .sum::<u64>()
-            .saturating_sub(self.resident);
-        let needed = MEMORY_BASE + self.resident + movable.min(maxmemory / TIERED_RESERVE_SHARE);
-        exceeds("the data needs", self.needed_memory(), "maxdata", maxdata)
-            .or_else(|| exceeds("keys and small values need", needed, "maxmemory", maxmemory))
+        self.shares.iter().enumerate().find_map(|(number, share)| {
+            let problem = share.size_problem(maxmemory, maxdata)?;
+            Some(match count {
+                1 => problem,
+                _ => format!("in shard {number}, {problem}"),
+            })
+        })
     }
 
     fn problems(&self) -> Vec<String> {

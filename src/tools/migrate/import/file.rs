@@ -5,30 +5,31 @@
 //! **Invariant**: --flush empties the service only after every file has been read once.
 
 mod aof;
-mod destination;
 mod input;
 mod libraries;
 mod manifest;
 mod replay;
-mod scratch;
+pub(super) mod scratch;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
 use pontoon_keyspace::rdb::Item;
 use pontoon_psync::Conn;
 use pontoon_term::progress::grouped;
 
 use self::aof::{Entry, Extent, Trailer, Until};
-use self::destination::Destination;
 use self::input::{Input, Part};
 use self::replay::{Plan, Replay};
 use super::options::Options;
 use super::report::Report;
 use super::snapshot::{Meter, Visit, format_position};
+use super::target::Target;
+use super::verify::{Samples, compare_written};
 use crate::clock::{ClusterTime, check_cluster_time};
-use crate::service::{Service, check_databases};
+use crate::service::check_databases;
+use crate::shards::Shards;
 
 /// The result of a first pass over the files of one server.
 #[derive(Default)]
@@ -190,60 +191,79 @@ fn report_extent(part: &Part, extent: &Extent, report: &mut Report) {
     }
 }
 
-/// Connects to every shard, and makes sure that each can serve its data before any is changed.
-fn open_all(shards: &[Service]) -> anyhow::Result<Vec<Conn>> {
-    let open = |(number, shard): (usize, &Service)| {
-        let opened = shard
-            .open()
-            .and_then(|mut conn| conn.ask(&[b"DBSIZE"]).map(|_| conn));
-        opened.with_context(|| {
-            format!("an import needs all shards, but shard {number} is unavailable")
-        })
-    };
-    shards.iter().enumerate().map(open).collect()
+fn evicted_keys(target: &mut Target) -> anyhow::Result<u64> {
+    let mut sum = 0;
+    for shard in target.connections() {
+        let count = shard.info("stats", "evicted_keys")?;
+        sum += count
+            .and_then(|count| count.parse::<u64>().ok())
+            .unwrap_or(0);
+    }
+    Ok(sum)
+}
+
+/// Writes the files' data to the service, and checks the result.
+fn load(
+    files: &Files,
+    options: &Options,
+    mut target: Target,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut samples = Samples::new(options.samples);
+    let now = ClusterTime::read(target.conn(0)).now_ms();
+    let evicted_before = evicted_keys(&mut target)?;
+
+    let mut meter = Meter::new();
+    let found = files.read(now, &mut |item| {
+        meter.count(&item, || files.progress());
+        target.item(item, now, &mut samples, report)
+    });
+    drop(meter);
+    report.merge(found?);
+    target.finish(report)?;
+
+    let evicted = evicted_keys(&mut target)?.saturating_sub(evicted_before);
+    if evicted > 0 {
+        let keys = grouped(evicted);
+        report.leave_out(&format!(
+            "{keys} keys that the service evicted; raise maxmemory"
+        ));
+    }
+    compare_written(&mut target, samples.take(), options.merges(), report)
 }
 
 /// Imports the files that the options name.
 pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report> {
     let mut report = Report::new(options.names().join(", "));
     let mut files = Files::open(options)?;
-    let shards = options.service.shards(&mut service)?;
-    let mut connections = match &shards[..] {
-        [] => vec![service],
-        _ => open_all(&shards)?,
+    let shards = Shards::discover(&options.service, &mut service)?;
+    let mut connections = match shards.count() {
+        1 => vec![service],
+        _ => shards.open_all()?,
     };
 
     for service in &mut connections {
         check_cluster_time(service)?;
-        if !options.flushes() {
-            options.prepare_service(service)?;
-        }
+        options.check_existing_data(service)?;
     }
     files.survey(options.flushes())?;
 
     // The service may have closed the idle connections meanwhile.
     for (number, service) in connections.iter_mut().enumerate() {
         if service.ask(&[b"PING"]).is_err() {
-            *service = shards.get(number).unwrap_or(&options.service).open()?;
+            *service = shards.open(number)?;
         }
-    }
-    for service in connections.iter_mut().filter(|_| options.flushes()) {
-        for survey in files.inputs.iter().filter_map(|input| input.1.as_ref()) {
-            check_databases(service, &survey.databases)?;
-        }
-        options.prepare_service(service)?;
     }
 
-    let now = ClusterTime::read(&mut connections[0]).now_ms();
-    let mut destination = Destination::new(connections, options)?;
-    let mut meter = Meter::new();
-    let found = files.read(now, &mut |item| {
-        meter.count(&item, || files.progress());
-        destination.write(item, now)
-    });
-    drop(meter);
-    report.merge(found?);
-    destination.finish(options.merges(), &mut report)?;
+    let mut target = Target::new(connections, &options.leftovers);
+    if options.flushes() {
+        for survey in files.inputs.iter().filter_map(|input| input.1.as_ref()) {
+            check_databases(target.conn(0), &survey.databases)?;
+        }
+        options.flush_service(&mut target)?;
+    }
+
+    load(&files, options, target, &mut report)?;
     report.skip_indexes();
 
     let mut counts = report.compared.iter().flat_map(|c| &c.databases);

@@ -3,16 +3,19 @@
 //! The main modules are:
 //!
 //! - `topology` finds the servers behind the source's address.
-//! - `replicate` imports them with PSYNC. `follower` applies the replication stream, and `resync`
-//!   copies keys again after an interruption.
+//! - `replicate` imports them with PSYNC. `follower` reads the replication stream, `apply` writes
+//!   its changes, and `resync` copies keys again after an interruption.
 //! - `scanner` imports them with SCAN instead, and learns of changed keys from `notifications`.
 //! - `session` runs one thread per shard for either method, and holds the `lease` that keeps other
 //!   imports out of the service.
 //! - `indexes` recreates the search indexes.
 //! - `cutover` ends the import: it pauses the source's writers and compares the data.
 //!
+//! A *shard* in these modules is one of the source, unless it is called the service's.
+//!
 //! **Invariant**: no data in the service changes until every shard has been reached and inspected.
 
+mod apply;
 mod compare;
 mod control;
 mod cutover;
@@ -32,7 +35,7 @@ mod topology;
 
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 
 use pontoon_keyspace::IMPORT;
 use pontoon_keyspace::rdb::Item;
@@ -44,6 +47,8 @@ use self::session::COPYING;
 use self::topology::Topology;
 use super::options::{Method, Options, Signals};
 use super::report::Report;
+use crate::service::ONLY_DATABASE_0;
+use crate::shards::{Shards, owner};
 
 /// Imports a running server, all shards of its cluster, or the primary that a Sentinel names.
 pub(crate) fn run(
@@ -60,34 +65,58 @@ pub(crate) fn run(
     report.notes.extend(topology.description());
     report.method = Some("psync");
 
-    crate::clock::check_cluster_time(&mut service)?;
-    if let Some(checkpoint) = checkpoint(options, &mut service)? {
+    let shards = Shards::discover(&options.service, &mut service)?;
+    drop(service);
+    let mut connections = shards.open_all()?;
+    connections
+        .iter_mut()
+        .try_for_each(crate::clock::check_cluster_time)?;
+
+    let holder = &mut connections[owner(IMPORT, shards.count())];
+    if let Some(checkpoint) = checkpoint(options, holder)? {
         options.leftovers.lock().is_resumable = true;
         ensure!(
             options.live.method != Method::Scan,
             "the service holds an interrupted import that used PSYNC; resume it without --method \
              scan, or start over with --flush"
         );
-        return replicate::resume(&topology, signals, checkpoint, report);
+        return replicate::resume(&topology, &shards, signals, checkpoint, report);
     }
 
-    if !options.flushes() {
-        options.prepare_service(&mut service)?;
+    if shards.has_slots {
+        check_only_database_0(&topology)?;
     }
-    // --flush deletes data only after the whole source has been read once.
-    let read_first = options.flushes() && !service.databases()?.is_empty();
-    drop(service);
+
+    let mut read_first = false;
+    for mut service in connections {
+        options.check_existing_data(&mut service)?;
+        // --flush deletes data only after the whole source has been read once.
+        read_first |= options.flushes() && !service.databases()?.is_empty();
+    }
 
     match replicate::request(&topology)? {
-        Ok(sources) => replicate::copy(&topology, signals, sources, read_first, report),
+        Ok(sources) => replicate::copy(&topology, &shards, signals, sources, read_first, report),
         Err(reason) => {
             let note = scanner::announcement(&reason);
             eprintln!("{note}");
             report.method = Some("scan");
             report.note(note);
-            scanner::run(&topology, signals, read_first, report)
+            scanner::run(&topology, &shards, signals, read_first, report)
         }
     }
+}
+
+/// Fails if the source has keys in another database.
+fn check_only_database_0(topology: &Topology<'_>) -> anyhow::Result<()> {
+    for node in &topology.nodes {
+        let databases = control::databases(&mut topology.connect_until_stopped(&node.uri)?)?;
+        if let Some(db) = databases.into_keys().find(|db| *db != 0) {
+            bail!(
+                "the source has keys in database {db}, but {ONLY_DATABASE_0}; move or delete them"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Reads a running source for a dry run, and passes each item to `visit`. Returns notes for the
@@ -95,6 +124,7 @@ pub(crate) fn run(
 pub(crate) fn survey(
     options: &Options,
     uri: &Uri,
+    service_shards: usize,
     visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<String>> {
     let topology = Topology::discover(options, uri, Arc::default())?;
@@ -121,6 +151,9 @@ pub(crate) fn survey(
     let mut indexes = Indexes::default();
     for node in &topology.nodes {
         indexes.read(&mut Control::new(topology.connect(&node.uri)?)?)?;
+    }
+    if service_shards > 1 {
+        indexes.refuse_all();
     }
     notes.extend(indexes.survey(visit)?);
     Ok(notes)

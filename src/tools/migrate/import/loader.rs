@@ -37,7 +37,9 @@ const MSET_PAIR_LEN_MAX: usize = 512;
 pub(crate) const CONNECTION_LOST: &str = "lost the connection to the service";
 
 /// Error codes that abort the import, because the service would reject every further write too.
-const FATAL_ERRORS: [&str; 7] = [
+const FATAL_ERRORS: [&str; 9] = [
+    "MOVED",
+    "TRYAGAIN",
     "OOM",
     "LOADING",
     "MISCONF",
@@ -61,9 +63,11 @@ enum Pending {
     Piece(u32, Vec<u8>),
     Select,
     Function,
+    /// A library that the report counts at another shard.
+    FunctionCopy,
 }
 
-/// Writes keys to the service over one pipelined connection.
+/// Writes keys to one shard of the service, over one pipelined connection.
 pub(crate) struct Loader {
     pub service: Conn,
     db: Option<u32>,
@@ -117,7 +121,7 @@ impl Loader {
                 samples.offer(&key);
                 self.put(&key, report)
             }
-            Some(Item::Function(code)) => self.function(&code, report),
+            Some(Item::Function(code)) => self.function(&code, Pending::Function, report),
             _ => Ok(()),
         }
     }
@@ -206,14 +210,26 @@ impl Loader {
         Ok(())
     }
 
-    /// Loads a library of functions.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Loader::put`].
-    pub(crate) fn function(&mut self, code: &[u8], report: &mut Report) -> anyhow::Result<()> {
+    /// Loads a function library that another shard gets with [`Loader::item`].
+    pub(crate) fn copy_function(&mut self, code: &[u8], report: &mut Report) -> anyhow::Result<()> {
+        self.function(code, Pending::FunctionCopy, report)
+    }
+
+    fn function(
+        &mut self,
+        code: &[u8],
+        pending: Pending,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
         self.leftovers.lock().has_started = true;
         let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", code];
-        self.request(&words, Pending::Function, report)
+        self.request(&words, pending, report)
+    }
+
+    /// Sends all queued requests, without waiting for their replies.
+    pub(crate) fn send_queued(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        self.queue_strings();
+        self.send(usize::MAX, report)
     }
 
     /// Sends all queued requests, waits for their replies, and deletes any partially written keys.
@@ -358,6 +374,7 @@ impl Loader {
                 bail!("the service no longer has a database that is in use: {reason}")
             }
             Pending::Function => report.skip_function(reason),
+            Pending::FunctionCopy => report.leave_out(&format!("a function library: {reason}")),
         }
         Ok(())
     }

@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 
+use pontoon_keyspace::IMPORT;
 use pontoon_psync::{Conn, Uri};
 
 use super::leftovers::Leftovers;
 use super::source_options::SourceOptions;
+use super::target::Target;
 use crate::service::Service;
+use crate::shards::owner;
 
 /// The source, destination and behaviour of an import.
 #[derive(Default)]
@@ -75,14 +78,22 @@ impl Options {
         self.existing_data == ExistingData::Merge
     }
 
-    /// Empties the service or checks that it is empty, according to [`ExistingData`].
-    pub(crate) fn prepare_service(&self, service: &mut Conn) -> anyhow::Result<()> {
-        if self.flushes() {
-            self.leftovers.lock().was_flushed = true;
-            service.ask(&[b"FLUSHALL"])?;
-            return Ok(());
+    /// Deletes the data of all shards.
+    pub(crate) fn flush_service(&self, target: &mut Target) -> anyhow::Result<()> {
+        self.leftovers.lock().was_flushed = true;
+
+        // If this is interrupted, no checkpoint of an earlier import must remain.
+        let count = target.shard_count();
+        let holder = owner(IMPORT, count);
+        for number in (holder..count).chain(0..holder) {
+            target.conn(number).ask(&[b"FLUSHALL"])?;
         }
-        if self.merges() {
+        Ok(())
+    }
+
+    /// Fails if a shard holds data, and neither --flush nor --merge was given.
+    pub(crate) fn check_existing_data(&self, service: &mut Conn) -> anyhow::Result<()> {
+        if self.existing_data != ExistingData::Refuse {
             return Ok(());
         }
 

@@ -9,8 +9,8 @@ use indicatif::HumanBytes;
 use pontoon_keyspace::rdb::{Item, Reader};
 use pontoon_term::progress::Progress;
 
-use super::loader::Loader;
 use super::report::Report;
+use super::target::Target;
 use super::verify::Samples;
 
 /// Number of keys between two updates of the progress line.
@@ -45,7 +45,7 @@ pub(crate) fn read_through<R: Read>(reader: &mut Reader<R>) -> anyhow::Result<BT
 /// Fails if the data is corrupt or the connection is lost. Keys that were already written remain.
 pub(crate) fn load<R: Read>(
     reader: &mut Reader<R>,
-    loader: &mut Loader,
+    target: &mut Target,
     report: &mut Report,
     samples: &mut Samples,
     len: u64,
@@ -55,9 +55,9 @@ pub(crate) fn load<R: Read>(
     report.formats.insert(reader.format());
     while let Some(item) = next_item(reader)? {
         meter.count(&item, || format_position(reader.taken(), len));
-        loader.item(item, now, samples, report)?;
+        target.item(item, now, samples, report)?;
     }
-    loader.finish(report)
+    target.finish(report)
 }
 
 /// Counts loaded keys, and updates the progress line every [`PROGRESS_STEP`] keys.

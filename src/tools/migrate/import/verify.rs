@@ -11,6 +11,7 @@ use pontoon_keyspace::types::{Hash, Limits, Stream};
 use pontoon_psync::Conn;
 
 use super::report::{ComparisonResult, Report};
+use super::target::Target;
 use crate::clock::ClusterTime;
 use crate::read::fetched::Fetched;
 use crate::read::large;
@@ -280,7 +281,7 @@ pub(crate) fn difference(expected: Option<&KeyState>, found: Option<&KeyState>) 
 /// # Errors
 /// Fails if the service does not answer.
 pub(crate) fn compare_written(
-    service: &mut Conn,
+    target: &mut Target,
     mut samples: Vec<Sample>,
     merged: bool,
     report: &mut Report,
@@ -290,10 +291,15 @@ pub(crate) fn compare_written(
         ..ComparisonResult::default()
     };
 
-    let databases = service.databases()?;
+    let mut databases: Vec<(u32, u64, u64)> = Vec::new();
+    for shard in target.connections() {
+        databases.extend(shard.databases()?);
+    }
+
     for (&db, &expected) in &report.keys {
-        let found = databases.iter().find(|d| d.0 == db);
-        let (found, found_expiring) = found.map_or((0, 0), |d| (d.1, d.2));
+        let parts = databases.iter().filter(|part| part.0 == db);
+        let found: u64 = parts.clone().map(|part| part.1).sum();
+        let found_expiring: u64 = parts.map(|part| part.2).sum();
         let expiring = report.expiring.get(&db).copied().unwrap_or(0);
         // Keys may have expired meanwhile, so only the persistent ones are counted exactly.
         let persistent = found - found_expiring.min(found);
@@ -308,7 +314,7 @@ pub(crate) fn compare_written(
     }
 
     // The samples expire by the service's time, but `read` adds each TTL to this host's clock.
-    let skew_ms = now_ms().wrapping_sub(ClusterTime::read(service).now_ms());
+    let skew_ms = now_ms().wrapping_sub(ClusterTime::read(target.conn(0)).now_ms());
     let to_local = |at: u64| at.saturating_add_signed(skew_ms.cast_signed());
     for Sample { expected, .. } in &mut samples {
         expected.expiry = expected
@@ -321,7 +327,7 @@ pub(crate) fn compare_written(
     let by_database = samples.chunk_by(|a, b| a.db == b.db);
     for batch in by_database.flat_map(|samples| samples.chunks(BATCH_KEYS)) {
         let keys: Vec<&[u8]> = batch.iter().map(|sample| &sample.key[..]).collect();
-        for (sample, found) in batch.iter().zip(read(service, batch[0].db, &keys)?) {
+        for (sample, found) in batch.iter().zip(target.read(batch[0].db, &keys)?) {
             if let Some(reason) = difference(Some(&sample.expected), found.as_ref()) {
                 compared
                     .differing

@@ -6,21 +6,16 @@ use pontoon_engine::command::Args;
 use pontoon_engine::command::args::is;
 use pontoon_keyspace::rdb::input::Input;
 use pontoon_keyspace::rdb::{kind, payload};
+use pontoon_psync::join::library_name;
 
 /// The code of each library, by its name.
 #[derive(Default)]
 pub(crate) struct Libraries(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Libraries {
-    /// Adds or replaces a library, whose first line is like `#!lua name=mylib`.
+    /// Adds or replaces a library.
     pub(crate) fn load(&mut self, code: Vec<u8>) {
-        let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        let words = pontoon_resp::words(line).unwrap_or_default();
-        let name = words.iter().find_map(|word| {
-            let (key, name) = word.split_at_checked("name=".len())?;
-            is(key, "name=").then_some(name)
-        });
-        self.0.insert(name.unwrap_or(line).to_vec(), code);
+        self.0.insert(library_name(&code), code);
     }
 
     /// Applies a FUNCTION command that succeeded at the source.

@@ -1,4 +1,5 @@
-//! A data set in the importer's memory, on which the commands of an append-only file are run.
+//! A data set in the importer's memory, on which the commands of an append-only file are run, and
+//! those of a live source that span slots.
 //!
 //! It uses the engine's command handlers. It also runs Lua, because servers before Redis 7 can
 //! write EVAL and EVALSHA to the file.
@@ -22,12 +23,12 @@ use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{
     Args, Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys, generic, handler_of,
 };
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace, Mutate};
+use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::ext::VmExt;
@@ -147,11 +148,15 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(now: u64) -> anyhow::Result<Scratch> {
+        Scratch::with_databases(now, DATABASES_MAX)
+    }
+
+    pub(crate) fn with_databases(now: u64, count: u32) -> anyhow::Result<Scratch> {
         let mut keyspace =
             pontoon_keyspace::new_keyspace(1, Seed::new(rand::random(), rand::random()));
         keyspace.set_cluster_version(version::supported());
 
-        let count = DATABASES_MAX.to_string();
+        let count = count.to_string();
         let databases = Mutation::SystemPut {
             table: Table::Settings as u8,
             name: b"databases",
@@ -260,15 +265,26 @@ impl Scratch {
     /// A copy of every key, including those that have expired.
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
         let keyspace = &self.engine.keyspace;
-        (0..keyspace.databases()).flat_map(move |db| {
-            keyspace.keys(db).map(move |key| Key {
-                db,
-                key: key.name().to_vec(),
-                value: key.with_entry(|entry| entry.value().to_value()),
-                expire_at: key.expire_at(),
-                idle: None,
-                freq: None,
-            })
-        })
+        let databases = 0..keyspace.databases();
+        databases.flat_map(move |db| keyspace.keys(db).map(move |key| copy_of(db, key)))
+    }
+
+    /// A copy of one key, even if it has expired.
+    pub(crate) fn key(&self, db: u32, name: &[u8]) -> Option<Key> {
+        self.engine
+            .keyspace
+            .key(db, name)
+            .map(|key| copy_of(db, key))
+    }
+}
+
+fn copy_of(db: u32, key: KeyRef<'_>) -> Key {
+    Key {
+        db,
+        key: key.name().to_vec(),
+        value: key.with_entry(|entry| entry.value().to_value()),
+        expire_at: key.expire_at(),
+        idle: None,
+        freq: None,
     }
 }

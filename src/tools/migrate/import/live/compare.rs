@@ -41,6 +41,18 @@ fn counts(server: &mut Conn) -> anyhow::Result<BTreeMap<u32, Counts>> {
     Ok(databases)
 }
 
+/// Adds up the key counts of several servers.
+fn sum(servers: &[BTreeMap<u32, Counts>]) -> BTreeMap<u32, Counts> {
+    let mut sums: BTreeMap<u32, Counts> = BTreeMap::new();
+    for (db, counts) in servers.iter().flatten() {
+        let sum = sums.entry(*db).or_default();
+        sum.keys += counts.keys;
+        sum.expiring += counts.expiring;
+        sum.uncertain += counts.uncertain;
+    }
+    sums
+}
+
 /// Compares a database's key counts at the source (`expected`) and the service (`found`). Returns
 /// whether they are consistent, and whether every key must still be looked up to prove that none is
 /// missing.
@@ -67,15 +79,10 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     for follower in followers.iter_mut() {
         shards.push(counts(&mut follower.shard().control.conn)?);
     }
-    let service = counts(&mut followers[0].shard().loader.service)?;
+    let source = sum(&shards);
 
-    let mut source: BTreeMap<u32, Counts> = BTreeMap::new();
-    for (db, counts) in shards.iter().flatten() {
-        let sum = source.entry(*db).or_default();
-        sum.keys += counts.keys;
-        sum.expiring += counts.expiring;
-        sum.uncertain += counts.uncertain;
-    }
+    let parts = followers[0].shard().target.connections().map(counts);
+    let service = sum(&parts.collect::<anyhow::Result<Vec<_>>>()?);
 
     let mut result = ComparisonResult::default();
     let mut every_key = BTreeSet::new();
@@ -178,7 +185,9 @@ impl<F> Comparison<'_, F> {
             };
             keys.retain(|key| recent.binary_search(key).is_err());
             if !by_value {
-                keys = missing(&mut shard.loader.service, db, keys)?;
+                for (service, part) in shard.target.divide(std::mem::take(&mut keys)) {
+                    keys.extend(missing(service, db, part)?);
+                }
             }
             self.compare_values(db, keys)?;
         }
@@ -198,7 +207,7 @@ impl<F> Comparison<'_, F> {
         })?;
 
         let keys: Vec<&[u8]> = expected.iter().map(|(key, _)| &key[..]).collect();
-        let found = verify::read(&mut shard.loader.service, db, &keys)?;
+        let found = shard.target.read(db, &keys)?;
         for ((key, expected), found) in expected.into_iter().zip(found) {
             let is_readable = expected
                 .as_ref()

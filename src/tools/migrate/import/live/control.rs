@@ -14,7 +14,7 @@ use pontoon_resp::Value;
 
 use crate::read::fetch::{Fetcher, Sink};
 use crate::read::large::DUMP_LEN_MAX;
-use crate::read::reply::{ask_optional, error_code, field, text};
+use crate::read::reply::{RESHARDED, ask_optional, error_code, field, text};
 
 /// Maximum number of databases to probe with SELECT on a server whose INFO does not list them.
 const PROBED_DATABASES_MAX: u32 = 16 * 1024;
@@ -170,17 +170,6 @@ impl Scan {
     }
 }
 
-/// Fails for a Pontoon service with shards, whose replication stream and counts cover only one.
-fn refuse_shards(info: &Info) -> anyhow::Result<()> {
-    if info.get("cluster_shards").is_some() {
-        bail!(
-            "the source is a Pontoon service with shards; run `pontoon export --shard N` for each \
-             shard, and import those files together"
-        );
-    }
-    Ok(())
-}
-
 /// An ordinary client connection to the source, as opposed to the replication connection.
 pub(crate) struct Control {
     pub conn: Conn,
@@ -197,18 +186,16 @@ pub(crate) struct Control {
 impl Control {
     pub(crate) fn new(mut conn: Conn) -> anyhow::Result<Control> {
         let info = Info::new(&ask_optional(&mut conn, &[b"INFO"])?.unwrap_or(Value::Null));
-        // A Pontoon service in redirect mode reports that it is a cluster, but is not sharded.
         let is_pontoon = info.get("pontoon_version").is_some();
-        if is_pontoon {
-            refuse_shards(&info)?;
-        }
         let is_sentinel = match info.get("redis_mode").or(info.get("server_mode")) {
             Some(mode) => mode == "sentinel",
             None => ask_optional(&mut conn, &[b"SENTINEL", b"MASTERS"])?.is_ok(),
         };
 
         let is_shard = match info.get("cluster_enabled") {
-            _ if is_pontoon || is_sentinel => false,
+            // In Pontoon, that field only shows which protocol the connection gets.
+            _ if is_pontoon => info.get("cluster_shards").is_some(),
+            _ if is_sentinel => false,
             Some(enabled) => enabled == "1",
             None => match ask_optional(&mut conn, &[b"CLUSTER", b"NODES"])? {
                 Ok(_) => true,
@@ -233,10 +220,14 @@ impl Control {
         })
     }
 
-    /// Fails if the source is a Pontoon service that has been converted to shards meanwhile.
-    pub(crate) fn check_not_converted(&mut self) -> anyhow::Result<()> {
+    /// Fails if the source is a Pontoon service that is moving slots, or has been converted since
+    /// `was_shard` was read.
+    pub(crate) fn check_not_resharded(&mut self, was_shard: bool) -> anyhow::Result<()> {
         if self.is_pontoon {
-            refuse_shards(&self.info("cluster")?)?;
+            let info = self.info("cluster")?;
+            let is_moving = info.get("cluster_resharding") == Some("1");
+            let is_shard = info.get("cluster_shards").is_some();
+            ensure!(!is_moving && is_shard == was_shard, RESHARDED);
         }
         Ok(())
     }

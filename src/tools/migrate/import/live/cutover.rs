@@ -51,7 +51,13 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     }
 
     for round in 0..ROUNDS_MAX {
-        session.each(followers, |follower| follower.settle(round))?;
+        session.each(followers, |follower| {
+            if topology.is_pontoon_cluster {
+                // This waits for the shard's part of each transaction that has been acknowledged.
+                follower.shard().control.conn.ask(&[b"DBSIZE"])?;
+            }
+            follower.settle(round)
+        })?;
         indexes.copy(followers)?;
         let mut compared = compare::run(session, followers)?;
         let mut is_repairable = false;
@@ -74,6 +80,7 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     }
 
     check_primaries(session, followers)?;
+    session.check_service()?;
     for follower in followers.iter_mut() {
         follower.finish()?;
     }
@@ -156,7 +163,8 @@ fn check_primaries<'a>(
 ) -> anyhow::Result<()> {
     session.topology.check()?;
     for follower in &mut *followers {
-        follower.shard().control.check_not_converted()?;
+        let was_shard = session.topology.is_cluster();
+        follower.shard().control.check_not_resharded(was_shard)?;
     }
     if !session.topology.options.follow {
         return Ok(());
@@ -178,7 +186,7 @@ fn check_primaries<'a>(
 /// Deletes the checkpoint key from the service. If the source shard has its own key of that name,
 /// copies that key instead.
 fn remove_checkpoint(shard: &mut Shard<'_>, may_have_key: bool) -> anyhow::Result<()> {
-    let loader = &mut shard.loader;
+    let loader = shard.target.owner_of(IMPORT);
     let report = &mut shard.report;
     loader.delete(0, IMPORT, report)?;
     if may_have_key {

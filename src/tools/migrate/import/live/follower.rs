@@ -3,29 +3,29 @@
 //! **Invariants.**
 //!
 //! - A transaction of the source is applied atomically, unless it flushes one shard of a cluster or
-//!   arrives during a [`Resync`] (which copies keys instead of replaying their changes).
+//!   arrives during a [`Resync`] (which copies keys instead of replaying their changes). A service
+//!   with slots applies each slot's part separately.
 //! - The checkpoint's offset does not advance during a resync.
 //! - A change that cannot be applied is counted in the report, the service's INFO and the
 //!   checkpoint.
 //! - Each shard changes only the keys of its own hash slots, so the shards need no common order.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
 
 use pontoon_common::limits::ARGS_MAX;
-use pontoon_common::secret::without_arguments;
 use pontoon_engine::command::args::is;
 use pontoon_psync::{Change, ReplEvent, ReplOffset, Source, dropped, has_no_effect, rewrite};
 use pontoon_resp::Value;
 
+use super::apply::{Applier, read_reply};
 use super::requests::{self, ShardEffect};
 use super::resync::Resync;
 use super::session::{self, Follow, Shard};
 use super::slots::Slots;
-use crate::import::loader::{CONNECTION_LOST, is_fatal};
+use crate::import::loader::CONNECTION_LOST;
 use crate::read::reply::RESHARDED;
 use crate::service::select_database;
 
@@ -259,6 +259,10 @@ impl<'a> Follower<'a> {
         rewrite(&mut change.words);
         requests::make_repeatable(&mut change.words);
         self.shard.report.source_has_indexes |= requests::only_defines_index(&change);
+        if self.shard.session.service.has_slots && !requests::confine_to_database_0(&mut change)? {
+            return Ok(());
+        }
+
         self.check_database(change.db)?;
         self.shard.written = self.shard.written || self.is_write(&change)?;
         for name in requests::keys_of(&change) {
@@ -285,10 +289,14 @@ impl<'a> Follower<'a> {
         self.apply()?;
         (self.shard.written, self.dirty) = (true, true);
         self.shard.report.changes += 1;
-        session::sweep(&mut self.shard.loader.service, db, |_, keys| {
-            keys.retain(|key| slots.holds(key));
-            self.source.alive().context(INTERRUPTED)
-        })
+
+        for service in self.shard.target.connections() {
+            session::sweep(service, db, |_, keys| {
+                keys.retain(|key| slots.holds(key));
+                self.source.alive().context(INTERRUPTED)
+            })?;
+        }
+        Ok(())
     }
 
     /// Whether a change is a client's write, as opposed to a published message or an expiration.
@@ -317,11 +325,11 @@ impl<'a> Follower<'a> {
             _ => return Ok(true),
         };
 
-        let service = &mut self.shard.loader.service;
+        let service = &mut self.shard.target.owner_of(request[1]).service;
         service.ask(&[b"SELECT", change.db.to_string().as_bytes()])?;
         service.queue(&request);
         service.send()?;
-        let reply = self.reply()?;
+        let reply = read_reply(service)?;
 
         let ttls = reply.as_slice().unwrap_or(std::slice::from_ref(&reply));
         let is_alive = |ttl: &Value| {
@@ -334,7 +342,7 @@ impl<'a> Follower<'a> {
     /// Makes sure that the service has a database, before a transaction relies on it.
     fn check_database(&mut self, db: u32) -> anyhow::Result<()> {
         if !self.known_databases.contains(&db) {
-            select_database(&mut self.shard.loader.service, db)?;
+            select_database(self.shard.target.conn(0), db)?;
             self.known_databases.push(db);
         }
         Ok(())
@@ -347,7 +355,7 @@ impl<'a> Follower<'a> {
             return Ok(());
         };
         self.apply()?;
-        snapshot.install(&mut self.shard.loader, &mut self.shard.report)
+        snapshot.install(&mut self.shard.target, &mut self.shard.report)
     }
 
     /// Applies all changes read so far, unless the stream is in the middle of a transaction.
@@ -367,96 +375,15 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Applies the batch as one transaction, without the changes that the service refuses.
+    /// Applies the batch, without the changes that the service refuses.
     fn apply(&mut self) -> anyhow::Result<()> {
+        let batch = std::mem::take(&mut self.batch);
         self.batch_len = 0;
-        let batch = std::mem::take(&mut self.batch).into_iter();
-        let (long, mut batch): (Vec<_>, Vec<_>) = batch.partition(requests::is_too_long);
-        for change in &long {
-            let reason = format!("it has more than {ARGS_MAX} arguments and cannot be split");
-            self.skip(change, &reason);
-        }
+        self.dirty |= !batch.is_empty();
 
-        while !batch.is_empty() {
-            self.dirty = true;
-            let refused = self.run_transaction(&batch)?;
-            if refused.is_empty() {
-                break;
-            }
-            let mut indexes = 0..;
-            batch.retain(|_| indexes.next().is_some_and(|i| !refused.contains(&i)));
-        }
-        Ok(())
-    }
-
-    /// Sends the batch as one transaction. Returns the indexes of the changes that the service
-    /// refused to queue; if there are any, nothing was applied.
-    fn run_transaction(&mut self, batch: &[Change]) -> anyhow::Result<BTreeSet<usize>> {
-        let service = &mut self.shard.loader.service;
-        let mut change_indexes = Vec::new();
-        service.queue(&[b"MULTI"]);
-        requests::for_batch(batch, |words, change_index| {
-            service.queue(words);
-            change_indexes.push(change_index);
-        });
-        service.queue(&[b"EXEC"]);
-        service.send()?;
-
-        self.reply()?;
-        let mut refused = BTreeSet::new();
-        for change_index in &change_indexes {
-            if let Value::Error(error) = self.reply()? {
-                let i = change_index.with_context(|| error.clone())?;
-                refused.insert(i);
-                self.skip(&batch[i], &error);
-            }
-        }
-        let exec_reply = self.reply()?;
-        if !refused.is_empty() {
-            return Ok(refused);
-        }
-
-        let results = exec_reply.as_slice();
-        let results =
-            results.with_context(|| format!("unexpected reply to EXEC: {exec_reply:?}"))?;
-        let mut failed = BTreeSet::new();
-        for (result, change_index) in results.iter().zip(&change_indexes) {
-            if let Some(error) = result.as_error() {
-                let i = change_index.with_context(|| error.to_string())?;
-                // The cut-over copies every index definition again, and reports those that fail.
-                if requests::was_repeated(&batch[i], error)
-                    || requests::only_defines_index(&batch[i])
-                {
-                    continue;
-                }
-                failed.insert(i);
-                self.skip(&batch[i], error);
-            }
-        }
-        self.shard.report.changes += (batch.len() - failed.len()) as u64;
-        Ok(refused)
-    }
-
-    fn reply(&mut self) -> anyhow::Result<Value> {
-        let reply = self.shard.loader.service.reply();
-        match reply.context(CONNECTION_LOST)? {
-            Value::Error(error) if is_fatal(&error) => {
-                bail!("the service refuses changes: {error}")
-            }
-            reply => Ok(reply),
-        }
-    }
-
-    fn skip(&mut self, change: &Change, reason: &str) {
-        let name = change.words[..change.words.len().min(2)].join(&b' ');
-        let reason = without_arguments(reason);
-        if self.shard.report.skipped() == 0 {
-            let name = name.escape_ascii();
-            eprintln!(
-                "warning: a change was not applied, so the import is incomplete: {name}: {reason}"
-            );
-        }
-        self.shard.report.skip(change.db, &name, reason);
+        let has_slots = self.shard.session.service.has_slots;
+        let applier = Applier::new(&mut self.shard.target, &mut self.shard.report, has_slots);
+        applier.apply(batch, &mut || self.source.alive().context(INTERRUPTED))
     }
 
     /// Checks that the import still holds its lease, then saves the applied offset in the service.

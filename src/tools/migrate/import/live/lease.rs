@@ -1,5 +1,5 @@
-//! Acquires and renews the import lease (`REPLCONF IMPORT`), which keeps other imports out of the
-//! service and can suspend its key expiry.
+//! Acquires and renews the import lease (`REPLCONF IMPORT`), which keeps other imports and
+//! reshardings out of the service, and can suspend its key expiry. Each of its shards grants one.
 //!
 //! **Invariant**: dropping a [`Lease`] releases it. If the importer dies or hangs, the lease
 //! expires at the service.
@@ -16,6 +16,7 @@ use pontoon_resp::Value;
 
 use super::heartbeat::Heartbeat;
 use crate::import::loader::is_fatal;
+use crate::import::target::Target;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between attempts while an earlier import's lease runs out.
@@ -24,35 +25,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// An import's exclusive lease on the service. It has no effect if the service grants no leases.
 pub(crate) struct Lease {
     id: String,
-    heartbeat: Mutex<Option<Heartbeat>>,
+    heartbeats: Mutex<Vec<Heartbeat>>,
     suspends_expiry: bool,
     unapplied: AtomicU64,
 }
 
 impl Lease {
-    /// Acquires the lease over a connection that is used for nothing else.
-    pub(crate) fn acquire(mut conn: Conn, suspend_expiry: bool) -> anyhow::Result<Lease> {
+    /// Acquires the lease over a connection to each shard that is used for nothing else. Of two
+    /// imports, the one that gets shard 0 gets all.
+    pub(crate) fn acquire(connections: Vec<Conn>, suspend_expiry: bool) -> anyhow::Result<Lease> {
         let mut lease = Lease {
             id: rand::random::<u32>().to_string(),
-            heartbeat: Mutex::new(None),
+            heartbeats: Mutex::default(),
             suspends_expiry: false,
             unapplied: AtomicU64::new(0),
         };
 
-        let deadline = Instant::now() + LEASE_TTL + RENEW_INTERVAL;
-        let id = lease.id.as_bytes();
-        let suspend = [b'0' + u8::from(suspend_expiry)];
-        loop {
-            conn.queue(&[b"REPLCONF", b"IMPORT", b"BEGIN", id, &suspend]);
-            conn.send()?;
-            let Value::Error(error) = conn.reply()? else {
-                break;
-            };
-
-            if is_fatal(&error) {
-                bail!("the service refuses the import: {error}");
-            }
-            if !error.starts_with(BUSY) {
+        for mut conn in connections {
+            if let Some(error) = lease.begin(&mut conn, suspend_expiry)? {
+                ensure!(
+                    !is_fatal(&error) && !lease.is_granted(),
+                    "the service refuses the import: {error}"
+                );
                 if suspend_expiry {
                     eprintln!(
                         "warning: the service cannot suspend key expiry ({error}); a key whose \
@@ -62,27 +56,45 @@ impl Lease {
                 return Ok(lease);
             }
 
+            let renew = ["REPLCONF", "IMPORT", "RENEW", &lease.id, "0"].map(String::from);
+            let heartbeat = Heartbeat::start(conn, renew.into(), RENEW_INTERVAL);
+            lease.heartbeats().push(heartbeat);
+        }
+
+        lease.suspends_expiry = suspend_expiry;
+        Ok(lease)
+    }
+
+    /// Asks one shard for the lease, and returns its refusal, if any.
+    fn begin(&self, conn: &mut Conn, suspend_expiry: bool) -> anyhow::Result<Option<String>> {
+        let deadline = Instant::now() + LEASE_TTL + RENEW_INTERVAL;
+        let id = self.id.as_bytes();
+        let suspend = [b'0' + u8::from(suspend_expiry)];
+        loop {
+            conn.queue(&[b"REPLCONF", b"IMPORT", b"BEGIN", id, &suspend]);
+            conn.send()?;
+            match conn.reply()? {
+                Value::Error(error) if error.starts_with(BUSY) => {}
+                Value::Error(error) => return Ok(Some(error)),
+                _ => return Ok(None),
+            }
+
             ensure!(
                 Instant::now() < deadline,
                 "another import into this service is running; stop it first"
             );
             std::thread::sleep(RETRY_INTERVAL);
         }
-
-        let renew = ["REPLCONF", "IMPORT", "RENEW", &lease.id, "0"].map(String::from);
-        *lease.heartbeat() = Some(Heartbeat::start(conn, renew.into(), RENEW_INTERVAL));
-        lease.suspends_expiry = suspend_expiry;
-        Ok(lease)
     }
 
-    fn heartbeat(&self) -> MutexGuard<'_, Option<Heartbeat>> {
-        self.heartbeat
+    fn heartbeats(&self) -> MutexGuard<'_, Vec<Heartbeat>> {
+        self.heartbeats
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_granted(&self) -> bool {
-        self.heartbeat().is_some()
+        !self.heartbeats().is_empty()
     }
 
     pub(crate) fn suspends_expiry(&self) -> bool {
@@ -91,20 +103,39 @@ impl Lease {
 
     /// Renews the lease, and fails if it has lapsed. Also sends `unapplied`, the number of keys and
     /// changes that were not imported, which the service shows in INFO.
-    pub(crate) fn confirm(&self, service: &mut Conn, unapplied: u64) -> anyhow::Result<()> {
+    pub(crate) fn confirm(&self, target: &mut Target, unapplied: u64) -> anyhow::Result<()> {
         self.unapplied.store(unapplied, Relaxed);
-        if self.is_granted() {
-            let id = self.id.as_bytes();
-            let count = unapplied.to_string();
-            service.ask(&[b"REPLCONF", b"IMPORT", b"RENEW", id, count.as_bytes()])?;
+        if !self.is_granted() {
+            return Ok(());
+        }
+
+        let id = self.id.as_bytes();
+        for (number, conn) in target.connections().enumerate() {
+            let count = self.unapplied_at(number).to_string();
+            conn.queue(&[b"REPLCONF", b"IMPORT", b"RENEW", id, count.as_bytes()]);
+            conn.send()?;
+        }
+        for conn in target.connections() {
+            if let Value::Error(error) = conn.reply()? {
+                bail!(error);
+            }
         }
         Ok(())
     }
 
+    /// Only shard 0 gets the count, so that the service reports it once.
+    fn unapplied_at(&self, shard: usize) -> u64 {
+        match shard {
+            0 => self.unapplied.load(Relaxed),
+            _ => 0,
+        }
+    }
+
     pub(crate) fn release(&self) {
-        if let Some(heartbeat) = self.heartbeat().take() {
-            let id = self.id.as_bytes();
-            let count = self.unapplied.load(Relaxed).to_string();
+        let id = self.id.as_bytes();
+        let heartbeats = std::mem::take(&mut *self.heartbeats());
+        for (number, heartbeat) in heartbeats.into_iter().enumerate() {
+            let count = self.unapplied_at(number).to_string();
             heartbeat.finish(&[b"REPLCONF", b"IMPORT", b"END", id, count.as_bytes()]);
         }
     }

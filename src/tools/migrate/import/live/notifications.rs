@@ -20,7 +20,7 @@ use pontoon_resp::{Value, parse_value};
 
 use super::control::{Control, Info};
 use super::requests::KeyName;
-use super::topology::{Node, TICK, Topology};
+use super::topology::{Node, Topology};
 use crate::read::reply::{ask_optional, read_optional_reply, text};
 
 /// Maximum memory for one set of key names, in bytes. If a set overflows, the whole shard is read
@@ -182,9 +182,7 @@ impl Feed {
         node: &Node,
     ) -> anyhow::Result<Result<Feed, String>> {
         let halt = Arc::new(AtomicBool::new(false));
-        let mut conn = topology
-            .options
-            .connect_source(&node.uri, TICK, halt.clone())?;
+        let mut conn = topology.connect_until(&node.uri, halt.clone())?;
         if let Err(error) = ask_optional(&mut conn, &[b"PSUBSCRIBE", b"__key*@*__:*"])? {
             return Ok(Err(error));
         }

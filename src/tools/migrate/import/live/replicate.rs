@@ -19,15 +19,17 @@ use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, Source, SyncReply};
 use super::control::Control;
 use super::cutover;
 use super::follower::Follower;
-use super::session::{Session, Shard};
+use super::session::{Session, Shard, layout};
 use super::topology::{Node, TICK, Topology};
 use crate::clock::server_time_us;
 use crate::import::options::{Method, Signals};
 use crate::import::report::Report;
 use crate::import::snapshot::{UNREADABLE, load, read_through};
 use crate::import::spool::{SPOOL_FAILED, spool};
+use crate::import::target::Target;
 use crate::import::verify::Samples;
 use crate::read::reply::is_transient;
+use crate::shards::Shards;
 
 /// Maximum time to wait for the source's clock to catch up with the service's clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
@@ -101,6 +103,7 @@ pub(crate) fn survey(
 /// `read_first`, every snapshot is saved and validated before the service is changed.
 pub(crate) fn copy(
     topology: &Topology<'_>,
+    service: &Shards<'_>,
     signals: &Signals,
     sources: Vec<Source>,
     read_first: bool,
@@ -124,7 +127,7 @@ pub(crate) fn copy(
 
     let spools = sources.iter().filter_map(|(_, spooled)| spooled.as_ref());
     let databases = spools.flat_map(|spool| &spool.databases).copied().collect();
-    let session = Session::begin(topology, &databases)?;
+    let session = Session::begin(topology, service, &databases)?;
     let followers = session.start(sources, |index, (source, spooled)| {
         load_snapshot(&session, index, source, spooled)
     })?;
@@ -158,20 +161,20 @@ fn load_snapshot<'a>(
     let mut unused = Samples::new(0);
     let now = session.expired_before();
 
-    let mut loader;
+    let mut target;
     if let Some(Spooled { file, .. }) = spooled {
-        loader = session.open_loader()?;
+        target = session.open_target()?;
         let len = file.metadata()?.len();
         let file = BufReader::new(KeepAlive(&mut source, file));
         let mut reader = Reader::new(file, Limits::default())?;
-        load(&mut reader, &mut loader, &mut report, &mut unused, len, now)?;
+        load(&mut reader, &mut target, &mut report, &mut unused, len, now)?;
     } else {
         let data = source.copy_begins()?;
-        loader = session.open_loader()?;
+        target = session.open_target()?;
         let mut reader = Reader::new(&mut source, Limits::default()).context(UNREADABLE)?;
         load(
             &mut reader,
-            &mut loader,
+            &mut target,
             &mut report,
             &mut unused,
             data.len,
@@ -182,24 +185,26 @@ fn load_snapshot<'a>(
     }
 
     let position = (Some(source.place().clone()), report.unapplied());
-    session.save(&mut loader.service, index, position)?;
+    session.save(&mut target, index, position)?;
     source.applied()?;
     // Connect only now, because the source may close a connection that idles during the copy.
-    let shard = Shard::open(session, index, loader, report)?;
+    let shard = Shard::open(session, index, target, report)?;
     follow(source, shard, !session.lease.suspends_expiry())
 }
 
 /// Continues an interrupted import.
 pub(crate) fn resume(
     topology: &Topology<'_>,
+    service: &Shards<'_>,
     signals: &Signals,
     checkpoint: ImportCheckpoint,
     mut report: Report,
 ) -> anyhow::Result<Report> {
     ensure!(
-        checkpoint.layout == topology.layout() && checkpoint.shards.len() == topology.nodes.len(),
-        "the source's shards are not those of the interrupted import; --flush empties the service \
-         and starts over"
+        checkpoint.layout == layout(topology, service.checksum()?)
+            && checkpoint.shards.len() == topology.nodes.len(),
+        "the service's or the source's shards are not those of the interrupted import; --flush \
+         empties the service and starts over"
     );
 
     report.resumed_at = checkpoint.shards.first().map(|shard| shard.place.offset);
@@ -216,12 +221,12 @@ pub(crate) fn resume(
         Ok((source, saved))
     })?;
 
-    let session = Session::resume(topology)?;
+    let session = Session::resume(topology, service)?;
     let followers = session.start(sources, |index, (source, saved)| {
         let mut report = Report::new(String::new());
         report.resume(saved.place.offset, saved.unapplied);
-        let loader = session.open_loader()?;
-        let mut shard = Shard::open(&session, index, loader, report)?;
+        let target = session.open_target()?;
+        let mut shard = Shard::open(&session, index, target, report)?;
         // A new replication ID means a failover at the source. Compare every value then, because
         // the service may hold changes from the old primary that the new primary never received.
         shard.compares_all = source.place().id != saved.place.id;
@@ -238,15 +243,15 @@ fn follow(
     shard.compares_all |= !shard.control.has_byte_offsets;
     let needs_resync = may_have_expired && shard.control.has_byte_offsets;
     if needs_resync {
-        wait_for_clock(&mut shard.control.conn, &mut shard.loader.service);
+        wait_for_clock(&mut shard.control.conn, &mut shard.target);
     }
     Follower::new(source, shard, needs_resync)
 }
 
 /// Waits until the source's clock shows the service's current time. After that, the source can no
 /// longer extend the life of a key that has already expired at the service.
-fn wait_for_clock(source: &mut Conn, service: &mut Conn) {
-    let service_time = server_time_us(service);
+fn wait_for_clock(source: &mut Conn, target: &mut Target) {
+    let service_time = target.connections().filter_map(server_time_us).max();
     let started = Instant::now();
     while server_time_us(source).is_some_and(|now| Some(now) < service_time)
         && started.elapsed() < CLOCK_SKEW_MAX

@@ -4,6 +4,8 @@
 //! **Invariant**: if a command is rewritten or split, running the resulting requests in order has
 //! the same effect as the original command.
 
+use anyhow::ensure;
+
 use pontoon_common::limits::ARGS_MAX;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table;
@@ -11,14 +13,20 @@ use pontoon_keyspace::IMPORT;
 use pontoon_psync::Change;
 use pontoon_resp::number::parse_u64;
 
+use crate::service::ONLY_DATABASE_0;
+
 /// A key's database and name.
 pub(crate) type KeyName = (u32, Vec<u8>);
 
 /// Converts a batch of changes into requests, and passes each request to `send` with the index of
-/// its change. The index is `None` for added requests such as SELECT.
-pub(crate) fn for_batch(batch: &[Change], mut send: impl FnMut(&[&[u8]], Option<usize>)) {
-    let mut db = None;
-    for (i, change) in batch.iter().enumerate() {
+/// its change. The index is `None` for added requests such as SELECT. `db` is the selected
+/// database, if it is known.
+pub(crate) fn for_batch<'a>(
+    batch: impl Iterator<Item = &'a Change>,
+    mut db: Option<u32>,
+    mut send: impl FnMut(&[&[u8]], Option<usize>),
+) {
+    for (i, change) in batch.enumerate() {
         if is(&change.words[0], "swapdb") {
             // Delete the checkpoint key, so that SWAPDB does not move it to another database. The
             // next checkpoint recreates the key.
@@ -41,6 +49,27 @@ pub(crate) fn for_batch(batch: &[Change], mut send: impl FnMut(&[&[u8]], Option<
 /// Whether a change has more arguments than the service accepts and cannot be split.
 pub(crate) fn is_too_long(change: &Change) -> bool {
     change.words.len() > ARGS_MAX && split_layout(&change.words).is_none()
+}
+
+/// Whether a change is a script, as Redis 4 replicates them, instead of its effects.
+pub(crate) fn runs_script(change: &Change) -> bool {
+    is(&change.words[0], "eval") || is(&change.words[0], "evalsha")
+}
+
+/// Adapts a change to a service that has only database 0, and returns whether it has any effect
+/// there. Fails if it puts keys into another database.
+pub(crate) fn confine_to_database_0(change: &mut Change) -> anyhow::Result<bool> {
+    let name = &change.words[0];
+    ensure!(
+        !is(name, "swapdb") && keys_of(change).iter().all(|(db, _)| *db == 0),
+        "the source has used another database with {}, but {ONLY_DATABASE_0}; move or delete \
+         those keys, and start over with --flush",
+        name.escape_ascii()
+    );
+
+    let has_effect = change.db == 0 || !is(name, "flushdb");
+    change.db = 0;
+    Ok(has_effect)
 }
 
 /// The keys that a change reads or writes; none for a command that Pontoon does not have.
@@ -199,7 +228,7 @@ mod tests {
         });
 
         let mut sent = Vec::new();
-        for_batch(&batch, |words, index| {
+        for_batch(batch.iter(), None, |words, index| {
             sent.push((String::from_utf8(words.join(&b' ')).expect("text"), index));
         });
 

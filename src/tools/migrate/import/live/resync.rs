@@ -22,8 +22,8 @@ use pontoon_resp::Value;
 
 use super::control::{Control, Info};
 use super::requests::{KeyName, keys_of};
-use crate::import::loader::Loader;
 use crate::import::report::Report;
+use crate::import::target::Target;
 use crate::import::verify::decode;
 
 /// Maximum memory for the names of stale keys, in bytes. Exceeding it fails the import.
@@ -89,8 +89,9 @@ impl Snapshot {
     }
 
     /// Replaces or deletes the keys at the service.
-    pub(crate) fn install(&self, loader: &mut Loader, report: &mut Report) -> anyhow::Result<()> {
+    pub(crate) fn install(&self, target: &mut Target, report: &mut Report) -> anyhow::Result<()> {
         for ((db, key), dump, expire_at) in &self.keys {
+            let loader = target.owner_of(key);
             match dump.as_deref().map(decode).transpose()? {
                 None => loader.delete(*db, key, report)?,
                 Some(Err(reason)) => report.skip(*db, key, &reason),
@@ -107,7 +108,7 @@ impl Snapshot {
                 }
             }
         }
-        loader.finish(report)
+        target.finish(report)
     }
 }
 

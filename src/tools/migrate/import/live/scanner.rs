@@ -35,6 +35,7 @@ use crate::import::report::Report;
 use crate::import::verify::Samples;
 use crate::read::fetched::Fetched;
 use crate::read::reply::read_optional_reply;
+use crate::shards::Shards;
 
 /// The COUNT argument of SCAN, and the number of changed keys that are copied per batch.
 const SCAN_KEYS: usize = 1024;
@@ -61,6 +62,7 @@ pub(crate) fn announcement(reason: &str) -> String {
 /// service.
 pub(crate) fn run(
     topology: &Topology<'_>,
+    service: &Shards<'_>,
     signals: &Signals,
     read_first: bool,
     report: Report,
@@ -88,7 +90,7 @@ pub(crate) fn run(
         databases.extend(used.into_iter().flatten());
     }
 
-    let session = Session::begin(topology, &databases)?;
+    let session = Session::begin(topology, service, &databases)?;
     let progress = Progress::new("keys");
     let scanners = session.start(&topology.nodes, |index, _| {
         let mut scanner = Scanner::open(&session, index)?;
@@ -206,9 +208,9 @@ struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     fn open(session: &'a Session<'a>, index: usize) -> anyhow::Result<Scanner<'a>> {
-        let loader = session.open_loader()?;
+        let target = session.open_target()?;
         Ok(Scanner {
-            shard: Shard::open(session, index, loader, Report::new(String::new()))?,
+            shard: Shard::open(session, index, target, Report::new(String::new()))?,
             feed: None,
             coverage: Coverage::Unknown,
             calls: None,
@@ -263,7 +265,9 @@ impl<'a> Scanner<'a> {
 
         // Delete first, so that the service needs no room for both the old and the new keys.
         if self.passes > 1 && !self.shard.session.topology.options.merges() {
-            self.sweep()?;
+            for number in 0..self.shard.target.shard_count() {
+                self.sweep(number)?;
+            }
         }
 
         let now = self.shard.session.expired_before();
@@ -281,7 +285,7 @@ impl<'a> Scanner<'a> {
             }
         }
 
-        self.shard.loader.finish(&mut self.shard.report)?;
+        self.shard.target.finish(&mut self.shard.report)?;
         self.copy_libraries()?;
         self.synced = Some(mark);
         self.relies_on_feed = false;
@@ -303,7 +307,7 @@ impl<'a> Scanner<'a> {
                 // Do not overwrite the checkpoint key. The source's key of this name is copied at
                 // the cut-over.
                 _ if (db, key) == (0, IMPORT) => Ok(()),
-                Some(item) => shard.loader.item(item, now, &mut unused, &mut shard.report),
+                Some(item) => shard.target.item(item, now, &mut unused, &mut shard.report),
                 None => Ok(()),
             }
         })
@@ -324,11 +328,12 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Deletes the service's keys that belong to this shard but no longer exist at the source.
-    fn sweep(&mut self) -> anyhow::Result<()> {
-        for (db, ..) in self.shard.loader.service.databases()? {
+    /// Deletes from the service's shard `number` the keys that belong to this shard of the source,
+    /// but no longer exist there.
+    fn sweep(&mut self, number: usize) -> anyhow::Result<()> {
+        for (db, ..) in self.shard.target.conn(number).databases()? {
             let mut scan = Scan::new(db, SCAN_KEYS);
-            while let Some(mut keys) = scan.page(&mut self.shard.loader.service)? {
+            while let Some(mut keys) = scan.page(self.shard.target.conn(number))? {
                 self.check_stop()?;
                 keys.retain(|key| self.shard.node.holds(key) && (db, &key[..]) != (0, IMPORT));
                 self.delete_absent(db, &keys)?;
@@ -349,10 +354,13 @@ impl<'a> Scanner<'a> {
 
         for key in keys {
             if read_optional_reply(source)?.is_ok_and(|ttl| ttl.as_int() == Some(-2)) {
-                shard.loader.delete(db, key, &mut shard.report)?;
+                shard
+                    .target
+                    .owner_of(key)
+                    .delete(db, key, &mut shard.report)?;
             }
         }
-        shard.loader.finish(&mut shard.report)
+        shard.target.finish(&mut shard.report)
     }
 
     /// Copies the named keys from the source, and deletes those that it no longer has. `names` must
@@ -372,15 +380,22 @@ impl<'a> Scanner<'a> {
                     silent.insert(db, key);
                 }
                 shard.recent.add((db, key.to_vec()));
-                shard.loader.install(db, key, fetched, &mut shard.report)
+                shard
+                    .target
+                    .owner_of(key)
+                    .install(db, key, fetched, &mut shard.report)
             })?;
         }
-        shard.loader.finish(&mut shard.report)
+        shard.target.finish(&mut shard.report)
     }
 
     /// Copies the keys that notifications have named. Returns whether there were any.
     fn copy_changed(&mut self) -> anyhow::Result<bool> {
-        let names = self.feed.as_ref().map(Feed::take).unwrap_or_default();
+        let mut names = self.feed.as_ref().map(Feed::take).unwrap_or_default();
+        if self.shard.session.topology.is_pontoon_cluster {
+            // Pontoon's shards relay their notifications to each other.
+            names.retain(|(_, key)| self.shard.node.holds(key));
+        }
         if names.is_empty() {
             return Ok(false);
         }
@@ -395,23 +410,29 @@ impl<'a> Scanner<'a> {
             return Ok(());
         };
 
-        let loader = &mut self.shard.loader;
+        let target = &mut self.shard.target;
         let report = &mut self.shard.report;
         let names: BTreeSet<String> = libraries.iter().map(|l| l.name.clone()).collect();
         for name in self.libraries.difference(&names) {
             // The reply is an error if another shard has already deleted it.
-            loader
-                .service
-                .queue(&[b"FUNCTION", b"DELETE", name.as_bytes()]);
-            loader.service.send()?;
-            loader.service.reply()?;
+            for service in target.connections() {
+                service.queue(&[b"FUNCTION", b"DELETE", name.as_bytes()]);
+                service.send()?;
+                service.reply()?;
+            }
         }
 
-        (self.libraries, report.functions) = (names, libraries.len() as u64);
+        self.libraries = names;
+        report.functions = 0;
         for library in libraries {
-            loader.function(&library.code, report)?;
+            target.item(
+                Item::Function(library.code),
+                0,
+                &mut Samples::new(0),
+                report,
+            )?;
         }
-        loader.finish(report)
+        target.finish(report)
     }
 
     fn current_calls(&mut self) -> anyhow::Result<Option<CallCounts>> {

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 
 use pontoon_keyspace::IMPORT;
 use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, ReplOffset};
@@ -18,9 +18,10 @@ use super::lease::Lease;
 use super::requests::KeyName;
 use super::topology::{Node, Topology};
 use crate::clock::ClusterTime;
-use crate::import::loader::Loader;
 use crate::import::report::Report;
+use crate::import::target::Target;
 use crate::service::check_databases;
+use crate::shards::Shards;
 
 /// The value of the checkpoint key while there is no position from which the import could resume.
 pub(crate) const COPYING: &[u8] = b"copying";
@@ -75,6 +76,9 @@ type Position = (Option<ReplOffset>, u64);
 /// The state that all shards of a live import share, including the import's lease on the service.
 pub(crate) struct Session<'a> {
     pub topology: &'a Topology<'a>,
+    pub service: &'a Shards<'a>,
+    /// The checksum of the service's shards when the lease was acquired.
+    placement: Option<u64>,
     pub lease: Lease,
     time: ClusterTime,
     positions: Mutex<Vec<Position>>,
@@ -82,14 +86,21 @@ pub(crate) struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Acquires the lease, and leaves the service's data as it is.
-    pub(crate) fn resume(topology: &'a Topology<'a>) -> anyhow::Result<Session<'a>> {
-        let options = topology.options;
-        let mut service = options.service.open()?;
+    pub(crate) fn resume(
+        topology: &'a Topology<'a>,
+        service: &'a Shards<'a>,
+    ) -> anyhow::Result<Session<'a>> {
+        let mut connections = service.open_all()?;
+        let time = ClusterTime::read(&mut connections[0]);
+        // With --merge, the keys that the service already holds must go on expiring.
+        let lease = Lease::acquire(connections, !topology.options.merges())?;
+
         Ok(Session {
             topology,
-            time: ClusterTime::read(&mut service),
-            // With --merge, the keys that the service already holds must go on expiring.
-            lease: Lease::acquire(service, !options.merges())?,
+            service,
+            placement: service.checksum()?,
+            lease,
+            time,
             positions: Mutex::new(vec![(None, 0); topology.nodes.len()]),
         })
     }
@@ -97,27 +108,37 @@ impl<'a> Session<'a> {
     /// Checks that the service has these `databases`, acquires the lease and applies --flush.
     pub(crate) fn begin(
         topology: &'a Topology<'a>,
+        service: &'a Shards<'a>,
         databases: &BTreeSet<u32>,
     ) -> anyhow::Result<Session<'a>> {
         let options = topology.options;
-        let mut service = options.service.open()?;
-        check_databases(&mut service, databases)?;
+        let mut target = Target::new(service.open_all()?, &options.leftovers);
+        check_databases(target.conn(0), databases)?;
 
-        let session = Session::resume(topology)?;
+        let session = Session::resume(topology, service)?;
         if options.flushes() {
-            options.prepare_service(&mut service)?;
+            options.flush_service(&mut target)?;
         }
         if !options.merges() {
             options.leftovers.lock().has_started = true;
-            session.write_checkpoint(&mut service, COPYING)?;
+            session.write_checkpoint(&mut target, COPYING)?;
         }
         Ok(session)
     }
 
-    /// Opens a connection for writing keys to the service.
-    pub(crate) fn open_loader(&self) -> anyhow::Result<Loader> {
-        let options = self.topology.options;
-        Ok(Loader::new(options.service.open()?, &options.leftovers))
+    /// Opens connections for writing keys to the service.
+    pub(crate) fn open_target(&self) -> anyhow::Result<Target> {
+        let leftovers = &self.topology.options.leftovers;
+        Ok(Target::new(self.service.open_all()?, leftovers))
+    }
+
+    /// Fails if the service was resharded or restored during the import.
+    pub(crate) fn check_service(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.service.checksum()? == self.placement,
+            "the service's shards have changed; start over with --flush"
+        );
+        Ok(())
     }
 
     /// Returns the time up to which the source's keys are skipped as expired. Returns 0 (skip none)
@@ -134,7 +155,7 @@ impl<'a> Session<'a> {
     /// every shard has an offset, also writes the checkpoint to the service.
     pub(crate) fn save(
         &self,
-        service: &mut Conn,
+        target: &mut Target,
         shard: usize,
         position: Position,
     ) -> anyhow::Result<()> {
@@ -148,27 +169,29 @@ impl<'a> Session<'a> {
         };
 
         let unapplied = positions.iter().map(|position| position.1).sum();
-        self.lease.confirm(service, unapplied)?;
+        self.lease.confirm(target, unapplied)?;
 
         let shard =
             |(place, unapplied): Position| place.map(|place| Checkpoint { place, unapplied });
         let Some(shards) = positions.into_iter().map(shard).collect() else {
             return Ok(());
         };
-        let layout = self.topology.layout();
+        let layout = layout(self.topology, self.placement);
         let checkpoint = ImportCheckpoint { layout, shards }.text();
-        self.write_checkpoint(service, checkpoint.as_bytes())?;
+        self.write_checkpoint(target, checkpoint.as_bytes())?;
         self.topology.options.leftovers.lock().is_resumable = true;
         Ok(())
     }
 
-    fn write_checkpoint(&self, service: &mut Conn, value: &[u8]) -> anyhow::Result<()> {
+    fn write_checkpoint(&self, target: &mut Target, value: &[u8]) -> anyhow::Result<()> {
         let mut words: Vec<&[u8]> = vec![b"SET", IMPORT, value];
         // Set a TTL only if the service supports import leases. A service without them would
         // suspend all key expiry for as long as the checkpoint key has a TTL.
         if self.lease.is_granted() {
             words.extend([&b"PX"[..], CHECKPOINT_TTL_MS]);
         }
+
+        let service = &mut target.owner_of(IMPORT).service;
         service.ask(&[b"SELECT", b"0"])?;
         service.ask(&words).context("cannot save the checkpoint")?;
         Ok(())
@@ -201,6 +224,13 @@ impl<'a> Session<'a> {
             Ok(result)
         })
     }
+}
+
+/// Returns the checksum that ties a checkpoint to the shards of both sides. One shard of the service
+/// holds the checkpoint, which would be wrong for another that has been restored since.
+pub(crate) fn layout(topology: &Topology<'_>, placement: Option<u64>) -> Option<u64> {
+    let checksums = topology.layout().into_iter().chain(placement);
+    checksums.reduce(u64::wrapping_add)
 }
 
 /// Marks this shard as done, and keeps applying its changes until all shards are done. If another
@@ -239,7 +269,7 @@ pub(crate) struct Shard<'a> {
     pub index: usize,
     pub node: &'a Node,
     pub control: Control,
-    pub loader: Loader,
+    pub target: Target,
     pub report: Report,
     pub recent: RecentKeys,
     /// Whether a client is known to have written to this shard since the last [`Follow::settle`].
@@ -254,7 +284,7 @@ impl<'a> Shard<'a> {
     pub(crate) fn open(
         session: &'a Session<'a>,
         index: usize,
-        loader: Loader,
+        target: Target,
         report: Report,
     ) -> anyhow::Result<Shard<'a>> {
         let node = &session.topology.nodes[index];
@@ -263,7 +293,7 @@ impl<'a> Shard<'a> {
             index,
             node,
             control: Control::new(session.topology.connect(&node.uri)?)?,
-            loader,
+            target,
             report,
             recent: RecentKeys::default(),
             written: true,
@@ -275,14 +305,13 @@ impl<'a> Shard<'a> {
     /// from. `place` is `None` for an import by SCAN, which cannot resume.
     pub(crate) fn save(&mut self, place: Option<ReplOffset>) -> anyhow::Result<()> {
         let position = (place, self.report.unapplied());
-        self.session
-            .save(&mut self.loader.service, self.index, position)
+        self.session.save(&mut self.target, self.index, position)
     }
 }
 
-/// Deletes selected keys from database `only` of the service, or from all databases. `choose`
-/// receives each SCAN page and must retain only the keys to delete. The checkpoint key is never
-/// deleted.
+/// Deletes selected keys from database `only` of one of the service's shards, or from all
+/// databases. `choose` receives each SCAN page and must retain only the keys to delete. The
+/// checkpoint key is never deleted.
 pub(crate) fn sweep(
     service: &mut Conn,
     only: Option<u32>,
@@ -295,12 +324,13 @@ pub(crate) fn sweep(
             keys.retain(|key| (db, &key[..]) != (0, IMPORT));
             choose(db, &mut keys)?;
 
-            if !keys.is_empty() {
-                let mut words: Vec<&[u8]> = vec![b"UNLINK"];
-                words.extend(keys.iter().map(Vec::as_slice));
-                service
-                    .ask(&words)
-                    .context("cannot delete keys in the service")?;
+            // One UNLINK of all keys would span slots.
+            keys.iter().for_each(|key| service.queue(&[b"UNLINK", key]));
+            service.send()?;
+            for _ in &keys {
+                if let Some(error) = service.reply()?.as_error() {
+                    bail!("cannot delete keys in the service: {error}");
+                }
             }
         }
     }

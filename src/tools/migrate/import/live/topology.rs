@@ -18,6 +18,7 @@ use super::control::Control;
 use super::slots::{self, Member, Slots};
 use crate::import::options::Options;
 use crate::read::reply::{RESHARDED, ask_optional, field, text};
+use crate::shards::CAPA_SHARDS;
 
 /// The read timeout of connections to the source, and the interval of polling loops.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -52,6 +53,8 @@ pub(crate) struct Topology<'a> {
     pub options: &'a Options,
     /// The servers to import; never empty. The nodes of a cluster are ordered by their slots.
     pub nodes: Vec<Node>,
+    /// Whether the nodes are the shards of a Pontoon service.
+    pub is_pontoon_cluster: bool,
     sentinel: Option<Sentinel>,
     /// Stops the import. Set by a signal handler, or when the thread for one node fails.
     stop: Arc<AtomicBool>,
@@ -66,6 +69,7 @@ impl<'a> Topology<'a> {
         let mut topology = Topology {
             options,
             nodes: Vec::new(),
+            is_pontoon_cluster: false,
             sentinel: None,
             stop,
         };
@@ -94,6 +98,11 @@ impl<'a> Topology<'a> {
             );
         }
 
+        if seed.is_shard && seed.is_pontoon {
+            topology.is_pontoon_cluster = true;
+            seed.check_not_resharded(true)?;
+            seed.conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
+        }
         if seed.is_shard {
             topology.nodes = topology.shards(&mut seed.conn, &node.uri)?;
             topology.check_shards("; wait until the cluster is stable, and try again")?;
@@ -275,11 +284,19 @@ impl<'a> Topology<'a> {
     /// Opens a connection that keeps working after a stop request, so that it can be used to clean
     /// up.
     pub(crate) fn connect(&self, uri: &Uri) -> anyhow::Result<Conn> {
-        self.options.connect_source(uri, TICK, Arc::default())
+        self.connect_until(uri, Arc::default())
     }
 
     pub(crate) fn connect_until_stopped(&self, uri: &Uri) -> anyhow::Result<Conn> {
-        self.options.connect_source(uri, TICK, self.stop.clone())
+        self.connect_until(uri, self.stop.clone())
+    }
+
+    pub(crate) fn connect_until(&self, uri: &Uri, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
+        let mut conn = self.options.connect_source(uri, TICK, halt)?;
+        if self.is_pontoon_cluster {
+            conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
+        }
+        Ok(conn)
     }
 
     fn connect_announced(&self, uri: &Uri) -> anyhow::Result<Conn> {
