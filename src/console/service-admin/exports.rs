@@ -1,4 +1,4 @@
-//! RDB exports, streamed from a service's primary to an HTTP client.
+//! RDB exports, streamed from a service's primaries to an HTTP client.
 //!
 //! A primary can take minutes to prepare a large file, which is longer than a proxy waits for a
 //! response. A client therefore starts an export, polls it, and then downloads it.
@@ -8,6 +8,7 @@
 //! - An export exists only while it is polled or downloaded. Dropping it closes its connection,
 //!   which makes the primary discard the snapshot.
 
+mod file;
 mod snapshot;
 
 use std::io;
@@ -26,7 +27,7 @@ use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::Services;
 use pontoon_control::shards;
 
-use snapshot::Snapshot;
+use file::ExportFile;
 
 /// Maximum number of exports at once, of all services.
 const EXPORTS_MAX: usize = 8;
@@ -59,7 +60,7 @@ struct Export {
     id: String,
     service: String,
     /// `None` after the download has started, or the preparation has failed.
-    snapshot: Mutex<Option<Snapshot>>,
+    file: Mutex<Option<ExportFile>>,
     used: Notify,
 }
 
@@ -68,7 +69,7 @@ struct Export {
 pub struct Exports(parking_lot::Mutex<Vec<Weak<Export>>>);
 
 impl Exports {
-    /// Asks the primary of a service, or of its `shard`, for a snapshot.
+    /// Asks for a snapshot of a whole service, or of its `shard`.
     pub async fn start(
         &self,
         services: &Services,
@@ -83,22 +84,24 @@ impl Exports {
             )));
         }
 
-        let chosen = shard.or((ids.len() == 1 || own > 0).then_some(own));
-        let Some(source) = chosen.and_then(|number| ids.get(usize::from(number))) else {
+        let chosen = shard.or((own > 0).then_some(own)).map(usize::from);
+        let sources = chosen.map_or(Some(&ids[..]), |number| ids.get(number..=number));
+        let Some(sources) = sources else {
             return Err(Error::Invalid(match ids.len() {
                 1 => "the service has no shards; omit the shard".into(),
-                count => format!(
-                    "an export holds one shard; choose one from 0 to {}",
-                    count - 1
-                ),
+                count => format!("no such shard; choose one from 0 to {}", count - 1),
             }));
         };
 
-        let (deployment, node) = services.primary(source)?;
+        let mut primaries = Vec::new();
+        for source in sources {
+            primaries.push(services.primary(source)?);
+        }
+
         let export = self.add(service)?;
-        let snapshot = Snapshot::request(&deployment, &node).await;
-        let snapshot = snapshot.map_err(|error| failed(&error))?;
-        *export.snapshot.lock().await = Some(snapshot);
+        let file = ExportFile::request(&primaries).await;
+        let file = file.map_err(|error| failed(&error))?;
+        *export.file.lock().await = Some(file);
 
         tokio::spawn(keep_while_polled(export.clone()));
         self.poll(service, &export.id).await
@@ -119,7 +122,7 @@ impl Exports {
         let export = Arc::new(Export {
             id: secret::make(),
             service: service.into(),
-            snapshot: Mutex::new(None),
+            file: Mutex::new(None),
             used: Notify::new(),
         });
         all.push(Arc::downgrade(&export));
@@ -136,18 +139,18 @@ impl Exports {
     /// Waits briefly for the file to be ready, and keeps the export from being discarded.
     pub async fn poll(&self, service: &str, id: &str) -> Result<ExportStatus, Error> {
         let export = self.find(service, id)?;
-        let mut slot = export.snapshot.lock().await;
+        let mut slot = export.file.lock().await;
         export.used.notify_one();
 
-        let snapshot = slot.as_mut().ok_or_else(not_found)?;
-        let read = timeout(POLL_TIMEOUT, snapshot.read_len()).await;
+        let file = slot.as_mut().ok_or_else(not_found)?;
+        let read = timeout(POLL_TIMEOUT, file.read_len()).await;
         if let Ok(Err(error)) = read {
             *slot = None;
             return Err(failed(&error));
         }
         Ok(ExportStatus {
             id: id.into(),
-            bytes: snapshot.len,
+            bytes: file.len,
         })
     }
 
@@ -164,7 +167,7 @@ impl Exports {
             Error::Conflict("the export is still being prepared; try again in a moment".into())
         })?;
         let export = self.find(service, id)?;
-        let snapshot = export.snapshot.lock().await.take().ok_or_else(not_found)?;
+        let file = export.file.lock().await.take().ok_or_else(not_found)?;
         export.used.notify_one();
         on_start(len);
 
@@ -172,7 +175,7 @@ impl Exports {
         // can time out.
         let (client, queue) = mpsc::channel(QUEUED_CHUNKS_MAX);
         tokio::spawn(async move {
-            let sent = snapshot.send(&client).await;
+            let sent = file.send(&client).await;
             // The export has counted toward the limits until now.
             drop(export);
             if let Err(error) = sent {
@@ -198,7 +201,7 @@ impl Exports {
 /// Owns an export between requests, until it is downloaded, fails or is abandoned.
 async fn keep_while_polled(export: Arc<Export>) {
     while timeout(IDLE_TIMEOUT, export.used.notified()).await.is_ok() {
-        if export.snapshot.lock().await.is_none() {
+        if export.file.lock().await.is_none() {
             return;
         }
     }

@@ -23,6 +23,7 @@ use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::limits::{
     IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX,
 };
+use pontoon_console_service_state::remote::TunnelGuard;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Connection, Service};
 use pontoon_net::outbound;
@@ -50,6 +51,14 @@ pub struct Import {
 enum Outcome {
     Complete(String),
     Incomplete(String),
+}
+
+/// The tunnels to a service in Kubernetes.
+#[derive(Default)]
+struct Tunnels {
+    /// The local address of each, by the number of its shard.
+    addresses: Vec<String>,
+    guards: Vec<TunnelGuard>,
 }
 
 struct Job {
@@ -124,17 +133,14 @@ impl Importer {
         let connection = deployment.and_then(|p| p.connection);
         let mut connection =
             connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
-        let tunnel = match self.services.remotes.of(&id) {
-            Some(remote) => remote.tunnel(&mut connection)?,
-            None => None,
-        };
+        let tunnels = self.open_tunnels(&id, &mut connection)?;
 
         let mut jobs = self.running.0.lock();
         check_import_limits(&jobs, &id)?;
         // Record the import before it changes any data, so that a restarted console knows of it.
         let setting = setting(&id);
         self.store.set(&setting, source)?;
-        let started = spawn_import(&connection, source, replace);
+        let started = spawn_import(&connection, &tunnels.addresses, source, replace);
         if started.is_err() {
             self.store.forget_task(&setting);
         }
@@ -156,10 +162,26 @@ impl Importer {
         let importer = self.clone();
         tokio::spawn(async move {
             let outcome = importer.monitor_import(&id, child).await;
-            drop((ca, tunnel));
+            drop((ca, tunnels.guards));
             importer.end_import(&id, outcome);
         });
         Ok(())
+    }
+
+    /// Opens a tunnel to each shard, if the service needs that, and points `connection` at the
+    /// first.
+    fn open_tunnels(&self, id: &str, connection: &mut Connection) -> Result<Tunnels, Error> {
+        let mut tunnels = Tunnels::default();
+        for shard in self.store.shard_ids(id)?.iter().rev() {
+            if let Some(remote) = self.services.remotes.of(shard)
+                && let Some(guard) = remote.tunnel(connection)?
+            {
+                let (_, address) = connection.uri.rsplit_once('@').unwrap_or_default();
+                tunnels.addresses.insert(0, address.to_string());
+                tunnels.guards.push(guard);
+            }
+        }
+        Ok(tunnels)
     }
 
     /// Records the outcome of an import and unregisters it.
@@ -194,6 +216,11 @@ impl Importer {
         let Some(source) = source else {
             return Ok(());
         };
+
+        // The caller tries again until every shard has a primary.
+        for shard in self.store.shard_ids(id)?.iter().skip(1) {
+            self.services.primary(shard)?;
+        }
 
         let checkpoint = match self.browser.value(id, 0, CHECKPOINT_KEY).await {
             Ok(value) => value.into_iter().next().map(|(_, text)| text),
@@ -336,6 +363,7 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
 /// Spawns `pontoon import`. The returned CA file must be kept until the process exits.
 fn spawn_import(
     connection: &Connection,
+    shard_addresses: &[String],
     source: &str,
     replace: bool,
 ) -> Result<(Child, tempfile::NamedTempFile), Error> {
@@ -346,6 +374,11 @@ fn spawn_import(
         command.args(["import", "--follow", "--attached", "--output=json"]);
         if replace {
             command.arg("--flush");
+        }
+        if shard_addresses.len() > 1 {
+            command
+                .arg("--shard-addresses")
+                .arg(shard_addresses.join(","));
         }
 
         if let Some(list) = outbound::Policy::current().to_variable() {

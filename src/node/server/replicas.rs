@@ -13,6 +13,7 @@
 
 mod dump;
 mod full_sync;
+mod holds;
 mod key_file;
 mod link;
 mod modules;
@@ -74,6 +75,7 @@ pub type ReplicaSummary = (String, u16, u64);
 pub struct Replicas {
     all: Mutex<BTreeMap<u64, Arc<Replica>>>,
     stream: Mutex<Stream>,
+    pub(crate) holds: holds::Holds,
     /// The server and the checkpoint source, for the full-sync threads. Unset without a store.
     copies: OnceLock<(Weak<Server>, Arc<CopySource>)>,
 }

@@ -12,13 +12,6 @@ impl Operations {
     /// Fails if an import is already running, or the source URI is invalid.
     pub fn import(&self, id: &str, source: &str, replace: bool) -> Result<Import, Error> {
         let service = self.authorize_change(id)?;
-        if self.console.services.shard_count(id)? > 1 {
-            return Err(Error::Invalid(
-                "a service with shards imports only files; save the source with `redis-cli --rdb \
-                 FILE`, and run `pontoon import FILE --service URI`"
-                    .into(),
-            ));
-        }
         self.console
             .admin
             .imports

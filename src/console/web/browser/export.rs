@@ -41,7 +41,7 @@ pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct ExportSource {
-    /// The shard to export. It is required if the service has shards.
+    /// The shard to export. Without it, the file holds all shards.
     #[param(maximum = 15)]
     shard: Option<u16>,
 }
@@ -128,6 +128,8 @@ fn form_card(
     caller.operations.may_browse(id)?;
     let at = Address::parse(id, query)?;
     let shards = caller.console().services.shard_count(id)?;
+    let parts = (0..shards).map(|number| (number.to_string(), number.to_string()));
+    let choices = std::iter::once((String::new(), "All".to_string())).chain(parts);
 
     Ok(html! {
         form.card method="post" action=(at.path(PAGE)) {
@@ -144,8 +146,7 @@ fn form_card(
                 "fields need Redis 7.4, and JSON documents and Bloom filters need their modules."
             }
             @if shards > 1 {
-                (form.select("shard", "shard", "Shard", (0..shards).map(|n| (n, n)))
-                    .hint("Each file holds one shard."))
+                (form.select("shard", "shard", "Shard", choices))
             }
             (form.alert())
             button { "Export" }

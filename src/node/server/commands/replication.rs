@@ -67,7 +67,10 @@ fn sync(
     } else {
         copy_from_memory(exec, out, is_psync)?;
     }
-    exec.session.closing |= exec.session.replication.rdb_only;
+
+    // A part of a joined file can stay unread for longer than the kernel keeps a closed socket.
+    let is_joined = exec.session.client.announced.lock().joined;
+    exec.session.closing |= exec.session.replication.rdb_only && !is_joined;
 
     let counters = &exec.server.counters;
     counters.full_syncs.fetch_add(1, Relaxed);
@@ -86,7 +89,7 @@ fn check_slots(exec: &Exec<'_>) -> Result<(), CommandError> {
     if has_shards && wants_keys && !crate::shards::speaks_cluster(exec.server, exec.session) {
         return Err(CommandError::new(
             "ERR this service has shards, and a copy would hold only one of them; run `pontoon \
-             export --shard N` for each shard, or set `redirect` and use a tool for Redis Cluster",
+             export`, or set `redirect` and use a tool for Redis Cluster",
         ));
     }
 
@@ -199,6 +202,11 @@ fn replconf(
                 let mut announced = exec.session.client.announced.lock();
                 announced.eof |= args::is(pair[1], "eof");
                 announced.pontoon |= args::is(pair[1], "pontoon");
+                announced.joined |= args::is(pair[1], "joined") && exec.session.login.is_admin;
+            }
+            word if args::is(word, "hold-transactions") && exec.session.login.is_admin => {
+                let holds = &exec.server.replicas.holds;
+                holds.start(&exec.session.client, exec.core.era());
             }
             word if args::is(word, "version") => {
                 let major = major_version(pair[1]).ok_or_else(|| {

@@ -27,6 +27,7 @@ use pontoon_common::memory::Reservation;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::blocking::{BlockedReply, ReplySlot};
 use pontoon_keyspace::rdb::Dialect;
+use pontoon_keyspace::shard::Ownership;
 
 use super::copy_failed;
 use super::dump::{Dump, Format, Output, RDB_END_LEN};
@@ -39,6 +40,8 @@ use crate::limits::{REPLICA_COPIES_MAX, REPLICA_SORT_MAX, REPLICAS_MAX};
 
 /// How long a client has to read an error reply before it is disconnected.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
+/// How long a part of a joined file waits to be read, while the other shards send theirs.
+const JOINED_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// Bytes of memory reserved for one full copy: RocksDB's cache and cursors, the sorted keys and the
 /// buffered replication stream.
 const COPY_MEMORY: usize = 24 << 20;
@@ -121,7 +124,12 @@ impl FullSync {
 
     fn send_all(&self, has_started: &mut bool) -> io::Result<()> {
         let scratch = Scratch::create(&self.copies.dir, self.server.disk.clone())?;
-        let mut link = Link::new(&self.server, &self.replica, &scratch, self.timeout);
+        let timeout = if self.announced.joined {
+            JOINED_TIMEOUT
+        } else {
+            self.timeout
+        };
+        let mut link = Link::new(&self.server, &self.replica, &scratch, timeout);
         let copied = self.send_copy(&mut link);
         *has_started = link.has_started;
         copied?;
@@ -249,6 +257,18 @@ impl FullSync {
         };
         if core.era() != self.batch.0 || self.replica.is_gone() {
             return Err(not_primary());
+        }
+
+        // A resharding may have started since the request was accepted.
+        let own = Ownership::of(&core.ks.system);
+        if own.is_some_and(|own| own.is_moving() || !own.map.is_settled()) {
+            return Err(io::Error::other("slots are being moved between the shards"));
+        }
+        let holds = &self.server.replicas.holds;
+        if self.announced.joined && !holds.end(&self.replica.client, core.era()) {
+            return Err(io::Error::other(
+                "the shards could not start their copies together; try again",
+            ));
         }
 
         let (done, result) = mpsc::channel();

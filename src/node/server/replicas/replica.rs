@@ -29,6 +29,8 @@ pub(crate) struct ReplicaCapabilities {
     /// `capa pontoon`: the client is Pontoon, which can load every RDB format that this node
     /// writes.
     pub pontoon: bool,
+    /// `capa joined`, from an admin session: the copy is a part of a file with all shards.
+    pub joined: bool,
     /// The major version from REPLCONF VERSION, which only Valkey sends.
     pub valkey: Option<u8>,
 }

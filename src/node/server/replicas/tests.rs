@@ -421,6 +421,7 @@ fn each_client_gets_the_oldest_format_that_holds_the_data() {
         let announced = ReplicaCapabilities {
             eof,
             pontoon,
+            joined: false,
             valkey,
         };
         all.map(|(field_expiry, released_entries)| {

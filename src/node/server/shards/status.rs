@@ -13,6 +13,7 @@ use pontoon_resp::slot;
 use super::Shards;
 use super::moves::room;
 use crate::dispatch::Exec;
+use crate::replicaof::lease::Lease;
 
 pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
     let core = &*exec.core;
@@ -38,7 +39,7 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
         error: shards.moves.error.lock().clone(),
         longest_freeze_ms: shards.moves.longest_freeze_ms.load(Relaxed),
         obstacles: match own {
-            Some(own) if own.map.is_settled() => replica_obstacle(exec).into_iter().collect(),
+            Some(own) if own.map.is_settled() => transfer_obstacles(exec),
             Some(_) => Vec::new(),
             None => obstacles(exec),
         },
@@ -74,7 +75,14 @@ pub(super) fn obstacles(exec: &Exec<'_>) -> Vec<String> {
     if super::rules::are_too_large(exec.core) {
         found.push(super::rules::TOO_LARGE.into());
     }
-    if exec.core.settings.follows || keyspace.is_expiry_suspended(exec.core.now_ms()) {
+    found.extend(transfer_obstacles(exec));
+    found
+}
+
+/// The imports and copies that prevent any change of the shards.
+fn transfer_obstacles(exec: &Exec<'_>) -> Vec<String> {
+    let mut found = Vec::new();
+    if exec.core.settings.follows || Lease::read(exec.core).is_active(exec.core) {
         found.push("the service follows another server; finish that import first".into());
     }
     found.extend(replica_obstacle(exec));
