@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use rand::Rng;
 
 use super::client::{Interrupted, request, text};
-use super::service::{INSPECTION_TIMEOUT, Service, tag_with_owners};
+use super::service::{Service, tag_with_owners};
 use super::worker::{STEP_INTERVAL, Worker};
 use crate::wire::Conn;
 
@@ -132,7 +132,7 @@ impl Inspector {
     fn count_blocked(&mut self, service: &Service, name: &str) -> anyhow::Result<usize> {
         let mut conn = match self.conn.take() {
             Some(conn) => conn,
-            None => service.connect(self.shard, INSPECTION_TIMEOUT)?,
+            None => service.inspect(self.shard)?,
         };
         let list = conn.words(&["CLIENT", "LIST", "NAME", name, "FLAGS", "b"])?;
         ensure!(list.kind != b'-', "CLIENT LIST: {list:?}");

@@ -18,7 +18,7 @@ pub(super) const SHARDS_MAX: u16 = 4;
 /// How long a fault may take to have its effect, and the service to recover from it.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long an inspection waits for a shard, which may be hanging.
-pub(super) const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeats `attempt` until it succeeds.

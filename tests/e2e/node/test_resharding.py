@@ -167,7 +167,7 @@ def test_a_full_cache_grows_under_writes_and_shrinks_only_with_eviction(launch):
     service = launch(Sharded, "hobbyist", 2, flags)
     client = service.shards[0].client()
     fill(client, 256)
-    assert all(shard.client().info("stats")["evicted_keys"] for shard in service.shards)
+    assert not any("evicted_keys:0" in shard.command("INFO", "stats") for shard in service.shards)
 
     def write():
         client.mset({os.urandom(8): os.urandom(1024) for _ in range(100)})

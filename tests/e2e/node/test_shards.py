@@ -76,11 +76,11 @@ def test_a_password_reaches_no_slow_log(service):
     origin = service.shards[1].client()
     origin.config_set("slowlog-log-slower-than", 0)
     origin.execute_command("ACL SETUSER", "logged", ">top-secret")
-    logged = str(service.client().slowlog_get(128))
+    logged = str([shard.client().slowlog_get(128) for shard in service.shards])
     origin.config_set("slowlog-log-slower-than", 10000)
     origin.acl_deluser("logged")
 
-    assert "SHARD RUN" in logged and "top-secret" not in logged
+    assert "ACL SETUSER (redacted)" in logged and "top-secret" not in logged
 
 
 def test_every_shard_receives_each_message_once_and_in_order(service):

@@ -38,7 +38,8 @@ def free_ports_in_a_row(count):
 def limit_room(client, limit="maxmemory"):
     """Makes an empty service a cache with room for about 10 MB in each shard."""
     client.config_set("maxmemory-policy", "allkeys-lru")
-    client.config_set(limit, client.info("memory")["used_memory"] + 1000 * 10_240)
+    info = client.info()
+    client.config_set(limit, info["used_memory"] // info.get("cluster_shards", 1) + 1000 * 10_240)
 
 
 def fill_tag(client, tag, percent):

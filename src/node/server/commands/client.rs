@@ -64,10 +64,7 @@ pub(super) fn flags(client: &Client, about: &ClientInfo) -> String {
         (about.source, 'M'),
         (about.all_subscriptions() > 0, 'P'),
         (about.multi >= 0, 'x'),
-        (
-            about.blocked || client.is_blocked_elsewhere.load(Relaxed),
-            'b',
-        ),
+        (about.blocked, 'b'),
         (about.tracking, 't'),
         (about.redirect_broken, 'R'),
         (about.broadcast, 'B'),
@@ -91,7 +88,8 @@ pub(super) fn flags(client: &Client, about: &ClientInfo) -> String {
 
 /// Formats a client's line of CLIENT LIST.
 pub fn line(client: &Client) -> String {
-    let about = client.about.lock().clone();
+    let mut about = client.about.lock().clone();
+    about.blocked |= client.is_blocked_elsewhere.load(Relaxed);
     let flags = flags(client, &about);
 
     // `capa` is a Valkey field. It is shown only if set, so that the lines of other clients keep

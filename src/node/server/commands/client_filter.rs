@@ -158,7 +158,8 @@ impl<'a> Condition<'a> {
         }))
     }
 
-    fn matches(&self, client: &Client, about: &ClientInfo) -> bool {
+    /// If the caller `sees_shard`, a client counts as blocked only where it waits.
+    fn matches(&self, client: &Client, about: &ClientInfo, sees_shard: bool) -> bool {
         // A client without a name matches nothing, not even the empty string.
         let named = |name: &str, wanted: &[u8]| !name.is_empty() && name.as_bytes() == wanted;
         let age_ms = || client.since.elapsed().as_millis() as u64;
@@ -175,7 +176,10 @@ impl<'a> Condition<'a> {
             Condition::LibName(name) => named(&about.lib_name, name),
             Condition::LibVersion(version) => named(&about.lib_ver, version),
             Condition::Flags(wanted) => {
-                let flags = flags(client, about);
+                let mut flags = flags(client, about);
+                if !sees_shard && client.is_blocked_elsewhere.load(Relaxed) {
+                    flags = flags.replace('N', "") + "b";
+                }
                 wanted.iter().all(|flag| flags.as_bytes().contains(flag))
             }
             Condition::Capabilities(wanted) => {
@@ -284,7 +288,8 @@ impl<'a> Filter<'a> {
         };
 
         // Only CLIENT CAPA SHARDS reveals the sessions of other shards.
-        if !exec.session.client.capa_shards.load(Relaxed) {
+        let sees_shard = exec.session.client.capa_shards.load(Relaxed);
+        if !sees_shard {
             selected.retain(|client| !client.is_internal());
         }
         selected.retain(|client| {
@@ -294,7 +299,9 @@ impl<'a> Filter<'a> {
             }
             let about = client.about.lock();
             let mut conditions = self.conditions.iter();
-            conditions.all(|(condition, negated)| condition.matches(client, &about) != *negated)
+            conditions.all(|(condition, negated)| {
+                condition.matches(client, &about, sees_shard) != *negated
+            })
         });
         selected
     }
