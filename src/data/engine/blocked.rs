@@ -6,6 +6,7 @@
 //! - A client that receives the UNBLOCKED error was not served: no batch contains any part of its
 //!   request.
 
+use std::ops::ControlFlow::Continue;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ use pontoon_resp::ReplyBuffer;
 use super::state::EngineState;
 use crate::command::acl::{self, Denied};
 use crate::command::batch::Savepoint;
-use crate::command::blocking::{self, BlockedReply, Kind, Ran, ReadyKey, Waiter};
+use crate::command::blocking::{self, BlockedReply, Kind, Ran, ReadyKey, Waiter, turns};
 use crate::command::tracking::track_reads;
 use crate::command::{self, CommandError};
 use crate::propagate::record_command;
@@ -45,9 +46,13 @@ impl EngineState {
             // Each client is tried once per change. One that blocks again moves to the back of the
             // queue.
             while let Some(client) = self.next_blocked_client(&mut ready) {
-                if self.should_wake(client, ready.db(), ready.key())
-                    && let Some(waiter) = blocking::remove(&mut self.blocking, client)
-                {
+                if !self.should_wake(client, ready.db(), ready.key()) {
+                    continue;
+                }
+                let Continue(must_run) = turns::offer(self, client, &ready) else {
+                    break;
+                };
+                if must_run && let Some(waiter) = blocking::remove(&mut self.blocking, client) {
                     self.serve(waiter);
                 }
             }
@@ -60,16 +65,25 @@ impl EngineState {
     }
 
     /// Serves the blocked XREADGROUP CLAIM requests for which an entry has become idle long enough.
+    /// Also passes on the turns that have expired.
     pub fn serve_claims(&mut self) {
-        let is_frozen = Ownership::of(&self.ks.system).is_some_and(|own| own.is_deciding());
-        if self.blocking.is_empty() || !self.is_primary() || self.is_batch_full() || is_frozen {
+        if self.blocking.is_empty() && !self.blocking.has_turns() || !self.is_primary() {
             return;
         }
+
         let now = self.tick();
-        if now >= self.settings.paused_until {
+        if self.may_serve_blocked() {
+            self.blocking.expire_turns(now);
             self.blocking.touch_claimable(&self.ks, now);
             self.serve_blocked();
         }
+    }
+
+    /// Whether blocked clients may change data although no write has just been admitted.
+    pub(crate) fn may_serve_blocked(&self) -> bool {
+        let is_frozen = Ownership::of(&self.ks.system).is_some_and(|own| own.is_deciding());
+        let is_paused = self.now_ms() < self.settings.paused_until;
+        self.is_primary() && !self.is_batch_full() && !is_frozen && !is_paused
     }
 
     fn should_wake(&self, client: u64, db: u32, key: &[u8]) -> bool {

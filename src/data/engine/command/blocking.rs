@@ -11,6 +11,9 @@
 //! of its keys. The code that dequeues a client must either queue it again or deliver exactly one
 //! reply to its [`ReplySlot`].
 
+pub mod demand;
+pub mod turns;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
@@ -26,6 +29,8 @@ use pontoon_keyspace::{KeyRef, Keys, Keyspace, ValueRef};
 use pontoon_resp::number::{self, LongDouble};
 use pontoon_resp::{Proto, ReplyBuffer, put_request};
 
+use self::demand::Demand;
+use self::turns::Turns;
 use super::acl::Denied;
 use super::table::CommandId;
 use super::{Args, CommandError, stream};
@@ -239,6 +244,9 @@ struct Queue {
     clients: BTreeMap<u64, u64>,
     /// The number of clients that are also unblocked if the key is deleted.
     on_gone: usize,
+    /// The turns that have expired in a row. That many more clients are called, so the placeholders
+    /// of a hung shard are passed in a logarithmic number of rounds.
+    missed_turns: usize,
 }
 
 /// A changed key, and a position among the clients that were blocked on it at that time.
@@ -263,6 +271,8 @@ pub(crate) struct Entry {
     arrival: u64,
     pub(crate) waiter: Waiter,
     group_read: Option<GroupRead>,
+    /// If the waiter is a placeholder (see [`turns`]), what it needs from each of its keys.
+    demands: Option<Vec<Demand>>,
     /// Stays empty, unless the released `Blocking::get` has to return a reference.
     pub(crate) released_view: OnceLock<Box<crate::compat::blocking::Waiter>>,
 }
@@ -322,6 +332,7 @@ pub struct Blocking {
     /// usually wait for the same `Claim`.
     claims: BTreeMap<Claim, usize>,
     arrivals: u64,
+    turns: Turns,
 }
 
 impl Blocking {
@@ -359,6 +370,7 @@ impl Blocking {
     pub(crate) fn remove_all(&mut self) -> Vec<Waiter> {
         self.queues.clear();
         self.claims.clear();
+        self.turns = Turns::default();
         self.ready.clear();
         self.ready_set.clear();
         let mut all: Vec<_> = self.waiters.drain().map(|(_, entry)| entry).collect();
@@ -452,18 +464,21 @@ impl Blocking {
 /// Appends a waiter to the queue of each of its keys.
 pub fn add(blocking: &mut Blocking, waiter: Waiter) {
     blocking.arrivals += 1;
+    let arrival = blocking.arrivals;
+    insert(blocking, waiter, arrival, None);
+}
+
+fn insert(blocking: &mut Blocking, waiter: Waiter, arrival: u64, demands: Option<Vec<Demand>>) {
     for key in &waiter.block.keys {
         let queue = blocking.queues.entry((waiter.db, key.clone())).or_default();
         // A command can name a key twice.
-        let is_new = queue
-            .clients
-            .insert(blocking.arrivals, waiter.client)
-            .is_none();
+        let is_new = queue.clients.insert(arrival, waiter.client).is_none();
         queue.on_gone += usize::from(is_new && waiter.block.on_gone);
     }
 
     let entry = Entry {
-        arrival: blocking.arrivals,
+        arrival,
+        demands,
         group_read: waiter.group_read(),
         waiter,
         released_view: OnceLock::new(),

@@ -31,7 +31,7 @@ use pontoon_resp::ReplyBuffer;
 use super::settings::notify;
 use super::table::Command;
 use super::{CommandError, Ctx, quoted};
-pub(super) use read::parse_group;
+pub(super) use read::{parse_group, read_demands, read_layout};
 
 pub(crate) const COMMANDS: &[Command] = &[
     pending::XACK,

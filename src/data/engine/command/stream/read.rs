@@ -13,8 +13,9 @@ use super::position::advance;
 use super::{
     id, no_key_or_group, peek_group, touch_consumer, write_entries, write_entry, write_fields,
 };
+use crate::command::blocking::demand::{Demand, Form, Layout};
 use crate::command::blocking::{Block, Kind, own, timeout_ms};
-use crate::command::table::{Command, command};
+use crate::command::table::{Command, Flags, Spec, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 const NO_GROUP_OPTION: CommandError = CommandError::new(
@@ -175,6 +176,33 @@ impl<'a> Request<'a> {
 pub(crate) fn parse_group(args: Args<'_>) -> Option<(&[u8], Option<u64>)> {
     let request = Request::parse(args, true).ok()?;
     Some((request.group?.0, request.claim))
+}
+
+pub(crate) fn read_layout(spec: &Spec, args: Args<'_>) -> Result<Layout, CommandError> {
+    let request = Request::parse(args, spec.has(Flags::WRITE))?;
+    let end = args.len() - request.ids.len();
+    Ok(Layout {
+        form: Form::Read,
+        keys: end - request.keys.len()..end,
+        timeout_ms: request.block.map(|(timeout_ms, _)| timeout_ms),
+    })
+}
+
+/// Validates XREAD or XREADGROUP, and returns what it would wait for on each stream.
+pub(crate) fn read_demands(
+    ctx: &mut Ctx<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Result<Vec<Demand>, CommandError> {
+    let request = Request::parse(args, spec.has(Flags::WRITE))?;
+    let demand = |start| match request.group {
+        None => Demand::EntryAfter(start),
+        Some((group, _)) => Demand::Delivery {
+            group: group.into(),
+            min_idle: request.claim,
+        },
+    };
+    Ok(request.starts(ctx)?.into_iter().map(demand).collect())
 }
 
 pub(super) const XREAD: Command = command! {
