@@ -32,6 +32,9 @@ pub enum ShardRequest<'a> {
     Status,
     /// Delivers messages to the shard's subscribers.
     Publish(Vec<Publication<'a>>),
+    /// Reports the sender's subscribers, and delivers cache invalidations. Returns the IDs of the
+    /// clients that it has not found.
+    Feed(Vec<FeedItem<'a>>),
     /// Validates a CONFIG SET against the shard's data.
     CheckSettings { command: Words<'a> },
     /// Changes users or settings, on the shard that holds them.
@@ -86,6 +89,14 @@ pub struct Activity<'a> {
     pub lines: Words<'a>,
 }
 
+/// A part of [`ShardRequest::Feed`]. The receiver ignores a tag that it does not know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FeedItem<'a> {
+    pub tag: u8,
+    pub number: u64,
+    pub bytes: &'a [u8],
+}
+
 /// A request of a controller that changes the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControllerRequest {
@@ -124,6 +135,12 @@ impl<'a> ShardRequest<'a> {
                     encoder.words(&[kind, message.channel, message.payload])
                 })
             }
+            Self::Feed(ref items) => items.iter().fold(named(b"FEED"), |encoder, item| {
+                encoder
+                    .owned(vec![item.tag])
+                    .number(item.number)
+                    .word(item.bytes)
+            }),
             Self::CheckSettings { command } => named(b"CHECK").words(command),
             Self::ChangeRules { command } => named(b"RUN").words(command),
             Self::GetRules { known_version } => named(b"RULES").word(known_version),
@@ -168,6 +185,15 @@ impl<'a> ShardRequest<'a> {
                     payload: message[2],
                 });
                 Self::Publish(messages.collect())
+            }
+            [b"FEED", rest @ ..] => {
+                let items = rest.chunks(3).map(|item| match *item {
+                    [&[tag], number, bytes] => {
+                        parse(number).map(|number| FeedItem { tag, number, bytes })
+                    }
+                    _ => None,
+                });
+                Self::Feed(items.collect::<Option<_>>()?)
             }
             [b"CHECK", command @ ..] => Self::CheckSettings { command },
             [b"RUN", command @ ..] => Self::ChangeRules { command },

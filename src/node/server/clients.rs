@@ -60,6 +60,12 @@ pub struct Client {
     pub(crate) is_blocked_elsewhere: AtomicBool,
     /// The client has published a message that other shards may not have yet.
     pub(crate) has_published: AtomicBool,
+    /// The replies wait until the other shards have the client's messages and subscriptions.
+    pub(crate) awaits_shards: AtomicBool,
+    /// The last target of CLIENT TRACKING REDIRECT that another shard has not found, or 0.
+    pub(crate) missing_target: AtomicU64,
+    /// All keys were invalidated, and the client has read none since.
+    pub(crate) has_empty_cache: AtomicBool,
     /// The last search for the client's scripts has failed, so a missing one may exist elsewhere.
     pub(crate) has_unreachable_script: AtomicBool,
     /// The number of running tasks from [`Client::start_shard_task`].
@@ -240,6 +246,12 @@ impl Client {
     #[inline]
     pub(crate) fn has_shard_task(&self) -> bool {
         self.shard_tasks.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether replies and further requests wait for [`Client::has_shard_task`].
+    #[inline]
+    pub(crate) fn confirms_with_shards(&self) -> bool {
+        self.is_routed() || self.awaits_shards.load(Ordering::Relaxed)
     }
 
     /// Queues a pushed message. A client that exceeds its output buffer limits is disconnected.
@@ -563,6 +575,9 @@ impl Clients {
             routed_for: AtomicU64::new(0),
             is_blocked_elsewhere: AtomicBool::new(false),
             has_published: AtomicBool::new(false),
+            awaits_shards: AtomicBool::new(false),
+            missing_target: AtomicU64::new(0),
+            has_empty_cache: AtomicBool::new(false),
             has_unreachable_script: AtomicBool::new(false),
             shard_tasks: AtomicUsize::new(0),
             is_shard: AtomicBool::new(false),
@@ -573,6 +588,12 @@ impl Clients {
         });
         all.insert(id, client.clone());
         Some(client)
+    }
+
+    /// Copies a name that has subscribers on another shard. It counts toward this node's limit on
+    /// subscriptions, which so covers the service.
+    pub(crate) fn charge_remote_name(&self, name: &[u8]) -> Bytes {
+        Names::new(self.names.clone()).charge(name)
     }
 
     /// Wakes every client's task, so that it notices a change such as CLIENT UNPAUSE or a failover.

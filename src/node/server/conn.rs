@@ -14,6 +14,7 @@ mod intake;
 mod pipeline;
 mod routing;
 mod stall;
+mod tracking;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -38,6 +39,7 @@ use super::pending_replies::PendingReplies;
 use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, staleness};
+use crate::dispatch::steps::{DISMISSED, NONE_READY};
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::shards::router::Router;
 pub(crate) use buffer_limits::shrink_if_empty;
@@ -615,6 +617,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
 
         let client = self.session.client.id;
+        // A router ends the wait of a placeholder by sending its next request.
+        if self.session.place.is_held
+            && !self.input.is_empty()
+            && let Some(mut core) = lock_or_retry(&self.server, cx)
+        {
+            core.unblock(client, |out| out.int(NONE_READY));
+        }
         let Some(mut delivery) = blocked.take_reply(&self.server, client, cx) else {
             return false;
         };
@@ -622,6 +631,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let until = blocked.deadline.as_ref().map(|sleep| sleep.deadline());
         self.blocked = None;
         self.session.client.footprint.blocked.set(0);
+        if std::mem::take(&mut self.session.place.is_held) {
+            self.answer_placeholder(&delivery);
+            return true;
+        }
 
         if let Some(request) = delivery
             .unserved
@@ -660,6 +673,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.sync_with_engine(cx);
         self.count_blocked(false);
         true
+    }
+
+    /// A placeholder has read and changed nothing, and its command must never be requeued.
+    fn answer_placeholder(&mut self, delivery: &BlockedReply) {
+        match delivery.ran {
+            Some(_) => self.replies.out.raw(&delivery.reply),
+            None => self.replies.out.int(DISMISSED),
+        }
+        self.replies.mark(0, 0);
+        self.count_blocked(false);
     }
 
     /// Asks the engine to wake this task when the batches that its replies wait for commit. Also

@@ -12,6 +12,7 @@ mod result;
 pub(crate) mod search;
 pub(crate) mod slots;
 mod standby;
+pub(crate) mod steps;
 mod tally;
 pub(crate) mod tiering;
 
@@ -395,6 +396,10 @@ fn check_and_execute(
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
     let repeated = last.take_if_repeated(args);
+    if let Some(step) = steps::Step::of(session, args) {
+        return step.run(server, core, session, args, out);
+    }
+
     let is_internal = shards::is_request(session, args);
     let known = if is_internal {
         // Internal requests borrow the declaration of DEBUG.
@@ -530,6 +535,7 @@ impl Request<'_> {
                 commands::debug::start_or_continue_sleep(server, self.session, spec, args);
             postpone(Delay::DebugSleep, sleep_end)?;
             self.await_indexes(flags)?;
+            self.await_redirect_target()?;
         }
         self.await_cold_values(flags)?;
         Ok(Action::Execute)

@@ -328,6 +328,7 @@ impl Preamble {
 pub(crate) fn routed_opening(
     session: &Session,
     proto: Proto,
+    tracking: Option<Options>,
     origin: u16,
     version: u64,
 ) -> Vec<u8> {
@@ -341,7 +342,7 @@ pub(crate) fn routed_opening(
         resp3: proto == Proto::Resp3,
         name: client.about.lock().name.clone(),
         no_touch: session.no_touch,
-        tracking: session.tracking.options.clone(),
+        tracking,
         ..Preamble::default()
     };
     let capabilities = Capabilities {
@@ -532,6 +533,15 @@ impl Session {
         self.tracking.caching = preamble.caching;
         if preamble.tracking.is_some() || self.tracking.on {
             self.track(&mut *server.engine.locked().await, preamble.tracking);
+        }
+        // A target on another shard has not moved, so nothing else tells it of the lost keys.
+        let target = self
+            .tracking
+            .options
+            .as_ref()
+            .map_or(0, |options| options.redirect);
+        if server.shards_for_target(target).is_some() {
+            server.invalidate_all_keys(&self.client);
         }
 
         if preamble.names.iter().any(|names| !names.is_empty()) {

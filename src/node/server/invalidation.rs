@@ -4,49 +4,68 @@
 //! Each message is queued behind the client's pending replies, so a client receives a value before
 //! the invalidation of that value.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::tracking::{Invalidation, Options};
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::clients::Client;
 use super::clients::footprint::indexed_bytes;
+use super::clients::{Client, shard_of};
+use super::shards::Shards;
 use super::{Server, Session};
 
 /// The channel on which RESP2 clients receive invalidations.
 pub const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// A message that is encoded lazily, once per protocol version.
-#[derive(Default)]
+/// What precedes the keys in a message of each protocol version.
+const RESP2_HEADER: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
+const RESP3_HEADER: &[u8] = b">2\r\n$10\r\ninvalidate\r\n";
+
+/// A message in RESP3, as shards exchange it. It is converted to RESP2 at most once.
 struct Message {
     resp2: Option<Bytes>,
-    resp3: Option<Bytes>,
+    resp3: Bytes,
 }
 
 impl Message {
-    fn encoded(&mut self, proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
-        let slot = match proto {
-            Proto::Resp2 => &mut self.resp2,
-            Proto::Resp3 => &mut self.resp3,
-        };
-        slot.get_or_insert_with(|| encode(proto, keys)).clone()
+    fn new(resp3: Bytes) -> Message {
+        Message { resp2: None, resp3 }
+    }
+
+    /// The encoded keys, or `None` for all.
+    fn keys(&self) -> Option<&[u8]> {
+        self.resp3
+            .strip_prefix(RESP3_HEADER)
+            .filter(|keys| keys.starts_with(b"*"))
+    }
+
+    fn resp2(&mut self) -> Bytes {
+        let resp2 = self.resp2.take().unwrap_or_else(|| match self.keys() {
+            Some(keys) => [RESP2_HEADER, keys].concat().into(),
+            None => flush_message(Proto::Resp2),
+        });
+        self.resp2.insert(resp2).clone()
+    }
+
+    fn redirect_to(&mut self, target: &Client) {
+        if target.resp3() {
+            target.send(self.resp3.clone());
+        } else if target.about.lock().all_subscriptions() > 0 {
+            target.send(self.resp2());
+        }
     }
 }
 
 fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
     let mut out = ReplyBuffer::new(proto);
-    match proto {
-        Proto::Resp2 => {
-            out.array(3);
-            out.bulk(b"message");
-            out.bulk(CHANNEL);
-        }
-        Proto::Resp3 => {
-            out.push(2);
-            out.bulk(b"invalidate");
-        }
-    }
+    out.raw(match proto {
+        Proto::Resp2 => RESP2_HEADER,
+        Proto::Resp3 => RESP3_HEADER,
+    });
 
     match keys {
         Some(keys) => {
@@ -71,38 +90,81 @@ pub fn flush_message(proto: Proto) -> Bytes {
 impl Server {
     /// Sends an invalidation to its clients, or to their redirect targets.
     pub fn invalidate(&self, invalidation: &Invalidation) {
-        let mut message = Message::default();
+        let mut message = Message::new(encode(Proto::Resp3, invalidation.keys.as_deref()));
         for &(id, redirect) in &invalidation.to {
-            let Some(client) = self.clients.get(id) else {
-                continue;
-            };
-            if !client.about.lock().tracking {
-                continue;
-            }
-
-            let mut target = client;
-            if redirect != 0 {
-                // A client that is forwarded to the primary cannot be notified from here.
-                let other = self.clients.get(redirect);
-                match other.filter(|c| !c.about.lock().relayed) {
-                    Some(other) => target = other,
-                    None => {
-                        report_broken_redirect(&target, redirect);
-                        continue;
-                    }
-                }
-            }
-
-            if target.resp3() {
-                target.send(message.encoded(Proto::Resp3, invalidation.keys.as_deref()));
-            } else if redirect != 0 && target.about.lock().all_subscriptions() > 0 {
-                target.send(message.encoded(Proto::Resp2, invalidation.keys.as_deref()));
+            if let Some(client) = self.clients.get(id) {
+                self.notify_tracker(&client, redirect, &mut message);
             }
         }
     }
+
+    /// Delivers a message from one of a client's routed sessions.
+    pub(crate) fn pass_on_invalidation(&self, client: &Client, message: Bytes) {
+        let redirect = u64::try_from(client.about.lock().redirect).unwrap_or(0);
+        self.notify_tracker(client, redirect, &mut Message::new(message));
+    }
+
+    /// Empties the cache of a client, if it has CLIENT TRACKING.
+    pub(crate) fn invalidate_all_keys(&self, client: &Client) {
+        self.pass_on_invalidation(client, flush_message(Proto::Resp3));
+    }
+
+    fn notify_tracker(&self, client: &Client, redirect: u64, message: &mut Message) {
+        if !client.about.lock().tracking {
+            return;
+        }
+        // A router takes pushes in both protocol versions, unless it runs release 0.4.0.
+        if client.routed_from.get().is_some() {
+            return client.send(message.resp3.clone());
+        }
+        if message.keys().is_none() && self.is_repeated_flush(client) {
+            return;
+        }
+
+        if redirect == 0 {
+            if client.resp3() {
+                client.send(message.resp3.clone());
+            }
+        } else if let Some(target) = self.redirect_target(redirect) {
+            message.redirect_to(&target);
+        } else if let Some(shards) = self.shards_for_target(redirect) {
+            shards.redirect(client.id, redirect, message.resp3.clone());
+        } else {
+            report_broken_redirect(client, redirect);
+        }
+    }
+
+    /// Every shard reports a FLUSHALL, but a client that has read nothing since needs only the
+    /// first report. With BCAST, it may have read on another connection.
+    fn is_repeated_flush(&self, client: &Client) -> bool {
+        self.live.shards().is_some()
+            && !client.about.lock().broadcast
+            && client.has_empty_cache.swap(true, Relaxed)
+    }
+
+    /// Finds a client on this node. One that is forwarded to the primary cannot be notified here.
+    pub(crate) fn redirect_target(&self, id: u64) -> Option<Arc<Client>> {
+        self.clients
+            .get(id)
+            .filter(|client| !client.about.lock().relayed && !client.is_routed())
+    }
+
+    /// Returns the shards, if invalidations for the client with this `id` go to another one.
+    pub(crate) fn shards_for_target(&self, id: u64) -> Option<&Arc<Shards>> {
+        let shards = self
+            .live
+            .shards()
+            .filter(|_| id != 0 && !self.live.redirects());
+        shards.filter(|shards| shards.is_elsewhere(id))
+    }
 }
 
-fn report_broken_redirect(client: &Client, redirect: u64) {
+/// Sends a RESP3 `message` to the target of a REDIRECT, in the target's protocol version.
+pub(crate) fn send_redirected(target: &Client, message: Bytes) {
+    Message::new(message).redirect_to(target);
+}
+
+pub(crate) fn report_broken_redirect(client: &Client, redirect: u64) {
     client.about.lock().redirect_broken = true;
     if client.resp3() {
         let mut out = ReplyBuffer::new(Proto::Resp3);
@@ -114,9 +176,23 @@ fn report_broken_redirect(client: &Client, redirect: u64) {
 }
 
 impl Session {
+    /// Like [`Session::track`], but keeps none of the earlier prefixes.
+    pub(crate) fn replace_tracking(&mut self, core: &mut EngineState, options: Option<Options>) {
+        let old = self.tracking.options.as_ref().zip(options.as_ref());
+        if old.is_some_and(|(old, new)| !old.prefixes.is_subset(&new.prefixes)) {
+            self.track(core, None);
+        }
+        self.track(core, options);
+    }
+
     /// Turns tracking on with these options, or off for `None`.
     pub fn track(&mut self, core: &mut EngineState, options: Option<Options>) {
         let id = self.client.id;
+        // A client gets the broadcasts of its own shard directly.
+        let is_beside_client = self.client.routed_from.get() == Some(&shard_of(id));
+        let options = options.filter(|options| !(options.broadcast && is_beside_client));
+        self.client.has_empty_cache.store(false, Relaxed);
+
         let mut about = self.client.about.lock();
         about.tracking = options.is_some();
         about.broadcast = options.as_ref().is_some_and(|o| o.broadcast);

@@ -4,6 +4,7 @@
 //! The engine releases messages only at commit, so nothing uncommitted is ever published. They
 //! still go to the clients that were subscribed when the command ran; see [`ordering`].
 
+mod census;
 mod ordering;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use pontoon_engine::command::settings::notify;
 use pontoon_resp::glob;
 use pontoon_resp::{Proto, ReplyBuffer};
 
+use self::census::Census;
 use self::ordering::{MARKER_CLASS, Order};
 use super::clients::Client;
 
@@ -94,6 +96,13 @@ impl Maps {
         }
     }
 
+    fn all(&self) -> impl Iterator<Item = (Kind, &Bytes, &Subscribers)> {
+        let channels = self.channels.iter().map(|(n, s)| (Kind::Channel, n, s));
+        let patterns = self.patterns.iter().map(|(n, s)| (Kind::Pattern, n, s));
+        let shards = self.shards.iter().map(|(n, s)| (Kind::Shard, n, s));
+        channels.chain(patterns).chain(shards)
+    }
+
     /// Returns the patterns that match a channel, with their subscribers.
     fn matching(&self, channel: &[u8]) -> impl Iterator<Item = (&Bytes, &Subscribers)> {
         let patterns = self.patterns.iter();
@@ -106,6 +115,7 @@ struct State {
     /// The subscriptions as commands see them, each under its client's id.
     current: Maps,
     order: Order,
+    census: Census,
 }
 
 /// All subscriptions of this node.
@@ -128,7 +138,11 @@ impl PubSub {
 
     /// Ends a subscription at once, also for the messages that are waiting for a commit.
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: u64) {
-        self.state.lock().current.remove(kind, name, client);
+        let State {
+            current, census, ..
+        } = &mut *self.state.lock();
+        current.remove(kind, name, client);
+        census.report(current, kind, name);
     }
 
     /// Returns the number of subscriptions that a message to `channel` is delivered to.
@@ -166,13 +180,17 @@ impl PubSub {
         maps.direct(channel, sharded).map_or(0, Subscribers::len)
     }
 
+    /// Returns the clients that subscribe to a channel by its name.
+    pub(crate) fn clients_of(&self, channel: &[u8]) -> Vec<Arc<Client>> {
+        let maps = &self.state.lock().current;
+        let subscribers = maps.direct(channel, false).into_iter().flatten();
+        subscribers.map(|(_, s)| s.client.clone()).collect()
+    }
+
     /// Calls `visit` for every subscription.
     pub(crate) fn for_each_subscription(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
         let maps = &self.state.lock().current;
-        let channels = maps.channels.iter().map(|(n, s)| (Kind::Channel, n, s));
-        let patterns = maps.patterns.iter().map(|(n, s)| (Kind::Pattern, n, s));
-        let shards = maps.shards.iter().map(|(n, s)| (Kind::Shard, n, s));
-        for (kind, name, subscribers) in channels.chain(patterns).chain(shards) {
+        for (kind, name, subscribers) in maps.all() {
             subscribers
                 .values()
                 .for_each(|s| visit(kind, name, &s.client));
@@ -236,7 +254,7 @@ impl PubSub {
     }
 
     fn deliver(&self, channel: &[u8], payload: &[u8], sharded: bool) {
-        let State { current, order } = &*self.state.lock();
+        let State { current, order, .. } = &*self.state.lock();
         let kind: &[u8] = if sharded { b"smessage" } else { b"message" };
         let all = [current, &order.ending];
 

@@ -78,6 +78,7 @@ pub struct Session {
     pub watch: Watch,
     pub subscriptions: Subscriptions,
     pub tracking: Tracking,
+    pub(crate) place: Place,
     pub replication: Replication,
     /// The client is running MONITOR.
     pub monitor: bool,
@@ -136,6 +137,26 @@ pub struct Tracking {
     /// The tracked keys that were evicted just before the current command. Their invalidations are
     /// sent ahead of its reply.
     pub evicted_keys: Vec<Bytes>,
+    /// CLIENT TRACKING has run, and the connection has yet to tell the other shards.
+    pub(crate) has_changed: bool,
+}
+
+impl Tracking {
+    #[inline]
+    pub(crate) fn broadcasts(&self) -> bool {
+        self.options
+            .as_ref()
+            .is_some_and(|options| options.broadcast)
+    }
+}
+
+/// A routed session's place among the blocked clients, if its client waits on several shards.
+#[derive(Default)]
+pub(crate) struct Place {
+    /// The position in the order of arrival.
+    pub arrival: Option<u64>,
+    /// The session's blocked request is a placeholder.
+    pub is_held: bool,
 }
 
 /// The session's role in replication with a Redis server, and its REPLCONF options.
@@ -191,6 +212,8 @@ pub struct Attempts {
     pub(crate) slot_wait_start: Option<Instant>,
     /// The other shards have been asked for the scripts that the request names.
     pub(crate) has_fetched_scripts: bool,
+    /// Another shard has been asked for the target of CLIENT TRACKING REDIRECT.
+    pub(crate) has_looked_up_target: bool,
     /// The request has waited for the disk or for other shards. Redis would have answered at once,
     /// so the request runs even if the client has closed its sending side meanwhile.
     pub(crate) has_awaited_io: bool,
@@ -263,6 +286,7 @@ impl Session {
             watch: Watch::default(),
             subscriptions: Subscriptions::default(),
             tracking: Tracking::default(),
+            place: Place::default(),
             replication: Replication::default(),
             monitor: false,
             closing: false,

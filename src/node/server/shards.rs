@@ -4,6 +4,8 @@
 //!   clients to other shards.
 //! - `maps` spreads the slot map, and `moves` changes it.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
+//! - `feed` spreads the numbers of subscribers, and redirected cache invalidations.
+//! - `waits` blocks a client on the keys of several shards.
 //! - `scripts` fetches the scripts that other shards have cached.
 //! - `liveness` notices the failovers and outages of other shards.
 //! - `guests` serves the clients of the service URI at the shards other than 0.
@@ -18,6 +20,7 @@
 //! it reaches the others.
 
 mod activity;
+pub(crate) mod feed;
 pub(crate) mod gather;
 pub mod guests;
 mod link;
@@ -34,6 +37,7 @@ mod status;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
+pub(crate) mod waits;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
@@ -69,7 +73,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The sessions that one shard can have on another: for pings, messages, maps, scripts, a move, a
 /// change and a copy of the rules, gathered commands, reports of activity, links that are being
 /// opened, and those that a failed primary has left behind.
-const SESSIONS_PER_SHARD: usize = 22;
+const SESSIONS_PER_SHARD: usize = 24;
 /// The connections from all shards: their sessions, and a link from each of their client threads.
 const CONNECTIONS_MAX: usize = 4096;
 
@@ -100,6 +104,7 @@ pub(crate) struct Shards {
     changed: watch::Sender<()>,
     /// The messages for each shard, by its number.
     outboxes: Vec<Outbox>,
+    feeds: Vec<Arc<feed::Feed>>,
     guests: guests::State,
     rules: rules::State,
     pub moves: moves::State,
@@ -132,6 +137,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         has_heard_map: AtomicBool::new(false),
         changed: watch::Sender::new(()),
         outboxes: (0..SHARDS_MAX).map(|_| Outbox::default()).collect(),
+        feeds: (0..SHARDS_MAX).map(|_| Arc::default()).collect(),
         guests: guests::State::default(),
         rules: rules::State::default(),
         moves: moves::State::default(),
@@ -296,6 +302,7 @@ impl Shards {
                 tokio::spawn(self.clone().monitor(started));
                 if started != self.number {
                     tokio::spawn(self.clone().send_messages(started));
+                    tokio::spawn(self.clone().run_feed(started));
                     tokio::spawn(self.clone().send_maps(started));
                     tokio::spawn(self.clone().send_activity(started));
                 }
@@ -304,7 +311,8 @@ impl Shards {
                 }
                 started += 1;
             }
-            self.close_wide_trackers();
+            self.forget_ended_feeds();
+            self.review_trackers();
             tokio::time::sleep(RELOAD_INTERVAL).await;
 
             let reloaded = self.reload().await;
@@ -315,21 +323,28 @@ impl Shards {
         }
     }
 
-    /// Closes the connections whose tracking began before the service had shards or plain clients.
-    /// Their drivers then discard what they have cached.
-    fn close_wide_trackers(&self) {
+    /// Has the clients with BCAST look for shards that they do not cover. Closes those with
+    /// REDIRECT if a shard cannot serve them, upon which their drivers discard their caches.
+    fn review_trackers(&self) {
         let server = self.server.upgrade();
         let Some(server) = server.filter(|server| self.listed() > 1 && !server.live.redirects())
         else {
             return;
         };
-        for client in server
-            .clients
-            .list()
-            .iter()
-            .filter(|client| router::tracks_too_widely(client))
-        {
-            client.kill();
+
+        let has_legacy_shard = self.has_legacy_shard();
+        for client in server.clients.list() {
+            let about = client.about.lock();
+            let redirects = about.redirect > 0;
+            let broadcasts = about.broadcast;
+            drop(about);
+
+            let is_plain = !client.operator && !client.capa_shards.load(Relaxed);
+            if redirects && is_plain && has_legacy_shard {
+                client.kill();
+            } else if broadcasts {
+                client.wake();
+            }
         }
     }
 

@@ -12,6 +12,7 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{Abort, Exec, Handler};
 use crate::pubsub::Kind;
+use crate::shards;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("publish", |exec, args, out| publish(exec, args, out, false)),
@@ -50,6 +51,11 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("pubsub|help", help),
 ];
 
+/// Whether the session counts the subscribers of other shards.
+pub(super) fn sees_all_shards(exec: &Exec<'_>) -> bool {
+    exec.server.live.shards().is_some() && !shards::speaks_cluster(exec.server, exec.session)
+}
+
 fn publish(
     exec: &mut Exec<'_>,
     args: Args<'_>,
@@ -67,7 +73,18 @@ fn publish(
 
     let channel = Bytes::copy_from_slice(args[1]);
     let payload = Bytes::copy_from_slice(args[2]);
-    out.int(exec.server.hub.receivers(&channel, sharded) as i64);
+    let hub = &exec.server.hub;
+    let remote = if sees_all_shards(exec) {
+        hub.remote_receivers(&channel, sharded)
+    } else {
+        0
+    };
+    out.len_int(hub.receivers(&channel, sharded) + remote);
+
+    // After the reply, an application may publish on another connection, and so on another shard.
+    if remote > 0 && !exec.session.is_async(exec.core) {
+        exec.session.client.awaits_shards.store(true, Relaxed);
+    }
     exec.session.client.has_published.store(true, Relaxed);
     exec.core.publish(Event::Publish {
         channel,
@@ -186,6 +203,24 @@ pub(super) fn end_subscriptions(exec: &mut Exec<'_>) {
     }
 }
 
+pub(super) fn channel_names(exec: &Exec<'_>, pattern: Option<&[u8]>, sharded: bool) -> Vec<Bytes> {
+    let hub = &exec.server.hub;
+    if sees_all_shards(exec) {
+        hub.service_channels(pattern, sharded)
+    } else {
+        hub.channels(pattern, sharded)
+    }
+}
+
+pub(super) fn pattern_count(exec: &Exec<'_>) -> usize {
+    let hub = &exec.server.hub;
+    if sees_all_shards(exec) {
+        hub.service_patterns()
+    } else {
+        hub.patterns()
+    }
+}
+
 fn channels(
     exec: &mut Exec<'_>,
     args: Args<'_>,
@@ -195,7 +230,7 @@ fn channels(
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
-    let names = exec.server.hub.channels(args.get(2).copied(), sharded);
+    let names = channel_names(exec, args.get(2).copied(), sharded);
     out.array(names.len());
     names.iter().for_each(|n| out.bulk(n));
     Ok(())
@@ -209,14 +244,18 @@ fn numsub(
 ) -> Result<(), CommandError> {
     out.array((args.len() - 2) * 2);
     for name in &args[2..] {
+        let mut count = exec.server.hub.subscribers(name, sharded);
+        if sees_all_shards(exec) {
+            count += exec.server.hub.remote_subscribers(name, sharded);
+        }
         out.bulk(name);
-        out.int(exec.server.hub.subscribers(name, sharded) as i64);
+        out.len_int(count);
     }
     Ok(())
 }
 
 fn numpat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.int(exec.server.hub.patterns() as i64);
+    out.len_int(pattern_count(exec));
     Ok(())
 }
 

@@ -1,12 +1,14 @@
 //! CLIENT TRACKING and related subcommands, for client-side caching.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::memory;
 use pontoon_engine::command::tracking::Options;
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
 use pontoon_resp::ReplyBuffer;
 
+use super::pubsub::sees_all_shards;
 use crate::clients::footprint::indexed_bytes;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::TRACKING_PREFIXES_LEN_MAX;
@@ -40,11 +42,7 @@ fn parse<'a>(exec: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>)
                 ));
             }
             let id = cursor.int()? as u64;
-            if exec.server.clients.get(id).is_none() {
-                return Err(CommandError::new(
-                    "ERR The client ID you want redirect to does not exist",
-                ));
-            }
+            check_target(exec, id)?;
             options.redirect = id;
         } else if cursor.keyword("bcast") {
             options.broadcast = true;
@@ -61,6 +59,25 @@ fn parse<'a>(exec: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>)
         }
     }
     Ok((options, prefixes))
+}
+
+fn check_target(exec: &Exec<'_>, id: u64) -> Result<(), CommandError> {
+    let shards = exec.server.live.shards().filter(|_| sees_all_shards(exec));
+    if shards.is_some_and(|shards| shards.has_legacy_shard()) {
+        return Err(CommandError::new(
+            "ERR CLIENT TRACKING with REDIRECT needs a cluster client until all shards are upgraded",
+        ));
+    }
+
+    let is_elsewhere = exec.session.attempts.has_looked_up_target
+        && exec.server.shards_for_target(id).is_some()
+        && exec.session.client.missing_target.load(Relaxed) != id;
+    if !is_elsewhere && exec.server.clients.get(id).is_none() {
+        return Err(CommandError::new(
+            "ERR The client ID you want redirect to does not exist",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks that the options are compatible with each other and with the client's `current` ones.
@@ -151,6 +168,7 @@ fn tracking(
         return Err(CommandError::SYNTAX);
     }
 
+    exec.session.tracking.has_changed = true;
     out.ok();
     Ok(())
 }

@@ -11,6 +11,7 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Conn;
+use crate::dispatch::steps::Step;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
 use pontoon_engine::ext::EngineExt;
@@ -91,7 +92,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if !args.is_empty() {
                 let session = &mut self.session;
                 let out = &mut self.replies.out;
-                if !busy::answer(&self.server, &mut core, session, &args, out) {
+                if Step::of(session, &args).is_some()
+                    || !busy::answer(&self.server, &mut core, session, &args, out)
+                {
                     break;
                 }
                 self.replies.mark(0, 0);

@@ -60,9 +60,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Runs one round, and continues with whether it made progress.
     fn run_round(&mut self, server: &Server, cx: &mut Context<'_>) -> Step<bool> {
         self.check_interrupted(cx)?;
+        self.poll_tracking(cx);
 
         let lacks_memory = pressure::is_paused(cx.waker());
         let mut progress = !lacks_memory && self.push_messages(cx);
+        self.note_cache_use();
         progress |= self.collect_finished_requests(cx);
         if !self.session.subscriptions.shard_channels.is_empty() {
             progress |= self.end_moved_subscriptions(cx);
@@ -151,7 +153,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             // be woken when the script ends.
             engine.is_locked_by_script(cx.waker());
         }
-        if !self.awaits_relay(cx) {
+        if !self.awaits_relay(cx) && !self.awaits_tracking() {
             self.replies
                 .release(|era, batch| engine.outcome(era, batch));
         }
@@ -186,8 +188,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let is_copying = self.session.replication.rdb_only && self.blocked.is_some();
         let has_quit = self.session.closing && !is_copying;
 
-        let is_blocked =
-            self.blocked.is_some() || self.router.as_deref().is_some_and(Router::is_blocked);
+        let is_blocked = self.blocked.is_some()
+            || self
+                .router
+                .as_deref()
+                .is_some_and(Router::has_only_blocking);
         let left_while_blocked = self.eof && is_blocked;
         if (has_quit || has_left) && self.has_sent_all() || left_while_blocked {
             return Break(CLOSED);
@@ -222,7 +227,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         Backpressure {
             is_held: self.need.is_some()
                 || self.replies.is_withholding()
-                || self.session.client.is_routed() && self.session.client.has_shard_task()
+                || self.session.client.confirms_with_shards()
+                    && self.session.client.has_shard_task()
+                || self.awaits_tracking()
                 || self
                     .router
                     .as_ref()

@@ -184,6 +184,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         requests.finish(&mut self.parser, turn.consumed);
         if self.replies.is_withholding() {
             self.server.hub.signal_when_delivered(&self.session.client);
+            if let Some(shards) = self.server.live.shards() {
+                shards.confirm_subscriptions(&self.session.client);
+            }
+        }
+        if self.session.tracking.has_changed {
+            self.spread_tracking(core);
         }
     }
 
@@ -270,7 +276,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 && !requests
                     .target()
                     .is_some_and(|target| router.is_independent(target))
-                && router.must_wait(core, &self.session, &self.replies, &args)
+                && (router.must_wait(core, &self.session, &self.replies, &args)
+                    || router.holds_ping(&self.session, &args))
             {
                 self.input_unexamined = true;
                 return Break(());

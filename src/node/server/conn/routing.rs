@@ -148,12 +148,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.stream.write_all(&ending)).await;
     }
 
-    /// Whether this is a routed session whose messages are still on their way to the other shards.
-    /// Its replies wait for that, because the client may publish the next message elsewhere.
+    /// Whether the replies wait for messages or subscriptions that are on their way to the other
+    /// shards, because the next message may be published there.
     #[inline]
     pub(super) fn awaits_relay(&self, cx: &Context<'_>) -> bool {
         let client = &self.session.client;
-        if !client.is_routed() {
+        if !client.confirms_with_shards() {
             return false;
         }
 
@@ -164,6 +164,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         if client.has_shard_task() {
             client.wake_on_kill(cx.waker());
+        } else {
+            client.awaits_shards.store(false, Relaxed);
         }
         client.has_shard_task()
     }

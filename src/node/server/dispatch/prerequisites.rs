@@ -1,5 +1,6 @@
 //! What a plain client's transaction or script needs from other shards before it runs: the scripts
 //! that it names, and the delivery of the client's earlier messages.
+//! Likewise, CLIENT TRACKING needs to know whether its target exists.
 //!
 //! Invariant: a request waits for each of these at most once, and without the engine's lock.
 
@@ -8,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use pontoon_engine::command::CommandError;
+use pontoon_engine::command::args::{int, is};
 use pontoon_engine::ext::EngineStateExt;
 
 use super::{Delay, DispatchResult, Request, Stop, postpone};
@@ -77,6 +79,26 @@ impl Request<'_> {
 
         scripts::store_routed(self.server, self.core, self.session, spec, args);
         Ok(())
+    }
+
+    /// Asks the shard of the client that CLIENT TRACKING redirects to whether it exists.
+    #[inline]
+    pub(super) fn await_redirect_target(&mut self) -> Result<(), Stop> {
+        if self.spec.full_name != "client|tracking" {
+            return Ok(());
+        }
+
+        let pairs = self.args.windows(2).filter(|pair| is(pair[0], "redirect"));
+        let target = pairs
+            .filter_map(|pair| int(pair[1]).ok())
+            .next_back()
+            .unwrap_or(0) as u64;
+        if let Some(shards) = self.server.shards_for_target(target)
+            && !std::mem::replace(&mut self.session.attempts.has_looked_up_target, true)
+        {
+            shards.look_up_target(&self.session.client, target);
+        }
+        self.await_task()
     }
 
     fn await_task(&self) -> Result<(), Stop> {

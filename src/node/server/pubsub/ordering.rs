@@ -135,15 +135,25 @@ impl PubSub {
             since: change,
             proto: None,
         };
-        let current = &mut self.state.lock().current;
+        let State {
+            current, census, ..
+        } = &mut *self.state.lock();
         current.insert(kind, name, client.id, subscription);
+        census.report(current, kind, name);
     }
 
     /// Ends a subscription for the messages that are published after `change`. `name` is kept until
     /// the earlier ones are delivered, so that its memory stays charged to the client.
     pub(crate) fn end(&self, kind: Kind, name: Bytes, client: u64, change: u64) {
-        let State { current, order } = &mut *self.state.lock();
-        if let Some(mut subscription) = current.remove(kind, &name, client)
+        let State {
+            current,
+            order,
+            census,
+        } = &mut *self.state.lock();
+        let removed = current.remove(kind, &name, client);
+        census.report(current, kind, &name);
+
+        if let Some(mut subscription) = removed
             && change > order.reached
         {
             subscription.proto = Some(subscription.proto());

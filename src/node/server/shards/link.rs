@@ -41,7 +41,7 @@ pub(super) enum Standbys {
 
 pub(super) struct Link {
     client: AsyncClient<Stream>,
-    dialect: Dialect,
+    pub dialect: Dialect,
     /// The Raft term of the primary, plus `term_base`.
     pub term: u64,
     /// `Peer::term_base` from before the shard's addresses were looked up.

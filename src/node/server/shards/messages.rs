@@ -32,19 +32,19 @@ use crate::Server;
 use crate::clients::Client;
 
 /// How often an idle link is checked.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a message waits for a shard that has no primary.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a shard may take no messages, before their order is no longer kept for it.
-const STALL_MAX: Duration = Duration::from_secs(1);
+pub(super) const STALL_MAX: Duration = Duration::from_secs(1);
 /// The bytes after which no further message is added to a request.
-const REQUEST_BYTES: usize = 128 * 1024;
+pub(super) const REQUEST_BYTES: usize = 128 * 1024;
 /// The bytes that a waiting message counts beyond its contents.
 const MESSAGE_OVERHEAD: usize = 256;
 
 /// The bytes that can wait for one shard: 1/32 of the plan's memory, from 4 to 128 MiB. All
 /// outboxes share a message's contents.
-fn outbox_bytes_max() -> usize {
+pub(super) fn outbox_bytes_max() -> usize {
     // Otherwise the memory guard would close clients to make room for waiting messages.
     if pressure::is_low() {
         return STEP;

@@ -122,6 +122,9 @@ fn serve_shard(
         ShardRequest::Script { sha } => super::scripts::write(exec, sha, out),
         ShardRequest::Status => out.bulk(&json(&status::of(&shards, exec))),
         ShardRequest::Publish(messages) => return publish(exec, &messages),
+        ShardRequest::Feed(items) => {
+            return shards.receive_feed(exec.server, &exec.session.client, &items, out);
+        }
         ShardRequest::CheckSettings { command }
             if rule_change(command)?.full_name == "config|set" =>
         {

@@ -26,12 +26,12 @@ mod plan;
 mod procedure;
 pub(crate) mod replies;
 mod sessions;
+mod tracking;
 mod upstream;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -58,12 +58,11 @@ use self::sessions::Sessions;
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::{Shards, guests};
-use crate::clients::Client;
 use crate::conn::lock_or_retry;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::pending_replies::PendingReplies;
 use crate::session::ReplyMode;
-use crate::{Server, Session, forward};
+use crate::{Server, Session};
 
 /// How long a declined request is sent again, and how often.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -127,6 +126,7 @@ pub(crate) struct Router {
     declined_at: Option<Instant>,
     retry_timer: Option<Pin<Box<Sleep>>>,
     cork: Cork,
+    tracking: tracking::State,
 
     // The state of `order`.
     /// No request may run until the pending ones are answered.
@@ -152,13 +152,6 @@ pub(crate) struct Router {
     unsent: usize,
 }
 
-/// Whether a plain client has tracking options that would miss the changes on other shards.
-pub(super) fn tracks_too_widely(client: &Client) -> bool {
-    let about = client.about.lock();
-    let is_plain = !client.operator && !client.capa_shards.load(Relaxed);
-    is_plain && about.tracking && (about.broadcast || about.redirect > 0)
-}
-
 impl Router {
     /// Returns `None` if this node has no slot map.
     pub(crate) fn new(server: &Arc<Server>, core: &EngineState) -> Option<Box<Router>> {
@@ -179,6 +172,7 @@ impl Router {
             declined_at: None,
             retry_timer: None,
             cork: Cork::default(),
+            tracking: tracking::State::default(),
             must_drain: false,
             awaits_writes: false,
             last_written: 0,
@@ -207,6 +201,11 @@ impl Router {
         self.pending
             .back()
             .is_some_and(|request| request.is_blocking)
+    }
+
+    /// Whether only a blocking request is pending. It must take nothing for a client that has left.
+    pub(crate) fn has_only_blocking(&self) -> bool {
+        self.pending.len() == 1 && self.ends_with_blocking()
     }
 
     pub(crate) fn has_pending(&self) -> bool {
@@ -310,10 +309,8 @@ impl Router {
         let mut sessions = self.sessions.lock();
         sessions.is_async = is_async;
         if std::mem::take(&mut self.is_opening_stale) {
-            let opening =
-                forward::routed_opening(session, self.proto, self.shards.number, self.map.version);
             sessions.map = self.map.clone();
-            sessions.set_opening(opening);
+            sessions.follow(session, self.proto);
         }
     }
 

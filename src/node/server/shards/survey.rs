@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use pontoon_engine::shard;
 use pontoon_net::shard_status::Survey;
 
-use super::router;
 use crate::Server;
 use crate::dispatch::Exec;
-use crate::dispatch::slots::{CROSS_SLOT, NO_TRACKING, OTHER_DATABASE};
+use crate::dispatch::slots::{CROSS_SLOT, OTHER_DATABASE};
 
 /// How long a survey goes on after a controller has last asked for its counts.
 const DURATION: Duration = Duration::from_secs(5);
@@ -40,16 +39,11 @@ pub(super) fn report(state: &State, exec: &Exec<'_>) -> Survey {
     }
 
     let clients = exec.server.clients.list();
-    let trackers = clients
-        .iter()
-        .filter(|client| router::tracks_too_widely(client))
-        .count();
     let elsewhere = clients
         .iter()
         .filter(|client| client.about.lock().db != 0)
         .count();
     let kinds = [
-        ("an open connection", NO_TRACKING, trackers),
         ("an open connection", OTHER_DATABASE, elsewhere),
         (
             "a blocked request",

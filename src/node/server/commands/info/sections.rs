@@ -16,6 +16,7 @@ use pontoon_keyspace::shard::{self, Ownership};
 use super::field;
 use crate::commands::cluster::split;
 use crate::commands::config;
+use crate::commands::pubsub;
 use crate::dispatch::Exec;
 use crate::replicaof::State;
 use crate::replicas::Position;
@@ -319,13 +320,16 @@ pub(super) fn stats(exec: &Exec<'_>, text: &mut String) {
     field(text, "keyspace_misses", exec.core.stats.misses);
     hit_estimate(exec, text);
 
-    let pubsub = &exec.server.hub;
-    field(text, "pubsub_channels", pubsub.channels(None, false).len());
-    field(text, "pubsub_patterns", pubsub.patterns());
+    field(
+        text,
+        "pubsub_channels",
+        pubsub::channel_names(exec, None, false).len(),
+    );
+    field(text, "pubsub_patterns", pubsub::pattern_count(exec));
     field(
         text,
         "pubsubshard_channels",
-        pubsub.channels(None, true).len(),
+        pubsub::channel_names(exec, None, true).len(),
     );
     zeros(
         text,

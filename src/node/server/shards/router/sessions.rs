@@ -4,15 +4,16 @@
 //! options. Apart from extra ones, each shard has at most one.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
+use pontoon_engine::command::tracking::Options;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::Proto;
 
 use super::upstream::{Answer, Upstream};
+use crate::dispatch::steps::Step;
 use crate::shards::Shards;
-use crate::{Server, Session, invalidation};
+use crate::{Server, Session, forward};
 
 pub(super) struct Sessions {
     server: Arc<Server>,
@@ -20,6 +21,9 @@ pub(super) struct Sessions {
     pub map: Arc<SlotMap>,
     /// The first message of a new session.
     opening: Vec<u8>,
+    /// The parts of the opening that a session can change.
+    proto: Proto,
+    tracking: Option<Options>,
     /// The client's writes may be acknowledged before their commit.
     pub is_async: bool,
     pub upstreams: Vec<Upstream>,
@@ -32,21 +36,63 @@ impl Sessions {
             shards,
             map,
             opening: Vec::new(),
+            proto: Proto::Resp2,
+            tracking: None,
             is_async: false,
             upstreams: Vec::new(),
         }
     }
 
-    /// Retires the sessions if they were opened with another message.
-    pub(super) fn set_opening(&mut self, opening: Vec<u8>) {
+    /// Retires the sessions if they differ from the client's `session`. If that would only discard
+    /// its tracked keys, changes them instead.
+    pub(super) fn follow(&mut self, session: &Session, proto: Proto) {
+        // Invalidations are redirected at this node.
+        let tracking = session.tracking.options.clone();
+        let tracking = tracking.map(|options| Options {
+            redirect: 0,
+            ..options
+        });
+        let opening = self.encode_opening(session, proto, tracking.clone());
         if opening == self.opening {
             return;
         }
 
-        self.opening = opening;
+        let can_change = (tracking.is_some() || self.tracking.is_some())
+            && self.encode_opening(session, self.proto, self.tracking.clone()) == self.opening;
+        let [prefix, name] = Step::Track.words();
+        let version: &[u8] = if proto == Proto::Resp3 { b"3" } else { b"2" };
+        let options = serde_json::to_vec(&tracking).unwrap_or_default();
         for upstream in &mut self.upstreams {
-            upstream.is_current = false;
+            let knows_steps = upstream.is_local || self.shards.is_upgraded(upstream.shard);
+            upstream.is_current &= can_change && knows_steps && !upstream.owes_parts();
+            upstream.catch_up(&[prefix, name, version, &options[..]]);
         }
+
+        self.opening = opening;
+        self.proto = proto;
+        self.tracking = tracking;
+    }
+
+    fn encode_opening(
+        &self,
+        session: &Session,
+        proto: Proto,
+        tracking: Option<Options>,
+    ) -> Vec<u8> {
+        forward::routed_opening(
+            session,
+            proto,
+            tracking,
+            self.shards.number,
+            self.map.version,
+        )
+    }
+
+    /// Returns the current session on `shard`, if there is one.
+    pub(super) fn find(&self, shard: u16) -> Option<&Upstream> {
+        self.upstreams
+            .iter()
+            .find(|upstream| upstream.shard == shard && upstream.is_current)
     }
 
     /// Returns the session for the next request to `shard`, which is opened if necessary.
@@ -91,8 +137,8 @@ impl Sessions {
             if matches!(answer, Answer::Unknown) {
                 // The client has seen writes that may be lost.
                 client.kill();
-            } else if session.tracking.on && client.proto.load(Relaxed) == 3 {
-                client.send(invalidation::flush_message(Proto::Resp3));
+            } else {
+                self.server.invalidate_all_keys(client);
             }
             false
         });

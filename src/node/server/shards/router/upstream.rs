@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use pontoon_common::fault_injection;
 use pontoon_common::memory::pressure;
 use pontoon_net::transport::PeerStream;
+use pontoon_resp::put_request;
 
 use super::links::Route;
 use super::procedure::Failure;
@@ -92,7 +93,7 @@ pub(super) struct Upstream {
     /// The oldest unanswered request, if the shard has returned it as [`UNSERVED`].
     pub unserved: Option<BytesMut>,
     shards: Arc<Shards>,
-    is_local: bool,
+    pub is_local: bool,
     transport: Transport,
     /// `None` for a session on this node.
     route: Option<Arc<Route>>,
@@ -107,6 +108,8 @@ pub(super) struct Upstream {
     sent: u64,
     answered: u64,
     last_write: u64,
+    /// The number of the part whose answer shows that the session has the client's options.
+    catches_up_at: u64,
 }
 
 impl Upstream {
@@ -147,6 +150,7 @@ impl Upstream {
             sent: 0,
             answered: 0,
             last_write: 0,
+            catches_up_at: 1,
         }
     }
 
@@ -175,6 +179,22 @@ impl Upstream {
 
         self.send(request, false);
         self.calls.push_back(sender);
+    }
+
+    /// Sends a request whose reply matters only to [`Upstream::has_caught_up`].
+    pub(super) fn catch_up(&mut self, words: &[&[u8]]) {
+        if !self.is_current || self.owes_parts() {
+            return;
+        }
+
+        let mut request = Vec::new();
+        put_request(&mut request, words);
+        self.call(&request, oneshot::channel().0);
+        self.catches_up_at = self.sent;
+    }
+
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.answered >= self.catches_up_at
     }
 
     /// Whether anything but a call is unanswered.
@@ -270,7 +290,10 @@ impl Upstream {
             match self.input.first() {
                 Some(b'>') => match self.reply_len() {
                     Some(len) => {
-                        client.send(self.input.split_to(len).freeze());
+                        let message = self.input.split_to(len).freeze();
+                        if let Ok(server) = self.shards.server() {
+                            server.pass_on_invalidation(client, message);
+                        }
                         shrink_if_empty(&mut self.input);
                         continue;
                     }
