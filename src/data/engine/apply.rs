@@ -300,6 +300,7 @@ impl EngineState {
         self.flush_invalidations(true);
         self.applied_log.digest = digest;
         self.applied_log.next_gen = self.ks.next_gen();
+        crate::transactions::queue::wake_all(self);
         Ok(Applied {
             rows: effects.rows,
             complete: true,

@@ -80,6 +80,8 @@ struct EraState {
     marker: Option<u64>,
     /// The number of the last batch for which a reply was sent before its commit.
     acknowledged: u64,
+    /// The number of the last batch with changes whose commit nobody needs at once.
+    unhurried: u64,
     /// When the pending batch's first write was executed, in microseconds of the boot clock.
     started_us: Option<u64>,
     /// Whether the pending batch must be proposed without waiting for more writes.
@@ -108,7 +110,8 @@ impl AsyncWrites {
     }
 
     pub(crate) fn may_defer(&self, pending_batch: u64) -> bool {
-        self.era.started_us.is_some() && self.has_acknowledged(pending_batch) && !self.era.is_due
+        let can_wait = self.has_acknowledged(pending_batch) || self.era.unhurried == pending_batch;
+        self.era.started_us.is_some() && can_wait && !self.era.is_due
     }
 
     /// Returns how much longer the pending batch's proposal may be delayed to collect writes. At
@@ -132,6 +135,16 @@ impl EngineState {
     pub(crate) fn note_first_write(&mut self) {
         if self.async_writes.era.started_us.is_none() && !self.pending.is_empty() {
             self.async_writes.era.started_us = Some(self.boottime_us());
+        }
+    }
+
+    /// Lets the pending batch wait for more writes until a client needs its commit, so that the
+    /// end of one transaction across shards does not delay the start of the next.
+    pub(crate) fn allow_deferral(&mut self) {
+        // Broadcast invalidations are sent with the batch.
+        if self.tracking.prefixes() == 0 {
+            self.async_writes.era.unhurried = self.batch();
+            self.proposals.needs_hold_timer = true;
         }
     }
 

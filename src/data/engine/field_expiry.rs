@@ -119,6 +119,7 @@ impl EngineState {
         self.record.expired_fields = 0;
         self.lock_times.reset();
         self.tiering.counters = Default::default();
+        self.transactions.counters = Default::default();
         pontoon_keyspace::evict::reset_estimate(&mut self.ks);
     }
 

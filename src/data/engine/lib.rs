@@ -44,6 +44,7 @@ pub mod sweeper;
 #[cfg(test)]
 mod tests;
 pub mod tiering;
+pub mod transactions;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -8,15 +8,18 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase};
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::transactions::keys_of;
 use pontoon_keyspace::{Keys, Mutate, SystemTables, evict};
 use pontoon_resp::slot;
 
 use crate::EngineState;
 pub use crate::command::generic::dump::build_stream;
 use crate::command::{CommandError, Ctx};
+use crate::transactions::LOCKED;
 
 /// The cursors of a SCAN that spans shards. They are exact in a JavaScript number, and above all
 /// cursors of one shard.
@@ -64,12 +67,13 @@ pub fn take_tapped(state: &mut EngineState) -> Option<Vec<Bytes>> {
     Some(std::mem::take(tap).entries)
 }
 
-/// Fails if a command, expiry or eviction is about to change a key that is hidden or frozen.
+/// Fails if a command, expiry or eviction is about to change a hidden, frozen or locked key.
 #[cold]
 pub(crate) fn check_change(ctx: &Ctx<'_>, mutation: &Mutation<'_>) -> Result<(), CommandError> {
-    match mutation.key() {
-        Some((_, key)) if shard::is_protected(ctx.ks, key) => Err(MOVING),
-        _ => Ok(()),
+    match keys_of(mutation).find(|key| shard::is_protected(ctx.ks, key)) {
+        Some(key) if Locks::of(ctx.ks).contains(key) => Err(LOCKED),
+        Some(_) => Err(MOVING),
+        None => Ok(()),
     }
 }
 
@@ -97,8 +101,13 @@ pub fn is_overfull(state: &mut EngineState) -> bool {
     state.settings.maxmemory != 0 && state.charged(max) > max
 }
 
-/// Aborts an import, whose keys a flush is about to delete. Fails if it is too late for that.
+/// Aborts an import, whose keys a flush is about to delete. Fails if it is too late for that, or
+/// if a key is locked.
 pub(crate) fn before_flush(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
+    if !Locks::of(ctx.ks).is_empty() {
+        return Err(LOCKED);
+    }
+
     let Some(own) = Ownership::of(&ctx.ks.system).filter(|own| own.is_moving()) else {
         return Ok(());
     };

@@ -21,6 +21,7 @@ use pontoon_common::clock::Clock;
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory;
 use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::tiering::Tick;
 use pontoon_keyspace::{Effects, Freed, Keys, Keyspace, Sequence, evict};
 
@@ -45,6 +46,7 @@ use crate::command::propagate::Record;
 use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
 use crate::limits::EFFECTS_LEN_MAX;
 use crate::shard::Tap;
+use crate::transactions::{self, Transactions};
 
 /// Number of bytes that a request's changes may use before the memory budget is checked. It is
 /// enough for a 1 MiB value.
@@ -120,13 +122,14 @@ pub struct EngineState {
     pub(super) observers: Observers,
     pub(super) overage: Overage,
     pub(super) clock: Arc<ClusterClock>,
-    now_ms: u64,
+    pub(super) now_ms: u64,
     pub(super) async_writes: AsyncWrites,
     pub(super) indexes: Indexes,
     pub(super) tiering: Tiering,
     pub(super) lock_times: LockTimes,
     /// The committed batches that a move of slots has not read yet.
     pub(super) tap: Option<Tap>,
+    pub(super) transactions: Transactions,
     /// INFO's lazyfree counters, which count the deleted values that a background thread frees.
     pub freed: Arc<Freed>,
     /// The number of keys that had already expired when this node became the leader.
@@ -186,6 +189,7 @@ impl EngineState {
             tiering: Tiering::default(),
             lock_times: LockTimes::default(),
             tap: None,
+            transactions: Transactions::default(),
             freed: Arc::default(),
             expired_before: 0,
             undone: 0,
@@ -198,7 +202,11 @@ impl EngineState {
     /// Returns the number of bytes that count against maxmemory. Unlike INFO's used_memory, it
     /// excludes the memory of clients.
     pub fn memory(&self) -> u64 {
-        MEMORY_BASE + self.ks.bytes() + self.indexes.bytes() + evict::ghost_bytes(&self.ks)
+        MEMORY_BASE
+            + self.ks.bytes()
+            + self.indexes.bytes()
+            + evict::ghost_bytes(&self.ks)
+            + transactions::bytes(self)
     }
 
     /// Installs data loaded from the store, and makes this node a standby. `applied` is the index
@@ -363,6 +371,9 @@ impl EngineState {
         self.pending.events.truncate(savepoint.events);
         self.record.truncate(savepoint.said);
         self.pending.count = savepoint.count;
+        if Locks::of(&self.ks).is_tentative {
+            return;
+        }
 
         // `gate` still lists the rolled-back keys as changed by this batch, so replies that read
         // them will wait for its commit. The batch must therefore be proposed even if it is now

@@ -316,6 +316,10 @@ impl Keyspace {
         (slice, slices): (u64, u64),
         effects: &mut Effects,
     ) -> Result<(), Diverged> {
+        if slice == 0 {
+            crate::transactions::shift_expiry(self, by_ms, effects);
+        }
+
         let seed = self.seed;
         let in_slice = |key: &[u8]| slices <= 1 || seed.hash(key) % slices == slice;
 

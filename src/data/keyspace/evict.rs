@@ -212,8 +212,8 @@ impl Keyspace {
         Some(victim)
     }
 
-    /// Draws a random key that is not part of a move of slots. Nobody uses such keys, so a policy
-    /// would choose them again and again.
+    /// Draws a random key that is neither locked nor part of a move of slots. Nobody uses such
+    /// keys, so a policy would choose them again and again.
     #[cold]
     fn unprotected_victim(
         &mut self,

@@ -16,7 +16,7 @@ use crate::compact::record::{Kind, Record};
 use crate::compact::slab;
 use crate::compact::table::Handle;
 use crate::compact::times::Times;
-use crate::shard::Ownership;
+use crate::shard::{has_protected_keys, is_protected};
 use crate::system::Table;
 use crate::tiering::{ColdKey, ColdRef, ValueKind};
 use crate::types::{Place, Seed, Small, Str, View};
@@ -537,8 +537,7 @@ impl Keyspace {
             due.extend(keys.map(|(at, key)| (db, *at, key.as_bytes())));
         }
         // Protected keys stay due, so each call starts elsewhere and skips only a few.
-        let own = Ownership::of(&self.system).filter(|own| own.is_moving());
-        let start = own.map(|_| rand::random());
+        let start = has_protected_keys(self).then(rand::random);
         let mut skipped = 0;
         for (db, table) in (0..).zip(self.compact.tables()) {
             let _ = table.visit_due_from(start, now_ms, |handle| {
@@ -547,7 +546,7 @@ impl Keyspace {
                 }
 
                 let key = table.at(handle);
-                if own.is_some_and(|own| own.protects(key.name())) {
+                if is_protected(self, key.name()) {
                     skipped += 1;
                 } else {
                     due.push((db, key.expire_at(), key.name()));

@@ -25,6 +25,7 @@ pub mod lazyfree;
 pub mod limits;
 mod lists;
 pub mod load;
+pub mod locks;
 pub mod modules;
 pub mod mutation;
 pub mod owners;
@@ -42,6 +43,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 pub mod tiering;
+pub mod transactions;
 pub mod types;
 pub mod undo;
 pub mod value;

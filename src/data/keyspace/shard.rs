@@ -17,6 +17,7 @@ use pontoon_resp::slot;
 
 pub use self::map::{Move, SlotMap};
 use crate::clock_offset::ClockOffset;
+use crate::locks::Locks;
 use crate::mutation::codec::{get_u64, put_u64};
 use crate::system::Table;
 use crate::tiering::{Summary, Tier, ValueKind};
@@ -209,10 +210,18 @@ pub fn is_hidden(keyspace: &Keyspace, key: &[u8]) -> bool {
     Ownership::of(&keyspace.system).is_some_and(|own| own.hides(key))
 }
 
-/// See [`Ownership::protects`].
+/// Whether [`is_protected`] may hold for some key.
+#[inline]
+pub fn has_protected_keys(keyspace: &Keyspace) -> bool {
+    Ownership::of(&keyspace.system).is_some_and(|own| own.is_moving())
+        || !Locks::of(keyspace).is_empty()
+}
+
+/// Whether a key is hidden, frozen or locked, so that no command, expiry or eviction may change it.
 #[inline]
 pub fn is_protected(keyspace: &Keyspace, key: &[u8]) -> bool {
     Ownership::of(&keyspace.system).is_some_and(|own| own.protects(key))
+        || Locks::of(keyspace).contains(key) && !fault_injection::is("locked-key-expires")
 }
 
 /// The number of a database's keys that are not hidden.

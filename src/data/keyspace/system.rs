@@ -14,9 +14,11 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::clock_offset::ClockOffset;
+use crate::locks::{ENTRY_OVERHEAD, Locks};
 use crate::mutation::version;
 use crate::shard::{self, Ownership};
 use crate::tiering::LAYOUT_ENTRY;
+use crate::transactions;
 
 use super::rows;
 use super::undo::Undo;
@@ -49,6 +51,12 @@ pub enum Table {
     Storage = 9,
     /// The shard that the data belongs to; see [`crate::shard`].
     Shard = 10,
+    /// This table and the next three serve transactions across shards; see
+    /// [`crate::transactions`].
+    Intents = 11,
+    Decisions = 12,
+    Fences = 13,
+    Dependencies = 14,
 }
 
 /// The name of the entry in [`Table::Source`] that exists while the primary may acknowledge writes
@@ -72,6 +80,8 @@ pub struct System {
     pub(crate) has_tiered_rows: bool,
     /// The shard's slots, cached from their table entry.
     pub(crate) ownership: Option<Arc<Ownership>>,
+    /// The locked keys, including those of [`Table::Intents`].
+    pub(crate) locks: Locks,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -175,6 +185,12 @@ impl System {
                 digest = digest.wrapping_sub(digest_of(table as u8, name, value));
             }
         }
+
+        for table in transactions::TABLES {
+            for (name, value) in self.table(table).iter() {
+                digest = digest.wrapping_sub(digest_of(table as u8, name, value));
+            }
+        }
         digest
     }
 
@@ -189,6 +205,20 @@ impl System {
         }
     }
 
+    /// Updates the locks and the memory usage for an intent or decision that is about to be set.
+    fn index_transaction(&mut self, table: u8, name: &[u8], new: Option<&[u8]>) {
+        let old = self.entries.get(&(table, name.into())).map(|old| &old[..]);
+        let bytes = |entry: &[u8]| name.len() + entry.len() + ENTRY_OVERHEAD;
+        self.locks.bytes += new.map_or(0, bytes);
+        self.locks.bytes -= old.map_or(0, bytes);
+
+        for (entry, is_stored) in [(old, false), (new, true)] {
+            if let Some(entry) = entry.filter(|_| table == Table::Intents as u8) {
+                self.locks.index(name, entry, is_stored);
+            }
+        }
+    }
+
     /// Sets an entry, or removes it if `value` is `None`. Returns the old value.
     pub(super) fn set(&mut self, table: u8, name: &[u8], value: Option<Bytes>) -> Option<Bytes> {
         if table == Table::ClusterVersion as u8 {
@@ -199,6 +229,8 @@ impl System {
             self.has_tiered_rows = value.is_some();
         } else if table == Table::Shard as u8 && name == shard::NAME {
             self.ownership = value.as_deref().map(Ownership::decode).map(Arc::new);
+        } else if table == Table::Intents as u8 || table == Table::Decisions as u8 {
+            self.index_transaction(table, name, value.as_deref());
         }
 
         let summary = self.tables.entry(table).or_default();

@@ -178,7 +178,11 @@ pub fn cool_idlest(
     garbage: &mut Garbage,
 ) -> bool {
     let mut candidates = std::mem::take(&mut keyspace.tiering.candidates);
-    let may_cool = |key: KeyRef<'_>| Tier::of(key) == Tier::Coolable && keyspace.is_clean(key);
+    let may_cool = |key: KeyRef<'_>| {
+        Tier::of(key) == Tier::Coolable
+            && keyspace.is_clean(key)
+            && !keyspace.system.locks.contains(key.name())
+    };
     let ranking = keyspace.usage.ranking(settings, now_ms);
     let chosen = cooling::next(&keyspace.compact, &mut candidates, &ranking, rng, may_cool);
     keyspace.tiering.candidates = candidates;
@@ -194,7 +198,7 @@ pub fn cool_idlest(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cooling {
     Done,
-    /// The key is absent or cold, or its value always stays in memory.
+    /// The key is absent, cold or locked, or its value always stays in memory.
     Impossible,
     /// The key's last change is not durable yet.
     NotDurable,
@@ -206,7 +210,10 @@ pub fn cool(keyspace: &mut Keyspace, db: u32, name: &[u8]) -> Cooling {
         return Cooling::Impossible;
     };
     let key = keyspace.key_at(db, Position::Compact(handle));
-    if !summary::can_be_cooled(key) || keyspace.tiering.store.is_none() {
+    if !summary::can_be_cooled(key)
+        || keyspace.tiering.store.is_none()
+        || keyspace.system.locks.contains(name)
+    {
         return Cooling::Impossible;
     }
     if !keyspace.is_clean(key) {

@@ -15,9 +15,11 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 
 use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::shard::has_protected_keys;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::transactions::TABLES as TRANSACTION_TABLES;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
 use pontoon_keyspace::{
     EntryRef, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, ValueRef, evict, tiering,
@@ -149,7 +151,9 @@ impl Ctx<'_> {
             // The caller rolls back the command's earlier mutations.
             return Err(CommandError::TOO_MUCH);
         }
-        if Ownership::of(&self.ks.system).is_some_and(|own| own.is_moving()) {
+
+        let is_tentative = Locks::of(self.ks).is_tentative;
+        if has_protected_keys(self.ks) && !is_tentative {
             crate::shard::check_change(self, &mutation)?;
         }
         self.check_budget(&mutation)?;
@@ -164,9 +168,12 @@ impl Ctx<'_> {
             .map_err(|e| CommandError::text(format!("ERR internal error: {e}")))?;
         mutation.append_to(&mut self.turn.mutations);
         self.turn.count += 1;
-        self.wait = self.turn.batch;
+        if !is_tentative {
+            self.wait = self.turn.batch;
+        }
 
         match mutation {
+            _ if is_tentative => {}
             Mutation::FlushDb { db } => self.record_db_write(db),
             Mutation::SwapDb { a, b } => {
                 self.record_db_write(a);
@@ -186,6 +193,9 @@ impl Ctx<'_> {
             // no reply depends on it, so replies need not wait for these changes to commit.
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
                 if table == Table::Source as u8 => {}
+            // Transactions across shards wait for their own records.
+            Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
+                if TRANSACTION_TABLES.iter().any(|known| *known as u8 == table) => {}
             Mutation::SystemPut { .. } | Mutation::SystemDel { .. } => {
                 self.gate.wrote_system(self.turn.batch);
             }
@@ -247,7 +257,7 @@ impl Ctx<'_> {
         };
 
         match *mutation {
-            _ if self.watches.is_empty() => {}
+            _ if self.watches.is_empty() || Locks::of(ks).is_tentative => {}
             Mutation::FlushDb { db } => {
                 self.watches
                     .touch_db(db, |key| (state(db, key), State::Absent));
@@ -310,7 +320,9 @@ impl Ctx<'_> {
     /// Redis counts a write even though the data is unchanged.
     pub fn touched(&mut self, db: u32, key: &[u8]) {
         self.record.touched();
-        self.notify_watchers(db, key);
+        if !Locks::of(self.ks).is_tentative {
+            self.notify_watchers(db, key);
+        }
     }
 
     fn notify_watchers(&mut self, db: u32, key: &[u8]) {

@@ -104,6 +104,15 @@ impl Record {
         self.ops.truncate(len);
     }
 
+    /// Like [`Record::truncate`], but returns the commands, for [`Record::extend`].
+    pub(crate) fn split_off(&mut self, len: usize) -> Vec<Op> {
+        self.ops.split_off(len)
+    }
+
+    pub(crate) fn extend(&mut self, commands: Vec<Op>) {
+        self.ops.extend(commands);
+    }
+
     /// Returns the sequence number of the last finished [`Unit`].
     pub fn number(&self) -> u64 {
         self.number

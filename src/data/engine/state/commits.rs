@@ -108,6 +108,7 @@ impl EngineState {
         self.commits.last = batch;
         self.events.bytes = 0;
         self.gate.commit(batch);
+        crate::transactions::after_commit(self, batch);
         while let Some(entry) = self
             .commits
             .waiters

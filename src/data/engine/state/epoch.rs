@@ -15,6 +15,7 @@ use super::{EngineState, Role};
 use crate::command::PendingBatch;
 use crate::data_limit::Overage;
 use crate::lock_times::{self, Cause};
+use crate::transactions;
 
 #[derive(Default)]
 pub(super) struct Epochs {
@@ -100,6 +101,7 @@ impl EngineState {
         let committed = self.commits.next_era();
         self.gate.clear();
         self.tap = None;
+        transactions::end_era(self);
         self.update_indexes();
         self.indexes.begin_era();
         self.pending = PendingBatch::new(1);
@@ -132,5 +134,6 @@ impl EngineState {
             .start_leading(self.now_ms, ClockOffset::of(&self.ks));
         let now_ms = self.tick();
         self.expired_before = self.ks.expired(now_ms);
+        transactions::start_leading(self);
     }
 }

@@ -249,7 +249,7 @@ impl EngineState {
         let header = Header {
             epoch,
             sequence: batch,
-            time_ms: crate::clock::cluster_ms(self),
+            time_ms: crate::transactions::log_time_ms(self),
             part: 0,
             more: false,
             cut: false,

@@ -39,6 +39,17 @@ pub struct NamedKey<'a> {
     pub(super) needs_value: bool,
 }
 
+impl<'a> NamedKey<'a> {
+    /// A key of database 0 whose value is needed.
+    pub fn with_value(name: &'a [u8]) -> NamedKey<'a> {
+        NamedKey {
+            db: 0,
+            name,
+            needs_value: true,
+        }
+    }
+}
+
 /// Returns the keys of one command that runs in database `db`.
 #[inline]
 pub fn named_keys<'a>(

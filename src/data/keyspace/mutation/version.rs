@@ -11,7 +11,7 @@ use pontoon_module::ValueType;
 use super::Mutation;
 
 /// The newest version that this build supports. Each version includes all earlier mutation kinds.
-const NEWEST: u32 = 4;
+const NEWEST: u32 = 5;
 /// The version of the mutations of system tables. They are always allowed, because they write the
 /// cluster version itself.
 pub(super) const ANY: u32 = 0;
@@ -42,6 +42,9 @@ pub const INDEX_OPTIONS: u32 = 4;
 pub const TIERING: u32 = 4;
 /// From this version, a service can have shards. An older node would serve every slot.
 pub const SHARDS: u32 = 4;
+
+/// From this version, a transaction can span shards. An older node would ignore its locks.
+pub const TRANSACTIONS: u32 = 5;
 
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";

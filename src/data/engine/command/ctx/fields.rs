@@ -8,6 +8,7 @@
 //!   write to the expired value.
 
 use pontoon_keyspace::Keys;
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Hash;
 
@@ -109,10 +110,12 @@ impl Ctx<'_> {
             return 0;
         }
 
-        if let Some(latest) = latest {
-            self.watches.fields_expired(db, key, latest);
+        if !Locks::of(self.ks).is_tentative {
+            if let Some(latest) = latest {
+                self.watches.fields_expired(db, key, latest);
+            }
+            self.tracking.touch(key, self.client, 0);
         }
-        self.tracking.touch(key, self.client, 0);
         if self.record.on {
             self.record.fields_deleted(db, key, &fields);
         }

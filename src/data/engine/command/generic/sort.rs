@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 
 use pontoon_common::limits::{BATCH_LEN_MAX, REPLY_LEN_MAX};
 use pontoon_common::memory;
+use pontoon_keyspace::locks::{Mode, note_access};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::View;
 use pontoon_keyspace::{KeyRef, ValueRef};
@@ -341,6 +342,7 @@ fn sort_elements(
     if let Some(pattern) = options.by {
         for element in &elements {
             if let Some((key, _)) = expand_pattern(pattern, element) {
+                note_access(ctx.ks, &key, Mode::Shared, ctx.now);
                 ctx.locate_for_read(&key);
             }
         }
@@ -426,6 +428,7 @@ fn lookup_pattern<'a>(
     }
     let (key, field) = expand_pattern(pattern, element)?;
     let until = field.map_or(0, |_| ctx.expired_until());
+    note_access(ctx.ks, &key, Mode::Shared, ctx.now);
     read_value(ctx.find(&key)?, field, until)
 }
 

@@ -1,0 +1,223 @@
+//! The keys of database 0 that transactions across shards have locked.
+//!
+//! A primary locks keys for its parts of transactions. Every node also marks the keys that the
+//! stored intents will change, so that a standby does not serve their old values.
+//!
+//! Invariant: a locked key is not changed, expired, evicted or cooled.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use pontoon_common::fault_injection;
+
+use crate::transactions::{Intent, Ticket};
+use crate::{Keys, Keyspace};
+
+/// The estimated memory of a lock or a stored record, apart from its name and value.
+pub const ENTRY_OVERHEAD: usize = 96;
+
+/// The capacity that the table keeps while it is empty.
+const IDLE_CAPACITY: usize = 256;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mode {
+    Shared,
+    Exclusive,
+}
+
+/// Keys, each with the strongest mode in which it is needed.
+#[derive(Debug, Clone, Default)]
+pub struct KeySet {
+    modes: BTreeMap<Box<[u8]>, Mode>,
+    bytes: usize,
+}
+
+impl KeySet {
+    pub fn insert(&mut self, key: &[u8], mode: Mode) {
+        if let Some(known) = self.modes.get_mut(key) {
+            *known = mode.max(*known);
+        } else {
+            self.bytes += key.len() + ENTRY_OVERHEAD;
+            self.modes.insert(key.into(), mode);
+        }
+    }
+
+    pub fn mode(&self, key: &[u8]) -> Option<Mode> {
+        self.modes.get(key).copied()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], Mode)> {
+        self.modes.iter().map(|(key, mode)| (&**key, *mode))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.modes.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl<'a> Extend<(&'a [u8], Mode)> for KeySet {
+    fn extend<I: IntoIterator<Item = (&'a [u8], Mode)>>(&mut self, keys: I) {
+        for (key, mode) in keys {
+            self.insert(key, mode);
+        }
+    }
+}
+
+#[derive(Default, PartialEq, Eq)]
+struct Holders {
+    readers: u32,
+    writers: u32,
+    /// The intent that will change the key.
+    intent: Option<Ticket>,
+}
+
+impl Holders {
+    fn count(&mut self, mode: Mode) -> &mut u32 {
+        match mode {
+            Mode::Shared => &mut self.readers,
+            Mode::Exclusive => &mut self.writers,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Locks {
+    keys: HashMap<Box<[u8]>, Holders>,
+    /// The stored intents that have changes.
+    intents: BTreeSet<Ticket>,
+    /// The memory of the locks, intents and decisions.
+    pub(crate) bytes: usize,
+    /// Commands run tentatively: their changes will be undone, and nobody is notified of them.
+    pub is_tentative: bool,
+    /// The keys that [`note_access`] has collected for the running request.
+    pub noted: KeySet,
+}
+
+impl Locks {
+    #[inline]
+    pub fn of(keyspace: &Keyspace) -> &Locks {
+        &keyspace.system.locks
+    }
+
+    #[inline]
+    pub fn of_mut(keyspace: &mut Keyspace) -> &mut Locks {
+        &mut keyspace.system.locks
+    }
+
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        !self.is_empty() && self.keys.contains_key(key)
+    }
+
+    /// Whether the running request has met a lock, and so must be undone and wait.
+    #[inline]
+    pub fn has_conflict(&self) -> bool {
+        !self.noted.is_empty() && !self.is_tentative
+    }
+
+    /// The stored intents that have changes, oldest first.
+    pub fn intents(&self) -> &BTreeSet<Ticket> {
+        &self.intents
+    }
+
+    /// Returns the stored intent that will change `key`.
+    pub fn intent_on(&self, key: &[u8]) -> Option<Ticket> {
+        self.keys.get(key)?.intent
+    }
+
+    pub fn lock(&mut self, keys: &KeySet) {
+        for (key, mode) in keys.iter() {
+            self.update(key, |holders| *holders.count(mode) += 1);
+        }
+    }
+
+    pub fn unlock(&mut self, keys: &KeySet) {
+        for (key, mode) in keys.iter() {
+            self.update(key, |holders| *holders.count(mode) -= 1);
+        }
+    }
+
+    /// Marks or unmarks the keys of an entry of the table of intents.
+    pub(crate) fn index(&mut self, name: &[u8], entry: &[u8], is_stored: bool) {
+        let Some((ticket, intent)) = Ticket::decode(name).zip(Intent::decode(entry)) else {
+            return;
+        };
+
+        if is_stored && !intent.mutations.is_empty() {
+            self.intents.insert(ticket);
+        } else {
+            self.intents.remove(&ticket);
+        }
+        for (key, mode) in intent.locks {
+            if mode == Mode::Exclusive {
+                self.update(key, |holders| holders.intent = is_stored.then_some(ticket));
+            }
+        }
+    }
+
+    fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Holders)) {
+        let bytes = key.len() + ENTRY_OVERHEAD;
+        let holders = self.keys.entry(key.into()).or_insert_with(|| {
+            self.bytes += bytes;
+            Holders::default()
+        });
+        change(holders);
+
+        if *holders == Holders::default() {
+            self.keys.remove(key);
+            self.bytes -= bytes;
+        }
+        if self.keys.is_empty() {
+            self.keys.shrink_to(IDLE_CAPACITY);
+        }
+    }
+}
+
+/// Whether a lock keeps others from using `key` in this `mode`.
+pub fn conflicts(keyspace: &Keyspace, key: &[u8], mode: Mode) -> bool {
+    let Some(holders) = Locks::of(keyspace).keys.get(key) else {
+        return false;
+    };
+    let is_written = holders.writers > 0 || holders.intent.is_some();
+    mode == Mode::Exclusive || is_written && !fault_injection::is("read-ignores-lock")
+}
+
+/// Like [`conflicts`], but a read that would find the key or a field expired counts as a write.
+pub fn conflicts_at(keyspace: &Keyspace, key: &[u8], mode: Mode, now_ms: u64) -> bool {
+    let is_due = || {
+        keyspace.key(0, key).is_some_and(|stored| {
+            let first_field = stored.earliest_field_expiry().unwrap_or(0);
+            keyspace.is_past(stored.expire_at(), now_ms) || keyspace.is_past(first_field, now_ms)
+        })
+    };
+    Locks::of(keyspace).contains(key) && (conflicts(keyspace, key, mode) || is_due())
+}
+
+/// Records the use of a key that the request may not have declared. A tentative request collects
+/// all such keys, in order to lock them. Any other collects those for which it has to wait.
+#[inline]
+pub fn note_access(keyspace: &mut Keyspace, key: &[u8], mode: Mode, now_ms: u64) {
+    if Locks::of(keyspace).is_tentative {
+        // Its mutations show which keys the request really changes.
+        Locks::of_mut(keyspace).noted.insert(key, Mode::Shared);
+    } else if conflicts_at(keyspace, key, mode, now_ms) {
+        Locks::of_mut(keyspace).noted.insert(key, mode);
+    }
+}
