@@ -108,7 +108,13 @@ class Import:
 
 @pytest.fixture
 def follow(service):
-    """follow(uri, *flags) starts an import that listens for the cut-over."""
+    with following(service) as start:
+        yield start
+
+
+@contextlib.contextmanager
+def following(service):
+    """Yields start(uri, *flags), which starts an import that listens for the cut-over."""
     with contextlib.ExitStack() as stack:
 
         def start(uri, *flags):
@@ -200,19 +206,19 @@ def import_under_writes(peers, prefixes, service, start, exact=False):
 @pytest.fixture
 def new_shards(new_peer):
     """new_shards("redis-7.2", *flags) returns the three primaries of a running cluster."""
+    return lambda name="redis-7.2", *flags: start_cluster(new_peer, name, *flags)
 
-    def start(name="redis-7.2", *flags):
-        peers = [new_node(new_peer, name, *flags) for _ in SLOTS]
-        for epoch, (peer, slots) in enumerate(zip(peers, SLOTS, strict=True), 1):
-            peer.client().execute_command("CLUSTER ADDSLOTS", *slots)
-            peer.client().execute_command("CLUSTER SET-CONFIG-EPOCH", epoch)
-        for one, other in itertools.combinations(peers, 2):
-            meet(one, other)
-        for peer in peers:
-            wait_for("the cluster", lambda p=peer: "state:ok" in cluster(p, "INFO"))
-        return peers
 
-    return start
+def start_cluster(new_peer, name, *flags):
+    peers = [new_node(new_peer, name, *flags) for _ in SLOTS]
+    for epoch, (peer, slots) in enumerate(zip(peers, SLOTS, strict=True), 1):
+        peer.client().execute_command("CLUSTER ADDSLOTS", *slots)
+        peer.client().execute_command("CLUSTER SET-CONFIG-EPOCH", epoch)
+    for one, other in itertools.combinations(peers, 2):
+        meet(one, other)
+    for peer in peers:
+        wait_for("the cluster", lambda p=peer: "state:ok" in cluster(p, "INFO"))
+    return peers
 
 
 def new_node(new_peer, name, *flags):

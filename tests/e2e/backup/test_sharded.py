@@ -193,8 +193,8 @@ def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_
     library = "#!lua name=lib\nredis.register_function('get', function(k) return k[1] end)"
     source.client().function_load(library)
 
-    refused = pontoon("export", tmp_path / "all.rdb", "--dir", source.dir, check=False)
-    assert "export each to its own file with --shard N" in refused.stderr
+    refused = pontoon("export", tmp_path / "all.rdb", "--dir", source.dir, "--shard=2", check=False)
+    assert "choose one from 0 to 1" in refused.stderr
     files = [tmp_path / f"{number}.rdb" for number in range(2)]
     for number, file in enumerate(files):
         pontoon("export", file, "--dir", source.dir, "--shard", number)
@@ -203,8 +203,6 @@ def test_exported_shards_are_imported_into_another_number_of_shards(launch, tmp_
     target.shards[2].client().set(KEYS[2], "old")
     refused = pontoon("import", *files, "--dir", target.dir, check=False)
     assert "already holds data" in refused.stderr and target.own_keys() == [0, 0, 1]
-    refused = pontoon("import", source.status()["uri"], "--dir", target.dir, check=False)
-    assert "imports only files" in refused.stderr
 
     copy = shutil.copytree(target.dir, tmp_path / "copy", True, shutil.ignore_patterns("data"))
     refused = pontoon("import", *files, "--dir", copy, "--flush", check=False)

@@ -129,9 +129,11 @@ def test_shards_are_managed_and_browsed_as_one_service(new_console, tmp_path):
     assert [shard.command("DBSIZE") for shard in service.shards] == [1, 1, 1]
 
     export = ["service", "export", "wide", tmp_path / "2.rdb", "--dir", console.dir]
-    assert "choose one from 0 to 2" in pontoon(*export, check=False).stderr
+    assert "choose one from 0 to 2" in pontoon(*export, "--shard", 3, check=False).stderr
     pontoon(*export, "--shard", 2)
     assert b"typed" in (tmp_path / "2.rdb").read_bytes()
+    pontoon(*export, "--force")
+    assert "dry run: 3 keys" in pontoon("import", tmp_path / "2.rdb", "--dry-run").stdout
 
     rule = {"metric": "memory", "threshold": 5, "duration_s": 0}
     service.call("PATCH", "/alerts", {"set": [rule]})

@@ -180,28 +180,23 @@ def first_reply_to_psync(service):
         return connection.call("PSYNC", "?", "-1").strip()
 
 
-def test_a_copy_of_one_shard_is_refused_unless_the_client_knows_of_shards(
-    launch, new_cluster, tmp_path
-):
+def test_a_copy_of_one_shard_is_refused_unless_the_client_knows_of_shards(launch, new_cluster):
     service = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
     client = service.shards[0].client()
     client.mset(dict.fromkeys(KEYS, 1))
     for shard in service.shards:
-        assert "pontoon export --shard" in first_reply_to_psync(shard)
-    with pytest.raises(redis.ResponseError, match="pontoon export --shard"):
+        assert "pontoon export" in first_reply_to_psync(shard)
+    with pytest.raises(redis.ResponseError, match="pontoon export"):
         client.execute_command("SYNC")
 
     about, copy = service.status(), new_cluster("hobbyist")
     live = ["import", about["uri"], "--source-ca", about["ca"], "--dir", copy.dir]
-    assert "pontoon export --shard" in refusal(*live)
-    files = [tmp_path / f"{number}.rdb" for number in range(2)]
-    for number, file in enumerate(files):
-        pontoon("export", file, "--dir", service.dir, "--shard", number)
-    pontoon("import", *files, "--dir", copy.dir)
+    pontoon(*live)
     assert copy.client().dbsize() == len(KEYS)
 
     client.config_set("redirect", "yes")
-    assert "pontoon export --shard" in refusal(*live, "--flush")
+    pontoon(*live, "--flush")
+    assert copy.client().dbsize() == len(KEYS)
     assert all(first_reply_to_psync(shard).startswith("+FULLRESYNC") for shard in service.shards)
 
 
