@@ -548,10 +548,9 @@ impl Request<'_> {
             server, spec, args, ..
         } = *self;
 
-        // Clients detect a runaway script with PING, and a transaction may yet need its shard.
-        let minds_scripts = self.session.multi.is_some() || is(args[0], "ping");
-        if minds_scripts
-            && !spec.has(Flags::ALLOW_BUSY)
+        // Clients detect a runaway script with PING. Their data on other shards stays available.
+        if is(args[0], "ping")
+            && !queues
             && shards::gather::sees_service(server, self.core, self.session)
         {
             refuse_with(shards.activity.busy_error())?;
