@@ -20,6 +20,7 @@
 
 pub mod apply;
 pub mod blocked;
+pub mod borrow;
 pub mod budget;
 pub mod clock;
 pub mod command;

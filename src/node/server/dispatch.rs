@@ -122,6 +122,10 @@ impl<'a> Exec<'a> {
                 cause: Delay::Search,
                 ..
             } => self.abort = Some(Abort::IndexNotReady),
+            DispatchResult::Postponed {
+                cause: Delay::ShardExchange,
+                ..
+            } => self.abort = Some(Abort::Strayed),
             // A nested command is not routed, and waits for nothing else.
             _ => {}
         }
@@ -348,10 +352,14 @@ pub fn refuse(
     // Redis answers a rejected EXEC with EXECABORT, even outside MULTI.
     if spec.is_some_and(|spec| spec.control == Control::Exec) {
         session.multi = None;
+        if *error == shards::coordinator::STRAYED {
+            session.execution.errors_counted += 1;
+            out.error(error.as_str());
+            return REPLIED;
+        }
+
         session.unwatch();
-        let reason = error.as_str();
-        let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
-        let text = format!("EXECABORT Transaction discarded because of: {reason}");
+        let text = exec_abort(error);
         server.stats.count_error(text.as_bytes());
         out.error(&text);
         return REPLIED;
@@ -368,6 +376,13 @@ pub fn refuse(
     }
     out.error(error.as_str());
     REPLIED
+}
+
+/// The error of an EXEC that is refused because of `error`.
+pub(crate) fn exec_abort(error: &CommandError) -> String {
+    let reason = error.as_str();
+    let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
+    format!("EXECABORT Transaction discarded because of: {reason}")
 }
 
 /// Returns the command flags to check a request against. For EXEC they include the flags of all

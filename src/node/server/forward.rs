@@ -278,7 +278,7 @@ impl Preamble {
             lib_name: about.lib_name.clone(),
             lib_ver: about.lib_ver.clone(),
             no_touch: session.no_touch,
-            watching: !session.watch.keys.is_empty() || session.watch.dirty(),
+            watching: session.is_watching() || session.watch.dirty(),
             multi: session.multi.is_some(),
             tracking: session.tracking.options.clone(),
             framed: true,
@@ -308,7 +308,7 @@ impl Preamble {
             && self.lib_name == about.lib_name
             && self.lib_ver == about.lib_ver
             && self.no_touch == session.no_touch
-            && self.watching == (!session.watch.keys.is_empty() || session.watch.dirty())
+            && self.watching == (session.is_watching() || session.watch.dirty())
             && self.multi == session.multi.is_some()
             && self.silent == (session.reply == ReplyMode::Off)
             && self.skips == (session.reply == ReplyMode::Skip)

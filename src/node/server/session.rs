@@ -15,6 +15,8 @@ use super::clients::Client;
 use super::dispatch::search::SearchProgress;
 use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
+use super::shards::coordinator::undeclared::Loan;
+use super::shards::coordinator::watch::Watchers;
 
 /// Whether replies are sent to the client, as set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -76,6 +78,8 @@ pub struct Session {
     pub reply: ReplyMode,
     pub multi: Option<Multi>,
     pub watch: Watch,
+    /// Set while the client watches keys of other shards.
+    pub(crate) watchers: Option<Watchers>,
     pub subscriptions: Subscriptions,
     pub tracking: Tracking,
     pub(crate) place: Place,
@@ -198,6 +202,10 @@ pub struct Execution {
     pub is_memory_full: bool,
     /// The number of errors in the reply that a script has already added to the statistics.
     pub errors_counted: u64,
+    /// Set while the command runs with the values of other shards.
+    pub(crate) loan: Option<Box<Loan>>,
+    /// This routed session ends at a request that needs several shards.
+    pub(crate) needs_coordinator: bool,
 }
 
 /// What a request keeps from one attempt to the next. It is reset once the request is answered, has
@@ -212,6 +220,8 @@ pub struct Attempts {
     pub(crate) slot_wait_start: Option<Instant>,
     /// The other shards have been asked for the scripts that the request names.
     pub(crate) has_fetched_scripts: bool,
+    /// A script of the request has reached a key of another shard, and was undone.
+    pub(crate) has_strayed: bool,
     /// Another shard has been asked for the target of CLIENT TRACKING REDIRECT.
     pub(crate) has_looked_up_target: bool,
     /// The request has waited for the disk or for other shards. Redis would have answered at once,
@@ -284,6 +294,7 @@ impl Session {
             reply: ReplyMode::On,
             multi: None,
             watch: Watch::default(),
+            watchers: None,
             subscriptions: Subscriptions::default(),
             tracking: Tracking::default(),
             place: Place::default(),
@@ -340,6 +351,11 @@ impl Session {
     /// Forgets watched keys.
     pub fn unwatch(&mut self) {
         self.watch = Watch::default();
+        self.watchers = None;
+    }
+
+    pub(crate) fn is_watching(&self) -> bool {
+        !self.watch.keys.is_empty() || self.watchers.is_some()
     }
 
     /// Resets the session to the state of a new connection, for RESET. The client id stays.

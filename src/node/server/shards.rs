@@ -2,6 +2,7 @@
 //!
 //! - `dispatch::slots` decides whether a request belongs here. `router` sends those of plain
 //!   clients to other shards.
+//! - `coordinator` runs the requests that need several shards at once.
 //! - `maps` spreads the slot map, and `moves` changes it.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
 //! - `feed` spreads the numbers of subscribers, and redirected cache invalidations.
@@ -20,6 +21,7 @@
 //! it reaches the others.
 
 mod activity;
+pub(crate) mod coordinator;
 pub(crate) mod feed;
 pub(crate) mod gather;
 pub mod guests;
@@ -107,6 +109,7 @@ pub(crate) struct Shards {
     feeds: Vec<Arc<feed::Feed>>,
     guests: guests::State,
     rules: rules::State,
+    pub coordinator: coordinator::State,
     pub moves: moves::State,
     links: router::Links,
     liveness: liveness::State,
@@ -140,6 +143,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         feeds: (0..SHARDS_MAX).map(|_| Arc::default()).collect(),
         guests: guests::State::default(),
         rules: rules::State::default(),
+        coordinator: coordinator::State::default(),
         moves: moves::State::default(),
         links: router::Links::default(),
         liveness: liveness::State::default(),

@@ -7,7 +7,7 @@ mod keys;
 mod object;
 mod rename;
 mod scan;
-mod sort;
+pub(crate) mod sort;
 #[cfg(test)]
 mod tests;
 

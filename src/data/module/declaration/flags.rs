@@ -212,12 +212,15 @@ bits! {
         PATTERNS "",
         /// Allowed while a RESP2 client has subscriptions, as are the commands that change those.
         WHILE_SUBSCRIBED "",
-        /// Changes the connection's state. With shards it is refused in a transaction, which
-        /// another shard may run in a session of its own.
+        /// Changes the connection's state. With shards it is refused in a transaction with keys,
+        /// which another shard may run in a session of its own.
         CHANGES_SESSION "",
         /// Lacks READONLY, but changes at most the session state from which the next primary
         /// starts. A standby may therefore send it again after a failover.
         REPEATABLE "",
+        /// A write that applications often repeat without changing anything. Its shard is not
+        /// preferred for deciding a transaction.
+        OFTEN_REDUNDANT "",
         /// Deletes all keys of a database.
         FLUSHES "",
         /// Changes the script cache, although it is not a write.

@@ -12,6 +12,7 @@ pub enum Control {
     Multi,
     Exec,
     Watch,
+    Unwatch,
     Select,
     Reset,
     Quit,

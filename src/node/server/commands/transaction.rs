@@ -8,16 +8,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
+use pontoon_engine::EngineState;
 use pontoon_engine::budget::transactions;
-use pontoon_engine::command::table;
+use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
-use crate::authorize;
-use crate::dispatch::{self, Abort, Exec, Handler};
+use crate::dispatch::{self, Abort, Exec, Handler, slots};
 use crate::session::Watch;
-use crate::shards;
+use crate::{Server, Session, authorize};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("multi", multi),
@@ -50,7 +50,12 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         return Err(CommandError::new("ERR EXEC without MULTI"));
     };
     let mut watch = std::mem::take(&mut exec.session.watch);
-    if shards::has_slots(exec.server, exec.core) && dispatch::slots::of_queue(&multi.queue).is_err()
+    // Only the coordinator can check the keys that other shards watch.
+    watch
+        .dirty
+        .fetch_or(exec.session.watchers.take().is_some(), Relaxed);
+    if slots::is_confined(exec.server, exec.core, exec.session)
+        && slots::of_queue(&multi.queue).is_err()
     {
         return Err(dispatch::CROSS_SLOT);
     }
@@ -72,7 +77,6 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         .map(|(db, key)| exec.core.watches.counts_expired(*db, key, &watch.dirty))
         .collect();
 
-    let server = exec.server;
     let db = exec.session.db;
     exec.session.execution.is_nested = true;
     out.array(multi.queue.len());
@@ -82,29 +86,9 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         let args: SmallVec<[&[u8]; 16]> = command.iter().map(|a| &a[..]).collect();
         let spec = table::resolve(&args).ok();
         let Some(spec) = spec else { continue };
-        let Exec { core, session, .. } = &mut *exec;
 
-        // The command may have become restricted since it was queued.
-        if let Some(error) = dispatch::check_restricted(server, core, session, spec, &args) {
-            if session.should_count() {
-                server.stats.count_error(error.as_str().as_bytes());
-            }
-            out.error(error.as_str());
-            continue;
-        }
-
-        // The user's ACL rules may have changed too.
-        if let Err(denied) = authorize::check(server, core, session, spec, &args) {
-            let text = denied.in_exec();
-            if session.should_count() {
-                server.stats.count_error(text.as_bytes());
-            }
-            out.error(&text);
-            continue;
-        }
-
-        let command_start = core.savepoint();
-        exec.execute_nested(spec, &args, out);
+        let command_start = exec.core.savepoint();
+        run_queued(exec, spec, &args, out);
         if exec.abort.is_some() {
             // The caller undoes the transaction and discards its reply.
             break;
@@ -114,7 +98,10 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         exec.core.tear();
     }
 
-    let must_restart = matches!(exec.abort, Some(Abort::SlowScript | Abort::IndexNotReady));
+    let must_restart = matches!(
+        exec.abort,
+        Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady)
+    );
     let Exec { core, session, .. } = exec;
     session.execution.is_nested = false;
     // Time is frozen during a transaction. Update it before blocked clients are served.
@@ -141,6 +128,40 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         ));
     }
     Ok(())
+}
+
+/// Runs a command of a transaction, unless it is denied.
+pub(crate) fn run_queued(
+    exec: &mut Exec<'_>,
+    spec: &'static Spec,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) {
+    match denial(exec.server, exec.core, exec.session, spec, args) {
+        Some(text) => out.error(&text),
+        None => exec.execute_nested(spec, args, out),
+    }
+}
+
+/// Returns and counts the error of a command that has become restricted since it was queued, or
+/// that the user's ACL rules no longer allow.
+pub(crate) fn denial(
+    server: &Server,
+    core: &mut EngineState,
+    session: &mut Session,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> Option<String> {
+    let text = match dispatch::check_restricted(server, core, session, spec, args) {
+        Some(error) => error.as_str().to_owned(),
+        None => authorize::check(server, core, session, spec, args)
+            .err()?
+            .in_exec(),
+    };
+    if session.should_count() {
+        server.stats.count_error(text.as_bytes());
+    }
+    Some(text)
 }
 
 /// Returns the number of the last batch that changed a watched key, whose commit EXEC's reply must

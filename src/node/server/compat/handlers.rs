@@ -46,7 +46,9 @@ impl Exec<'_> {
 
         match abort {
             Some(Abort::OutOfMemory) => self.core.out_of_memory = true,
-            Some(Abort::SlowScript | Abort::IndexNotReady) => self.session.overran = true,
+            Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady) => {
+                self.session.overran = true
+            }
             None => {}
         }
         result

@@ -218,7 +218,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn standby_can_take_over(&self) -> bool {
         let session = &self.session;
         let is_free =
-            || session.multi.is_none() && session.watch.keys.is_empty() && !session.needs_primary();
+            || session.multi.is_none() && !session.is_watching() && !session.needs_primary();
         self.can_hand_back() && session.last_command == "readonly" && is_free()
     }
 

@@ -130,7 +130,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         self.eof = false;
-        let reason = if self.server.engine.leading() {
+        let reason = if self.session.execution.needs_coordinator {
+            Declined::NeedsCoordinator
+        } else if self.server.engine.leading() {
             Declined::OtherMap
         } else {
             Declined::NotPrimary

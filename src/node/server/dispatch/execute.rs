@@ -206,6 +206,14 @@ impl<'a> Call<'a> {
         let retry = if abort == Some(Abort::SlowScript) {
             core.rollback(self.savepoint);
             DispatchResult::NeedsWorker
+        } else if abort == Some(Abort::Strayed) {
+            if core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint) {
+                core.rollback(self.savepoint);
+            }
+            DispatchResult::Postponed {
+                until: tokio::time::Instant::now().into_std(),
+                cause: Delay::ShardExchange,
+            }
         } else if abort == Some(Abort::IndexNotReady) {
             // A rollback invalidates every client's cache, so a search avoids a needless one.
             if core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint) {

@@ -33,7 +33,9 @@ impl Request<'_> {
 
         match verdict {
             Ok(()) => self.prepare_to_run(shards)?,
-            Err(Stop::Retry(DispatchResult::NeedsOtherShards)) => self.prepare_to_route(shards)?,
+            Err(Stop::Retry(
+                DispatchResult::NeedsOtherShards | DispatchResult::NeedsProcedure(_),
+            )) => self.prepare_to_route(shards)?,
             Err(_) => {}
         }
         verdict

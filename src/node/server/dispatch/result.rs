@@ -111,6 +111,8 @@ pub enum Abort {
     SlowScript,
     /// It restarts once the index that it searches is ready.
     IndexNotReady,
+    /// It has reached a key of another shard, and restarts at the coordinator.
+    Strayed,
     /// It fails.
     OutOfMemory,
 }

@@ -1,8 +1,8 @@
 //! Decides whether a request belongs to this shard. It also has the rules of Redis Cluster, which
-//! apply in redirect mode and with shards: a request stays within one hash slot and in database 0.
+//! keep a cluster client's request within one hash slot, and every request in database 0.
 //!
-//! A request for another shard is redirected if the client speaks the cluster protocol. Otherwise
-//! it is left to the connection's router.
+//! A request for other shards is redirected if the client speaks the cluster protocol. Otherwise it
+//! is left to the connection's router or, if it needs several at once, to the coordinator.
 //!
 //! Invariant: a node runs a data command only for slots that its confirmed map gives to it. Keys
 //! are thus never stored where clients would not look for them.
@@ -16,7 +16,6 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use pontoon_common::fault_injection;
-use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
@@ -26,6 +25,9 @@ use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
 use super::{Delay, DispatchResult, Request, Stop, postpone};
+use crate::shards::coordinator::{self, undeclared};
+use crate::shards::router::split::Split;
+use crate::shards::scripts::each_command;
 use crate::shards::{self, Shards, guests, survey};
 use crate::{Server, Session};
 
@@ -44,15 +46,12 @@ const NO_MAP: CommandError =
     CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");
 pub(crate) const OTHER_DATABASE: CommandError =
     CommandError::new("ERR a service with shards has only database 0; run SELECT 0");
-pub(crate) const NO_TRACKING: CommandError = CommandError::new(
-    "ERR CLIENT TRACKING with BCAST or REDIRECT needs a cluster client on a service with shards",
-);
 
 pub(crate) const ALL_SHARDS: CommandError = CommandError::new(
     "CROSSSLOT this command covers all shards, so it cannot be part of a transaction or script",
 );
-const CHANGES_SESSION: CommandError = CommandError::new(
-    "ERR with shards, a command that changes the connection cannot be part of a transaction",
+pub(crate) const CHANGES_SESSION: CommandError = CommandError::new(
+    "ERR with shards, a command that changes the connection cannot be part of a transaction with keys",
 );
 
 /// The slots that a request needs.
@@ -60,8 +59,9 @@ const CHANGES_SESSION: CommandError = CommandError::new(
 pub(crate) enum Reach {
     None,
     One(u16),
-    /// Several slots, by a command that the router can split.
     Several,
+    /// Slots that the request does not name, which only the coordinator can find or check.
+    Unnamed,
     /// All slots, by a command that the router sends to every shard.
     All,
 }
@@ -102,45 +102,77 @@ pub(crate) fn of_queue(queue: &[Vec<Bytes>]) -> Result<Option<u16>, CommandError
     }))
 }
 
+/// The slots of a plain client's request. EXEC has those of its commands, and of the keys that this
+/// session watches. Channels have none, because every shard gets every message.
+pub(crate) fn of_request(session: &Session, spec: &Spec, args: Args<'_>) -> SmallVec<[u16; 8]> {
+    let mut slots = SmallVec::new();
+    each_command(session, spec, args, |spec, args| {
+        slots.extend(
+            table::keys(spec, args)
+                .iter()
+                .map(|key| slot::of(args[key.at])),
+        );
+    });
+    if spec.control == Control::Exec {
+        slots.extend(session.watch.keys.iter().map(|(_, key)| slot::of(key)));
+    }
+    slots
+}
+
+/// Whether a session's requests must stay within one slot: those of a cluster client, and those of
+/// a router of release 0.4.0, which has no coordinator.
+#[inline]
+pub(crate) fn is_confined(server: &Server, core: &EngineState, session: &Session) -> bool {
+    let client = &session.client;
+    shards::has_slots(server, core)
+        && (shards::speaks_cluster(server, session)
+            || client.is_routed() && client.routed_from.get().is_none())
+}
+
 /// Returns what a plain client's request needs, or the error of one that no router could serve.
 pub(crate) fn reach_of_plain(
     session: &Session,
     spec: &Spec,
     args: Args<'_>,
 ) -> Result<Reach, CommandError> {
-    // A transaction has the slot of the keys that it watches.
-    let watched = || session.watch.keys.first().map(|(_, key)| slot::of(key));
-    let is_in_multi = session.multi.is_some();
-    let slot = match (spec.control, &session.multi) {
-        (Control::Exec, Some(multi)) if multi.aborted || session.watch.dirty() => None,
-        (Control::Exec, Some(multi)) => {
-            single(of_queue(&multi.queue)?.into_iter().chain(watched()))?
-        }
-        (Control::Watch, None) => single(of_keys(spec, args).chain(watched()))?,
-        (Control::Watch, Some(_)) => None,
-        _ if tracks_beyond_session(spec, args) => return Err(NO_TRACKING),
-        // Another shard may run the transaction, in a session of its own.
-        _ if is_in_multi && changes_session(spec) => return Err(CHANGES_SESSION),
-        // Every shard gets every message.
-        _ if spec.has(Flags::PUBSUB) => None,
-        _ => match single(of_keys(spec, args)) {
-            Err(_) if matches!(spec.routing, Routing::Split(_)) && !is_in_multi => {
-                return Ok(Reach::Several);
-            }
-            Ok(None) if spec.spans_all_shards() && is_in_multi => return Err(ALL_SHARDS),
-            Ok(None) if spec.spans_all_shards() => return Ok(Reach::All),
-            slot => slot?,
-        },
+    match (spec.control, &session.multi) {
+        (Control::Exec, Some(multi)) if multi.aborted || session.watch.dirty() => Ok(Reach::None),
+        (Control::Exec, Some(_)) => reach_of_exec(session, spec, args),
+        (_, Some(_)) if spec.spans_all_shards() => Err(ALL_SHARDS),
+        (_, Some(_)) => Ok(Reach::None),
+        _ if spec.has(Flags::PUBSUB) => Ok(Reach::None),
+        _ if spec.spans_all_shards() => Ok(Reach::All),
+        _ if undeclared::has_wide_patterns(spec, args) => Ok(Reach::Unnamed),
+        _ => Ok(reach_of_slots(of_keys(spec, args))),
+    }
+}
+
+#[inline]
+fn reach_of_slots(slots: impl Iterator<Item = u16>) -> Reach {
+    single(slots).map_or(Reach::Several, |slot| slot.map_or(Reach::None, Reach::One))
+}
+
+fn reach_of_exec(session: &Session, spec: &Spec, args: Args<'_>) -> Result<Reach, CommandError> {
+    let mut has_unnamed = session.watchers.is_some();
+    let mut is_session_changed = false;
+    each_command(session, spec, args, |spec, args| {
+        has_unnamed |= spec.spans_all_shards() || undeclared::has_wide_patterns(spec, args);
+        is_session_changed |= changes_session(spec);
+    });
+
+    let reach = if has_unnamed {
+        Reach::Unnamed
+    } else {
+        reach_of_slots(of_request(session, spec, args).into_iter())
     };
-    Ok(slot.map_or(Reach::None, Reach::One))
+    // Another shard may run the transaction, in a session of its own.
+    if is_session_changed && reach != Reach::None {
+        return Err(CHANGES_SESSION);
+    }
+    Ok(reach)
 }
 
-fn tracks_beyond_session(spec: &Spec, args: Args<'_>) -> bool {
-    let is_option = |arg: &&[u8]| is(arg, "bcast") || is(arg, "redirect");
-    spec.full_name == "client|tracking" && args.iter().any(is_option)
-}
-
-fn changes_session(spec: &Spec) -> bool {
+pub(crate) fn changes_session(spec: &Spec) -> bool {
     spec.has_property(Properties::CHANGES_SESSION) || spec.changes_subscriptions()
 }
 
@@ -190,7 +222,7 @@ impl Request<'_> {
         let leaves_database = spec.control == Control::Select && args[1] != b"0"
             || self.session.db != 0 && self.reads_or_writes();
         let error = reach_of_plain(self.session, spec, args).err();
-        let error = error.or_else(|| refusal(spec, args, true));
+        let error = error.or_else(|| refusal(spec, args, true, false));
         let error = error.or(leaves_database.then_some(OTHER_DATABASE));
 
         survey.count_request();
@@ -213,6 +245,10 @@ impl Request<'_> {
         let error = match result {
             Ok(()) => return Ok(()),
             Err(Obstacle::Stop(stop)) => return Err(stop),
+            Err(Obstacle::NeedsCoordinator) => {
+                self.session.execution.needs_coordinator = true;
+                return Err(Stop::Retry(DispatchResult::Misrouted));
+            }
             Err(Obstacle::Wait(error)) => error,
         };
 
@@ -263,7 +299,12 @@ impl Request<'_> {
         let reach = match sender {
             Sender::ClusterClient => self.reach_of_cluster_client()?,
             Sender::PlainClient | Sender::Router => {
-                reach_of_plain(self.session, self.spec, self.args)?
+                let reach = reach_of_plain(self.session, self.spec, self.args)?;
+                if shards::scripts::may_involve(self.spec) && self.strays(shards, sender) {
+                    Reach::Unnamed
+                } else {
+                    reach
+                }
             }
         };
 
@@ -273,7 +314,24 @@ impl Request<'_> {
         if own.is_moving() || shards.moves.slows_writes() {
             self.await_handover(shards, own, reach)?;
         }
-        Ok(self.check_destination(shards, own, sender, reach)?)
+        self.check_destination(shards, own, sender, reach)
+    }
+
+    /// Whether the request has a script that reaches undeclared keys of other shards.
+    fn strays(&self, shards: &Shards, sender: Sender) -> bool {
+        let session = &*self.session;
+        let multi = session.multi.as_ref();
+        if multi.is_some_and(|multi| multi.aborted || session.watch.dirty()) {
+            return false;
+        }
+
+        let mut strays = session.attempts.has_strayed;
+        if sender == Sender::PlainClient {
+            each_command(session, self.spec, self.args, |spec, args| {
+                strays |= shards.coordinator.strays.contains(spec, args);
+            });
+        }
+        strays
     }
 
     /// Returns the request's sender. A router must have the same map as this shard, so that the
@@ -310,7 +368,8 @@ impl Request<'_> {
     /// | --- | --- | --- | --- |
     /// | No slot of another shard | Runs | Runs | Runs |
     /// | A slot of another shard | Routed | `MOVED` | Misrouted |
-    /// | The same, after MULTI | Queued; EXEC is routed | `MOVED` | Misrouted |
+    /// | The same, after MULTI | Queued | `MOVED` | Queued |
+    /// | Slots of several shards | Split or coordinated | `CROSSSLOT` | Referred back |
     /// | All slots | Routed | Runs for this shard | Runs for this shard |
     #[inline]
     fn check_destination(
@@ -319,34 +378,76 @@ impl Request<'_> {
         own: &Ownership,
         sender: Sender,
         reach: Reach,
-    ) -> Result<(), Stop> {
-        let Request { spec, args, .. } = *self;
+    ) -> Result<(), Obstacle> {
         let is_local = match reach {
             Reach::None => true,
             Reach::One(slot) => own.owns(slot),
-            Reach::Several => of_keys(spec, args).all(|slot| own.owns(slot)),
+            Reach::Several => self.slots().into_iter().all(|slot| own.owns(slot)),
+            Reach::Unnamed => false,
             Reach::All => sender != Sender::PlainClient,
         };
         if is_local {
             return Ok(());
         }
 
-        let is_queued = self.session.multi.is_some() && spec.control != Control::Exec;
         let result = match (sender, reach) {
             (Sender::ClusterClient, Reach::One(slot)) => {
                 return Err(shards.moved(slot, own.map.owner(slot)).into());
             }
-            (Sender::PlainClient, _) if is_queued => return Ok(()),
-            (Sender::Router, _) => DispatchResult::Misrouted,
+            (Sender::Router, Reach::One(_)) => DispatchResult::Misrouted,
+            (Sender::Router, _) => return Err(self.refer_to_coordinator()),
             // Only a primary routes requests.
             _ if !self.core.is_primary() => DispatchResult::NeedsPrimary,
-            _ => DispatchResult::NeedsOtherShards,
+            _ => self.choose_route(own, reach),
         };
 
         // The shard that runs the request does not know these states of the connection.
         self.check_subscriber()?;
-        self.check_stream_client(spec.flags)?;
-        Err(Stop::Retry(result))
+        self.check_stream_client(self.spec.flags)?;
+        Err(Stop::Retry(result).into())
+    }
+
+    fn slots(&self) -> SmallVec<[u16; 8]> {
+        of_request(self.session, self.spec, self.args)
+    }
+
+    /// Decides who sends a plain client's request to other shards.
+    fn choose_route(&self, own: &Ownership, reach: Reach) -> DispatchResult {
+        let Request { spec, args, .. } = *self;
+        let needs_coordinator = match (spec.control, reach) {
+            (Control::Watch, _) => {
+                return DispatchResult::NeedsProcedure(coordinator::watch::start);
+            }
+            (Control::Exec, _) if self.session.is_watching() => true,
+            (_, Reach::Several) if spec.has(Flags::BLOCKING) => {
+                return DispatchResult::NeedsProcedure(shards::waits::start);
+            }
+            (_, Reach::Several) if Split::of(spec, args.len()).is_none() => {
+                single(self.slots().into_iter().map(|slot| own.map.owner(slot))).is_err()
+            }
+            _ => reach == Reach::Unnamed,
+        };
+
+        if needs_coordinator {
+            DispatchResult::NeedsProcedure(coordinator::start)
+        } else {
+            DispatchResult::NeedsOtherShards
+        }
+    }
+
+    /// Returns a routed request that needs other shards too.
+    #[cold]
+    fn refer_to_coordinator(&self) -> Obstacle {
+        if is_confined(self.server, self.core, self.session) {
+            refusal(self.spec, self.args, true, true)
+                .unwrap_or(CROSS_SLOT)
+                .into()
+        } else if self.spec.control == Control::Exec && self.session.is_watching() {
+            // Ending the session would end its watches. No request is pipelined behind this one.
+            coordinator::STRAYED.into()
+        } else {
+            Obstacle::NeedsCoordinator
+        }
     }
 
     fn is_flush(&self) -> bool {
@@ -372,11 +473,11 @@ impl Request<'_> {
         own: &Ownership,
         reach: Reach,
     ) -> Result<(), Obstacle> {
-        let Request { spec, args, .. } = *self;
+        let spec = self.spec;
         let is_moving = match reach {
             Reach::One(slot) => own.map.is_moving(slot),
-            Reach::Several => of_keys(spec, args).any(|slot| own.map.is_moving(slot)),
-            Reach::None | Reach::All => false,
+            Reach::Several => self.slots().into_iter().any(|slot| own.map.is_moving(slot)),
+            Reach::None | Reach::Unnamed | Reach::All => false,
         };
         let changes_scripts = spec.has_property(Properties::CHANGES_SCRIPTS);
         let writes = changes_scripts || self.reads_or_writes() && !spec.has(Flags::READONLY);
@@ -407,6 +508,8 @@ impl Request<'_> {
 /// Why a request cannot run at this shard now.
 enum Obstacle {
     Stop(Stop),
+    /// The routed session ends, so that no later request overtakes this one.
+    NeedsCoordinator,
     /// The request waits, and gets this error if that takes too long.
     Wait(CommandError),
 }
@@ -431,13 +534,27 @@ pub(super) fn check_cluster_mode(
     if !shards::has_slots(server, core) || session.replication.is_source {
         return None;
     }
-    refusal(spec, args, Ownership::of(&core.ks.system).is_some())
+    let has_shards = Ownership::of(&core.ks.system).is_some();
+    let has_patterns = matches!(spec.routing, Routing::Patterns(_));
+    refusal(
+        spec,
+        args,
+        has_shards,
+        has_patterns && is_confined(server, core, session),
+    )
 }
 
-fn refusal(spec: &Spec, args: Args<'_>, has_shards: bool) -> Option<CommandError> {
+fn refusal(
+    spec: &Spec,
+    args: Args<'_>,
+    has_shards: bool,
+    is_confined: bool,
+) -> Option<CommandError> {
     match spec.routing {
         Routing::SlotUnless(error_of) => error_of(args).map(CommandError::new),
-        Routing::Patterns(error_of) if has_shards => error_of(args).map(CommandError::new),
+        Routing::Patterns(error_of) if has_shards && is_confined => {
+            error_of(args).map(CommandError::new)
+        }
         _ => (has_shards && indexes::handles(spec)).then_some(NO_SEARCH),
     }
 }

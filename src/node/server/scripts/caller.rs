@@ -16,8 +16,9 @@ use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, ScriptFlags};
 
-use crate::dispatch::{self, Abort, Exec, wall_us};
+use crate::dispatch::{self, Abort, Exec, slots, wall_us};
 use crate::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX};
+use crate::shards::coordinator::undeclared;
 use crate::shards::{self, survey};
 use crate::{authorize, replicaof};
 
@@ -146,7 +147,7 @@ fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
         return Ok(());
     };
 
-    if flags.no_cluster() && shards::has_slots(exec.server, exec.core) {
+    if flags.no_cluster() && slots::is_confined(exec.server, exec.core, exec.session) {
         return Err(NO_CLUSTER);
     }
     if plan.read_only && !flags.no_writes() {
@@ -221,7 +222,7 @@ fn finish(
     let server = exec.server;
     let on_worker = exec.session.execution.script_deadline.is_some();
     match ended {
-        _ if exec.abort == Some(Abort::IndexNotReady) => {}
+        _ if matches!(exec.abort, Some(Abort::IndexNotReady | Abort::Strayed)) => {}
         Ended::OutOfTime if on_worker => {
             exec.core.rollback(savepoint);
             return Err(TOO_LONG);
@@ -282,7 +283,7 @@ struct Caller<'a, 'b> {
 impl<'a, 'b> Caller<'a, 'b> {
     fn new(exec: &'a mut Exec<'b>, plan: &Plan<'_>, savepoint: Savepoint) -> Self {
         let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
-        let has_slots = shards::has_slots(exec.server, exec.core);
+        let is_confined = slots::is_confined(exec.server, exec.core, exec.session);
         let declared = plan
             .command
             .get(3)
@@ -297,18 +298,14 @@ impl<'a, 'b> Caller<'a, 'b> {
             popped_bytes: 0,
             exempt: None,
             out: None,
-            slot: match survey::running(exec.server) {
-                // With shards, the declared keys decide where a script runs.
-                Some(_) if !has_slots => Some(declared.or(Some(slot::COUNT))),
-                _ => (has_slots && !cross_slot).then_some(declared),
-            },
+            slot: (is_confined && !cross_slot).then_some(declared),
             exec,
         }
     }
 
-    /// Whether the script will be rolled back, and run again when a search index is ready.
-    fn awaits_index(&self) -> bool {
-        self.exec.abort == Some(Abort::IndexNotReady)
+    /// Whether the script will be rolled back, and run again later.
+    fn must_restart(&self) -> bool {
+        matches!(self.exec.abort, Some(Abort::IndexNotReady | Abort::Strayed))
     }
 
     /// Checks a command against the restricted list and the user's ACL rules, and logs a denial.
@@ -395,12 +392,37 @@ impl<'a, 'b> Caller<'a, 'b> {
         if self.exec.session.replication.is_source {
             return Ok(());
         }
-        if shards::has_slots(server, self.exec.core) {
-            self.check_slot(spec, args)?;
-        } else if let Some(survey) = survey::running(server)
-            && let Err(error) = self.check_slot(spec, args)
-        {
-            survey.count_refusal(spec.full_name, error.as_str());
+
+        // A plain client would take one shard's result for that of the service.
+        if spec.spans_all_shards() && !shards::speaks_cluster(server, self.exec.session) {
+            if shards::has_slots(server, self.exec.core) {
+                return Err(slots::ALL_SHARDS);
+            }
+            if let Some(survey) = survey::running(server) {
+                survey.count_refusal(spec.full_name, slots::ALL_SHARDS.as_str());
+            }
+        }
+        if slots::is_confined(server, self.exec.core, self.exec.session) {
+            return self.check_slot(spec, args);
+        }
+        self.note_foreign_keys(spec, args)
+    }
+
+    /// Makes the script run again if a command needs values that this shard does not have.
+    fn note_foreign_keys(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
+        let exec = &mut *self.exec;
+        if let Some(loan) = &mut exec.session.execution.loan {
+            return loan.note_call(exec.core, spec, args);
+        }
+        let Some(own) = Ownership::of(&exec.core.ks.system) else {
+            return Ok(());
+        };
+
+        let keys = table::keys(spec, args);
+        let is_local = keys.iter().all(|key| own.owns(slot::of(args[key.at])));
+        if exec.abort.is_none() && (!is_local || undeclared::has_wide_patterns(spec, args)) {
+            exec.abort = Some(Abort::Strayed);
+            exec.session.attempts.has_strayed = true;
         }
         Ok(())
     }
@@ -411,11 +433,6 @@ impl<'a, 'b> Caller<'a, 'b> {
         let keys = table::routed_keys(spec, args);
         let mut slots = keys.iter().map(|key| slot::of(args[key.at]));
         let Some(first) = slots.next() else {
-            // A plain client would take one shard's result for that of the service.
-            let is_plain = !shards::speaks_cluster(self.exec.server, self.exec.session);
-            if is_plain && spec.spans_all_shards() {
-                return Err(dispatch::slots::ALL_SHARDS);
-            }
             return Ok(());
         };
         let is_local = Ownership::of(&self.exec.core.ks.system).is_none_or(|own| own.owns(first));
@@ -459,12 +476,12 @@ impl Host for Caller<'_, '_> {
 
         match resolved {
             Ok(spec) => {
-                if !self.awaits_index() {
+                if !self.must_restart() {
                     let command_start = self.exec.core.savepoint();
                     self.exec.execute_nested(spec, args, &mut out);
                     transactions::free_temporaries(self.exec.core, &command_start, &self.savepoint);
                 }
-                if self.awaits_index() {
+                if self.must_restart() {
                     // This ends the script, unless it catches the error. It runs again later.
                     out.error(dispatch::search::NOT_READY.as_str());
                 }
@@ -490,7 +507,7 @@ impl Host for Caller<'_, '_> {
             self.exec.session.client.footprint.spare();
         }
 
-        if out.error_count() > 0 && should_count && !self.awaits_index() {
+        if out.error_count() > 0 && should_count && !self.must_restart() {
             self.exec.server.counters.errors.fetch_add(1, Relaxed);
         }
         if out.len() > SMALL_REPLY_LEN || out.error_count() > 0 {

@@ -20,12 +20,13 @@
 mod cork;
 mod forwarding;
 mod links;
-mod merge;
+pub(super) mod merge;
 mod order;
 mod plan;
 mod procedure;
 pub(crate) mod replies;
 mod sessions;
+pub(crate) mod split;
 mod tracking;
 mod upstream;
 
@@ -45,19 +46,19 @@ use pontoon_engine::command::acl::User;
 use pontoon_engine::command::table::{self, Flags, Properties};
 use pontoon_engine::shard::MOVING;
 use pontoon_keyspace::shard::{Ownership, SlotMap};
-use pontoon_resp::{Proto, ReplyBuffer};
+use pontoon_resp::Proto;
 
 use self::cork::Cork;
 use self::forwarding::Forwarded;
 pub(crate) use self::forwarding::Target;
 pub(super) use self::links::Links;
-use self::plan::{Part, Parts, Plan, Watch};
+use self::plan::{Part, Parts, Plan};
 use self::procedure::Running;
 pub(crate) use self::procedure::{Call, Caller, Failure, Procedure, RoutedSession, Start};
 use self::sessions::Sessions;
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
-use super::{Shards, guests};
+use super::{Shards, coordinator, guests};
 use crate::conn::lock_or_retry;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::pending_replies::PendingReplies;
@@ -96,6 +97,14 @@ impl Planned {
         self.parts.iter().map(bytes).sum()
     }
 
+    /// The encoded commands, if their shard has found that they need others too.
+    fn referral(&self) -> Option<&[u8]> {
+        match &self.plan {
+            Plan::Slot { request, .. } if self.parts[0].is_referred => Some(request),
+            _ => None,
+        }
+    }
+
     /// Answers the remaining parts with an `error`.
     fn fail(&mut self, error: &str) {
         for part in &mut self.parts {
@@ -104,7 +113,7 @@ impl Planned {
     }
 }
 
-fn unavailable(shard: u16) -> String {
+pub(super) fn unavailable(shard: u16) -> String {
     format!("CLUSTERDOWN shard {shard} is unavailable")
 }
 
@@ -120,8 +129,6 @@ pub(crate) struct Router {
     is_opening_stale: bool,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
-    /// The upstream that has all of the client's watched keys.
-    watcher: Option<u64>,
     /// When the oldest request was first declined, and the timer for its next attempt.
     declined_at: Option<Instant>,
     retry_timer: Option<Pin<Box<Sleep>>>,
@@ -168,7 +175,6 @@ impl Router {
             is_opening_stale: true,
             pending: VecDeque::new(),
             pending_bytes: 0,
-            watcher: None,
             declined_at: None,
             retry_timer: None,
             cork: Cork::default(),
@@ -340,9 +346,6 @@ impl Router {
     fn send_unanswered(&mut self, request: &mut Planned) {
         let mut unanswered = request.parts.iter().filter(|part| part.reply.is_none());
         if let Some(part) = unanswered.find(|part| self.shards.peer(part.shard).is_unavailable()) {
-            if request.plan.watch() != Watch::None {
-                self.watcher = None;
-            }
             return request.fail(&unavailable(part.shard));
         }
 
@@ -354,19 +357,6 @@ impl Router {
     fn send(&mut self, plan: &Plan, part: &mut Part) {
         let mut sessions = self.sessions.lock();
         let upstream = sessions.current(part.shard);
-
-        match plan.watch() {
-            Watch::Starts => self.watcher = Some(upstream.id),
-            Watch::Continues if self.watcher != Some(upstream.id) => self.watcher = None,
-            // The watched keys were not watched all the time.
-            Watch::Decides if self.watcher != Some(upstream.id) => {
-                let mut reply = ReplyBuffer::new(self.proto);
-                reply.null_array();
-                part.reply = Some(reply.take());
-                return;
-            }
-            _ => {}
-        }
 
         part.upstream = Some(upstream.id);
         upstream.send(plan.request_of(part), plan.is_repeatable());
@@ -445,6 +435,16 @@ impl Router {
             return Poll::Pending;
         }
 
+        if let Work::Planned(planned) = &request.work
+            && let Some(encoded) = planned.referral()
+        {
+            let create = |caller| coordinator::take_over(caller, encoded);
+            let running = self.new_procedure(session.client.clone(), create);
+            request.work = Work::Procedure(running);
+            self.pending.push_front(request);
+            return self.poll_oldest(session, replies, is_due, cx);
+        }
+
         let reply = match request.work {
             Work::Planned(planned) if progress == Poll::Ready(Some(())) => {
                 let Planned { plan, parts } = *planned;
@@ -484,7 +484,8 @@ impl Router {
         }
     }
 
-    /// Becomes ready once every part has a reply, or with `None` if an outcome is unknown.
+    /// Becomes ready once every part has a reply or the request is referred to the coordinator, or
+    /// with `None` if an outcome is unknown.
     fn poll_parts(
         &mut self,
         request: &mut Planned,
@@ -503,6 +504,7 @@ impl Router {
                     Answer::Reply(len) => part.reply = Some(upstream.input.split_to(len)),
                     Answer::Declined => {
                         self.must_drain = true;
+                        part.is_referred = upstream.take_referral();
                         if let Some(unserved) = upstream.unserved.take() {
                             request.plan.resume_with(&unserved);
                         }
@@ -517,7 +519,8 @@ impl Router {
                 part.upstream = None;
             }
 
-            if request.parts.iter().all(|part| part.reply.is_some()) {
+            if request.referral().is_some() || request.parts.iter().all(|part| part.reply.is_some())
+            {
                 return Poll::Ready(Some(()));
             }
             ready!(self.poll_retry(request, is_blocking, session, cx));
@@ -549,9 +552,6 @@ impl Router {
             request.fail(MOVING.as_str());
         } else {
             self.send_unanswered(request);
-        }
-        if request.plan.watch() != Watch::None {
-            self.watcher = None;
         }
         self.retry_timer = (!is_first).then(|| Box::pin(tokio::time::sleep(RETRY_INTERVAL)));
         Poll::Ready(())

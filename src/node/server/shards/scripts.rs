@@ -58,7 +58,7 @@ pub(crate) fn may_involve(spec: &Spec) -> bool {
 }
 
 /// Visits the commands that a request runs: those of its transaction, or else its own.
-fn each_command(
+pub(crate) fn each_command(
     session: &Session,
     spec: &Spec,
     args: Args<'_>,

@@ -268,6 +268,31 @@ fn run(
     Ok(())
 }
 
+/// Calls `visit` with each key that a request's patterns form, unless the request would fail.
+pub(crate) fn visit_pattern_keys(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    mut visit: impl FnMut(&[u8]) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    let Ok(options) = Options::parse(args, true, true) else {
+        return Ok(());
+    };
+    let elements = match load_elements(ctx, args[1], &options) {
+        Err(error) if error == CommandError::WRONG_TYPE => return Ok(()),
+        loaded => loaded?.0,
+    };
+
+    for pattern in options.by.iter().chain(&options.gets) {
+        for (key, _) in elements
+            .iter()
+            .map_while(|element| expand_pattern(pattern, element))
+        {
+            visit(&key)?;
+        }
+    }
+    Ok(())
+}
+
 /// Calls `visit` with each element's GET values, or with the element if there is no GET.
 fn for_each_result(
     ctx: &mut Ctx<'_>,

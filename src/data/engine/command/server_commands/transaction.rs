@@ -45,6 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY,
         categories: TRANSACTION,
         properties: REPEATABLE,
+        control: Unwatch,
     },
     command! {
         name: "watch",

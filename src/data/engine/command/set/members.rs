@@ -51,6 +51,7 @@ pub(super) const SADD: Command = command! {
     since: "1.0.0",
     flags: WRITE | DENYOOM | FAST,
     categories: SET,
+    properties: OFTEN_REDUNDANT,
     keys: [one(1, RW | INSERT)],
     run: sadd,
 };

@@ -25,6 +25,17 @@ pub(super) fn apply(merge: Merge, parts: Parts, proto: Proto) -> BytesMut {
         .iter()
         .filter_map(|part| part.reply.as_deref())
         .collect();
+    let keys: Vec<&[usize]> = parts.iter().map(|part| &part.keys[..]).collect();
+    combine(merge, &replies, &keys, proto)
+}
+
+/// Merges `replies`, each of which is for the `keys` with these numbers.
+pub(crate) fn combine(
+    merge: Merge,
+    replies: &[&[u8]],
+    keys: &[&[usize]],
+    proto: Proto,
+) -> BytesMut {
     if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
         return BytesMut::from(*error);
     }
@@ -37,7 +48,7 @@ pub(super) fn apply(merge: Merge, parts: Parts, proto: Proto) -> BytesMut {
         Merge::Minimum if replies[0].starts_with(b":") => out.int(numbers.min().unwrap_or(0)),
         Merge::Minimum => {
             let mut lowest: Vec<i64> = elements(replies[0]).map(integer).collect();
-            for reply in &replies {
+            for reply in replies {
                 let pairs = lowest.iter_mut().zip(elements(reply));
                 pairs.for_each(|(lowest, element)| *lowest = integer(element).min(*lowest));
             }
@@ -50,10 +61,9 @@ pub(super) fn apply(merge: Merge, parts: Parts, proto: Proto) -> BytesMut {
             all().for_each(|element| out.raw(element));
         }
         Merge::ByKey => {
-            let mut ordered = vec![&[][..]; parts.iter().map(|part| part.keys.len()).sum()];
-            for (part, reply) in parts.iter().zip(&replies) {
-                part.keys
-                    .iter()
+            let mut ordered = vec![&[][..]; keys.iter().map(|keys| keys.len()).sum()];
+            for (keys, reply) in keys.iter().zip(replies) {
+                keys.iter()
                     .zip(elements(reply))
                     .for_each(|(key, element)| ordered[*key] = element);
             }

@@ -3,15 +3,16 @@
 use bytes::{Bytes, BytesMut};
 use smallvec::{SmallVec, smallvec};
 
-use pontoon_engine::command::table::{Control, Flags, Merge, Properties, Routing, Spec};
+use pontoon_engine::command::table::{Flags, Merge, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, blocking, scan};
 use pontoon_engine::shard::SERVICE_CURSORS;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::{Proto, put_request, slot};
 
 use super::merge;
+use super::split::Split;
 use crate::Session;
-use crate::dispatch::slots::{self, Reach};
+use crate::dispatch::slots;
 
 /// A cursor of [`SERVICE_CURSORS`] holds, from its lowest bits: the cursor of one shard, that
 /// shard's number, and the end of the map's version.
@@ -37,17 +38,10 @@ pub(super) struct Part {
     /// The upstream that owes the reply. Without that and a reply, the part was declined.
     pub upstream: Option<u64>,
     pub reply: Option<BytesMut>,
+    /// The shard has declined the request because it needs other shards too.
+    pub is_referred: bool,
     /// The shard is new, and may have copied this change of the code from another.
     may_be_redundant: bool,
-}
-
-/// What a request has to do with watched keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Watch {
-    None,
-    Starts,
-    Continues,
-    Decides,
 }
 
 /// What a request for all shards changes on each.
@@ -60,13 +54,13 @@ pub(super) enum Effect {
 }
 
 pub(super) enum Plan {
+    /// A request whose slots all have the owner of this one.
     Slot {
         slot: u16,
         request: Vec<u8>,
         /// The length of CLIENT CACHING at the start of `request`, or 0.
         prefix_len: usize,
         skips: usize,
-        watch: Watch,
         is_repeatable: bool,
     },
     /// A command whose keys are divided among their owners.
@@ -85,24 +79,6 @@ pub(super) enum Plan {
     },
     /// A scan visits the shards in turn, and starts again if slots have moved meanwhile.
     Scan { args: Vec<Bytes> },
-}
-
-/// Where a command has its keys: after its name, with `step` words each, and before `trailing`
-/// words.
-#[derive(Clone, Copy)]
-pub(super) struct Split {
-    step: usize,
-    trailing: usize,
-    merge: Merge,
-}
-
-fn split_of(spec: &Spec, merge: Merge) -> Split {
-    let keys = spec.key_range();
-    Split {
-        step: keys.step.unsigned_abs().into(),
-        trailing: usize::from(keys.last.unsigned_abs()) - 1,
-        merge,
-    }
 }
 
 fn effect_of_all(spec: &Spec) -> Effect {
@@ -124,6 +100,7 @@ impl Part {
             keys: Vec::new(),
             upstream: None,
             reply: None,
+            is_referred: false,
             may_be_redundant: false,
         }
     }
@@ -137,8 +114,7 @@ impl Part {
 }
 
 impl Plan {
-    /// Plans a request, and takes a transaction or the keys to watch from the `session` or gives
-    /// them to it, as the command would.
+    /// Plans a request. For EXEC, takes the transaction from the `session`, which watches no key.
     pub(super) fn of(session: &mut Session, spec: &Spec, args: Args<'_>) -> Plan {
         let is_repeatable = spec.has(Flags::READONLY) && !spec.has(Flags::BLOCKING);
         let mut request =
@@ -155,25 +131,29 @@ impl Plan {
             );
         }
 
-        match (slots::reach_of_plain(session, spec, args), spec.routing) {
-            (Ok(Reach::One(slot)), _) => {
+        let slots = slots::of_request(session, spec, args);
+        let has_several = slots.iter().any(|slot| *slot != slots[0]);
+        if has_several && let Some(split) = Split::of(spec, args.len()) {
+            return Plan::Split {
+                args: blocking::own(args),
+                split,
+                prefix: request,
+                is_repeatable,
+            };
+        }
+
+        match (slots.first().copied(), spec.routing) {
+            (Some(slot), _) => {
                 let prefix_len = request.len();
-                let (watch, skips) = put_commands(session, spec, args, &mut request);
+                let skips = put_commands(session, args, &mut request);
                 Plan::Slot {
                     slot,
                     request,
                     prefix_len,
                     skips: usize::from(prefix_len > 0) + skips,
-                    watch,
-                    is_repeatable: is_repeatable || spec.control == Control::Watch,
+                    is_repeatable,
                 }
             }
-            (_, Routing::Split(merge)) => Plan::Split {
-                args: blocking::own(args),
-                split: split_of(spec, merge),
-                prefix: request,
-                is_repeatable,
-            },
             (_, Routing::Scan) => Plan::Scan {
                 args: blocking::own(args),
             },
@@ -196,15 +176,7 @@ impl Plan {
             request,
             prefix_len: 0,
             skips: 0,
-            watch: Watch::None,
             is_repeatable,
-        }
-    }
-
-    pub(super) fn watch(&self) -> Watch {
-        match self {
-            Plan::Slot { watch, .. } => *watch,
-            _ => Watch::None,
         }
     }
 
@@ -228,10 +200,7 @@ impl Plan {
             Plan::Slot { slot, skips, .. } => {
                 smallvec![Part::new(map.owner(*slot), Vec::new(), *skips)]
             }
-            Plan::Split { args, split, .. } => self.split(
-                0..(args.len() - 1 - split.trailing).div_ceil(split.step),
-                map,
-            ),
+            Plan::Split { args, split, .. } => self.split(split.keys(args), map),
             Plan::All { .. } => {
                 let members = map.members().into_iter();
                 members
@@ -294,30 +263,21 @@ impl Plan {
         else {
             return Parts::new();
         };
-        let (of_keys, trailing) = args[1..].split_at(args.len() - 1 - split.trailing);
-        let words_of = |key: usize| of_keys[key * split.step..].iter().take(split.step);
-
-        let mut by_shard: [Vec<usize>; slot::SHARDS_MAX as usize] = Default::default();
-        for key in keys {
-            by_shard[usize::from(map.owner(slot::of(&of_keys[key * split.step])))].push(key);
-        }
 
         let part = |(shard, keys): (u16, Vec<usize>)| {
-            let words = keys.iter().flat_map(|key| words_of(*key));
-            let words: Vec<&Bytes> = args[..1].iter().chain(words).chain(trailing).collect();
             let mut request = prefix.clone();
             if keys[0] != 0 {
                 request.extend_from_slice(crate::dispatch::FURTHER_PART);
             }
-            put_request(&mut request, &words);
+            put_request(&mut request, &split.words(args, &keys));
             Part {
                 keys,
                 ..Part::new(shard, request, usize::from(!prefix.is_empty()))
             }
         };
-        (0..)
-            .zip(by_shard)
-            .filter(|(_, keys)| !keys.is_empty())
+        split
+            .by_shard(args, keys, map)
+            .into_iter()
             .map(part)
             .collect()
     }
@@ -387,45 +347,21 @@ fn encode<W: AsRef<[u8]>>(args: &[W]) -> Vec<u8> {
     request
 }
 
-/// Appends the commands of a request for one slot. Returns the number of those before the last.
-fn put_commands(
-    session: &mut Session,
-    spec: &Spec,
-    args: Args<'_>,
-    request: &mut Vec<u8>,
-) -> (Watch, usize) {
-    let is_watching = !session.watch.keys.is_empty();
-    let (watch, queue) = match (spec.control, is_watching) {
-        (Control::Exec, true) => (Watch::Decides, session.multi.take()),
-        (Control::Exec, false) => (Watch::None, session.multi.take()),
-        (Control::Watch, true) => (Watch::Continues, None),
-        (Control::Watch, false) => (Watch::Starts, None),
-        _ => {
-            put_request(request, args);
-            return (Watch::None, 0);
-        }
-    };
-
-    // The routed session still watches the keys of a transaction that ended elsewhere.
-    let mut skips = usize::from(!is_watching);
-    if !is_watching {
+/// Appends the commands of a request for one shard. Returns the number of those before the last.
+fn put_commands(session: &mut Session, args: Args<'_>, request: &mut Vec<u8>) -> usize {
+    let mut skips = 0;
+    if let Some(multi) = session.multi.take() {
+        // The routed session still watches the keys of a transaction that ended elsewhere.
         put_request(request, &["UNWATCH"]);
-    }
-    if let Some(multi) = queue {
         put_request(request, &["MULTI"]);
-        multi
-            .queue
-            .iter()
-            .for_each(|command| put_request(request, command));
-        skips += 1 + multi.queue.len();
-        session.unwatch();
-    } else {
-        // One key stands for the slot. With this era, EXEC fails if the slot has come here.
-        session.watch.keys = vec![(0, session.client.names.charge(args[1]))];
-        session.watch.era = u64::MAX;
+        for command in &multi.queue {
+            put_request(request, command);
+        }
+        skips = 2 + multi.queue.len();
     }
+
     put_request(request, args);
-    (watch, skips)
+    skips
 }
 
 fn scan_part(args: &[Bytes], map: &SlotMap) -> Part {

@@ -43,6 +43,8 @@ pub(crate) const UNSERVED: u8 = 2;
 pub(crate) enum Declined {
     OtherMap = 0,
     NotPrimary = 1,
+    /// The oldest unanswered request needs other shards too.
+    NeedsCoordinator = 3,
 }
 
 #[derive(Clone, Copy)]
@@ -336,8 +338,22 @@ impl Upstream {
     }
 
     fn declined(&self) -> Option<Declined> {
-        let mut reasons = [Declined::OtherMap, Declined::NotPrimary].into_iter();
+        let mut reasons = [
+            Declined::OtherMap,
+            Declined::NotPrimary,
+            Declined::NeedsCoordinator,
+        ]
+        .into_iter();
         reasons.find(|reason| self.input.first() == Some(&(*reason as u8)))
+    }
+
+    /// Whether the request that was just declined needs the coordinator. Later ones do not.
+    pub(super) fn take_referral(&mut self) -> bool {
+        let is_referred = self.declined() == Some(Declined::NeedsCoordinator);
+        if is_referred {
+            self.input[0] = Declined::OtherMap as u8;
+        }
+        is_referred
     }
 
     /// The length of the reply at the start of the input, if it is complete.

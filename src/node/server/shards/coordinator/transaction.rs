@@ -1,0 +1,343 @@
+//! One attempt at a two-phase commit. `participant` has the shards' side.
+//!
+//! Operations are queued, and sent only when a result is needed. A transaction whose commands are
+//! independent of each other therefore takes one step on each shard.
+//!
+//! Invariants:
+//! - A step waits long for locks only on a shard above all that the attempt has used, so every
+//!   deadlock has a member that soon gives up.
+//! - The parts are aborted only if the commit is known not to have happened.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+
+use pontoon_common::memory;
+use pontoon_engine::borrow::MALFORMED;
+use pontoon_engine::command::CommandError;
+use pontoon_keyspace::locks::Mode;
+use pontoon_keyspace::shard::SlotMap;
+use pontoon_resp::slot;
+
+use super::{Interruption, send_caching, words};
+use crate::shards::participant::wire::{Op, OpKind, Receipt, Reply, Request, Step, Then};
+use crate::shards::router::{Call, Caller, Failure, RoutedSession};
+
+/// How long a step waits for locks in the order of the shards. Against that order, it waits a
+/// little longer with each attempt.
+const ORDERED_WAIT_MS: u64 = 10_000;
+const UNORDERED_WAIT_MS: u64 = 50;
+/// The attempts that may choose their deciding shard against the order.
+const UNORDERED_ATTEMPTS_MAX: u64 = 3;
+/// The copies of a step's reply for which there must be memory.
+const COPIES: usize = 4;
+
+/// The number of an operation, by which its reply is found.
+#[derive(Clone, Copy)]
+pub(super) struct OpId(usize);
+
+struct Queued {
+    id: OpId,
+    kind: OpKind,
+    words: Vec<Bytes>,
+}
+
+/// The attempt's state on one shard, and what the next step there will carry.
+struct Part {
+    session: RoutedSession,
+    has_started: bool,
+    checks_watch: bool,
+    expects_changes: bool,
+    locks: Vec<(Bytes, Mode)>,
+    queued: Vec<Queued>,
+}
+
+/// A step whose reply has not been read.
+struct Sent {
+    call: Call,
+    ids: Vec<OpId>,
+}
+
+pub(super) struct Transaction<'a> {
+    pub caller: &'a Caller,
+    pub map: &'a SlotMap,
+    /// The number of earlier attempts that have ended in a conflict.
+    attempt: u64,
+    caching: Option<bool>,
+    parts: BTreeMap<u16, Part>,
+    /// The commands without keys, which the deciding shard runs.
+    keyless: Vec<Queued>,
+    replies: Vec<Bytes>,
+    received_bytes: usize,
+}
+
+impl<'a> Transaction<'a> {
+    pub(super) fn new(
+        caller: &'a Caller,
+        map: &'a SlotMap,
+        attempt: u64,
+        caching: Option<bool>,
+    ) -> Self {
+        Transaction {
+            caller,
+            map,
+            attempt,
+            caching,
+            parts: BTreeMap::new(),
+            keyless: Vec::new(),
+            replies: Vec::new(),
+            received_bytes: 0,
+        }
+    }
+
+    pub(super) fn owner(&self, key: &[u8]) -> u16 {
+        self.map.owner(slot::of(key))
+    }
+
+    /// The shard for work that has no key: the client's, unless that is being added or removed.
+    pub(super) fn home(&self) -> u16 {
+        let own = self.caller.shards.number;
+        let has_slots = self.map.owners().contains(&(own as u8));
+        if has_slots { own } else { self.map.owner(0) }
+    }
+
+    pub(super) fn has_several_parts(&self) -> bool {
+        self.parts.len() > 1
+    }
+
+    fn part(&mut self, shard: u16) -> &mut Part {
+        let caller = self.caller;
+        self.parts.entry(shard).or_insert_with(|| Part {
+            session: caller.session(shard),
+            has_started: false,
+            checks_watch: false,
+            expects_changes: false,
+            locks: Vec::new(),
+            queued: Vec::new(),
+        })
+    }
+
+    /// Makes the commit depend on the keys that a routed session watches. Fails if it has ended.
+    pub(super) fn check_watch(&mut self, shard: u16, session_id: u64) -> Result<(), Interruption> {
+        let part = self.part(shard);
+        part.checks_watch = true;
+        if part.session.id != session_id {
+            return Err(Interruption::WatchFailed);
+        }
+        Ok(())
+    }
+
+    /// Locks a key with the next step on its shard.
+    pub(super) fn lock(&mut self, key: &Bytes, mode: Mode) {
+        let shard = self.owner(key);
+        self.part(shard).locks.push((key.clone(), mode));
+    }
+
+    /// Makes `shard` a candidate for deciding, which takes one commit instead of two.
+    pub(super) fn expect_changes(&mut self, shard: u16) {
+        self.part(shard).expects_changes = true;
+    }
+
+    pub(super) fn queue(&mut self, shard: u16, kind: OpKind, words: Vec<Bytes>) -> OpId {
+        let id = self.next_id();
+        self.part(shard).queued.push(Queued { id, kind, words });
+        id
+    }
+
+    pub(super) fn queue_keyless(&mut self, words: Vec<Bytes>) -> OpId {
+        let id = self.next_id();
+        let kind = OpKind::Command;
+        self.keyless.push(Queued { id, kind, words });
+        id
+    }
+
+    fn next_id(&mut self) -> OpId {
+        self.replies.push(Bytes::new());
+        OpId(self.replies.len() - 1)
+    }
+
+    /// Takes the reply of an operation that has been flushed or committed.
+    pub(super) fn take_reply(&mut self, id: OpId) -> Bytes {
+        std::mem::take(&mut self.replies[id.0])
+    }
+
+    /// Takes the locks and runs the operations that are queued.
+    pub(super) async fn flush(&mut self) -> Result<(), Interruption> {
+        let shards = self.shards_where(|part| {
+            !(part.has_started && part.locks.is_empty() && part.queued.is_empty())
+        });
+        self.step_on(&shards, None).await.map(drop)
+    }
+
+    /// Runs the remaining operations, and makes all take effect.
+    pub(super) async fn commit(&mut self, may_write: bool) -> Result<(), Interruption> {
+        let decider = self.choose_decider();
+        let keyless = std::mem::take(&mut self.keyless);
+        self.part(decider).queued.extend(keyless);
+        let others = self.shards_where(|part| part.session.shard != decider);
+        if !may_write {
+            return self.commit_reads(decider, &others).await;
+        }
+
+        let prepared = self.step_on(&others, Some(decider)).await?;
+        let Sent { call, ids } = self.send_step(decider, Then::Commit { prepared })?;
+        let receipt = match call.await {
+            Err(Failure::Lost(_)) => return Err(Interruption::UnknownOutcome),
+            Ok(reply) if is_unknown_outcome(&reply) => return Err(Interruption::UnknownOutcome),
+            reply => self.accept(reply?, &ids)?,
+        };
+
+        // The reply need not wait for this, because a request for one of the keys does.
+        for shard in others {
+            drop(self.send(shard, &Request::Finish(receipt)));
+        }
+        Ok(())
+    }
+
+    /// The reads have seen one moment if the `others` have held their locks during the last.
+    async fn commit_reads(&mut self, last: u16, others: &[u16]) -> Result<(), Interruption> {
+        let unfinished = self.shards_where(|part| {
+            part.session.shard != last && !(part.has_started && part.queued.is_empty())
+        });
+        self.step_on(&unfinished, None).await?;
+        let prepared = Vec::new();
+        let sent = self.send_step(last, Then::Commit { prepared })?;
+        self.receive(sent).await?;
+
+        let mut releases = Vec::new();
+        for shard in others {
+            releases.push(self.send(*shard, &Request::Release)?);
+        }
+        for release in releases {
+            if !matches!(Reply::decode(release.await?.freeze()), Reply::Ok) {
+                return Err(Interruption::Conflict);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn abort(&mut self) {
+        for shard in self.shards_where(|part| part.has_started) {
+            drop(self.send(shard, &Request::Abort));
+        }
+    }
+
+    fn choose_decider(&self) -> u16 {
+        let writers = self.shards_where(|part| part.expects_changes);
+        let has_all_locks = self.parts.values().all(|part| part.has_started);
+        match writers[..] {
+            [.., writer] if has_all_locks => writer,
+            [writer] if self.attempt < UNORDERED_ATTEMPTS_MAX => writer,
+            _ => self
+                .parts
+                .keys()
+                .next_back()
+                .copied()
+                .unwrap_or_else(|| self.home()),
+        }
+    }
+
+    fn shards_where(&self, condition: impl Fn(&Part) -> bool) -> Vec<u16> {
+        let parts = self.parts.iter().filter(|(_, part)| condition(part));
+        parts.map(|(shard, _)| *shard).collect()
+    }
+
+    /// Takes a step on each of the `shards`, and prepares them if there is a `decider`. First steps
+    /// run one after another, and later ones together.
+    async fn step_on(
+        &mut self,
+        shards: &[u16],
+        decider: Option<u16>,
+    ) -> Result<Vec<Receipt>, Interruption> {
+        let mut receipts = Vec::new();
+        let mut concurrent = Vec::new();
+        for shard in shards {
+            let is_first = !self.part(*shard).has_started;
+            let then = decider.map_or(Then::Hold, |decider| Then::Prepare { decider });
+            let sent = self.send_step(*shard, then)?;
+            if is_first {
+                receipts.push(self.receive(sent).await?);
+            } else {
+                concurrent.push(sent);
+            }
+        }
+
+        for sent in concurrent {
+            receipts.push(self.receive(sent).await?);
+        }
+        Ok(receipts)
+    }
+
+    fn send_step(&mut self, shard: u16, then: Then) -> Result<Sent, Interruption> {
+        let is_in_order = self.parts.range(shard..).all(|(_, part)| !part.has_started);
+        let wait_ms = if is_in_order {
+            ORDERED_WAIT_MS
+        } else {
+            (UNORDERED_WAIT_MS * (self.attempt + 1)).min(ORDERED_WAIT_MS)
+        };
+
+        let caching = self.caching;
+        let part = self.part(shard);
+        send_caching(&part.session, caching);
+        let is_first = !std::mem::replace(&mut part.has_started, true);
+        let locks = std::mem::take(&mut part.locks);
+        let queued = std::mem::take(&mut part.queued);
+
+        let ops = queued.iter().map(|op| Op {
+            kind: op.kind,
+            words: words(&op.words),
+        });
+        let step = Step {
+            is_first,
+            checks_watch: is_first && part.checks_watch,
+            wait_ms,
+            locks: locks.iter().map(|(key, mode)| (&key[..], *mode)).collect(),
+            ops: ops.collect(),
+            then,
+        };
+        let call = self.send(shard, &Request::Step(step))?;
+        let ids = queued.iter().map(|op| op.id).collect();
+        Ok(Sent { call, ids })
+    }
+
+    fn send(&mut self, shard: u16, request: &Request<'_>) -> Result<Call, CommandError> {
+        Ok(self.part(shard).session.send(&request.encode()?))
+    }
+
+    /// Awaits a step that decides no write, and so can be repeated whatever has become of it.
+    async fn receive(&mut self, sent: Sent) -> Result<Receipt, Interruption> {
+        let reply = sent.call.await?;
+        if is_unknown_outcome(&reply) {
+            return Err(Interruption::Rerouted);
+        }
+
+        // Replies stay until the commit, and lent values are copied on their way to the executor.
+        let before = self.received_bytes;
+        self.received_bytes += reply.len();
+        if memory::crosses_step(before, self.received_bytes) && !memory::fits(COPIES * reply.len())
+        {
+            return Err(CommandError::NO_MEMORY.into());
+        }
+        self.accept(reply, &sent.ids)
+    }
+
+    fn accept(&mut self, reply: BytesMut, ids: &[OpId]) -> Result<Receipt, Interruption> {
+        match Reply::decode(reply.freeze()) {
+            Reply::Done { replies, receipt } => {
+                for (id, reply) in ids.iter().zip(replies) {
+                    // A slice would keep the values that the same step has lent.
+                    self.replies[id.0] = Bytes::copy_from_slice(&reply);
+                }
+                Ok(receipt)
+            }
+            Reply::WatchFailed => Err(Interruption::WatchFailed),
+            Reply::Locked | Reply::Lost => Err(Interruption::Conflict),
+            Reply::Failed(text) => Err(CommandError::text(String::from_utf8_lossy(&text)).into()),
+            Reply::Ok => Err(MALFORMED.into()),
+        }
+    }
+}
+
+fn is_unknown_outcome(reply: &[u8]) -> bool {
+    reply.starts_with(b"-UNKNOWNOUTCOME")
+}
