@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::Context;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
