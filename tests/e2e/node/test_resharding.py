@@ -129,21 +129,23 @@ def test_a_conversion_reports_what_would_fail(launch):
     assert not (service.dir / "shard-1").exists()
 
 
-def test_a_conversion_reports_and_ends_idle_connections_that_cannot_go_on(launch):
+def test_tracking_and_blocked_clients_go_on_after_a_conversion(launch):
     service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
-    tracker = service.client(protocol=3, single_connection_client=True)
-    tracker.execute_command("CLIENT", "TRACKING", "ON", "BCAST")
-
-    with concurrent.futures.ThreadPoolExecutor() as pool:
-        blocked = pool.submit(service.client().blpop, KEYS, 60)
+    with Resp3(service) as tracker, Resp3(service) as blocked:
+        tracker.call("CLIENT", "TRACKING", "ON", "BCAST")
+        blocked.send("BLPOP", *KEYS, 0)
         wait_for("a blocked client", lambda: service.client().info("clients")["blocked_clients"])
-        report = refusal(service, 2, "--observe", 0)
-        assert "BCAST" in report and "a blocked request" in report
+        service.reshard(2)
 
-        service.reshard(2, "--force")
-        assert "same slot" in str(blocked.exception())
-    with pytest.raises(redis.ConnectionError):
-        tracker.ping()
+        service.client().rpush(KEYS[2], "job")
+        assert blocked.reply() == [KEYS[2], "job"]
+
+        def is_reported():
+            service.client().set(KEYS[2], "new")
+            tracker.send("PING")
+            return [KEYS[2]] in [keys for _, keys in iter(tracker.reply, "+PONG")]
+
+        wait_for("a broadcast from the new shard", is_reported)
 
 
 @pytest.mark.long

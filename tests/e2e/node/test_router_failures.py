@@ -83,6 +83,23 @@ def test_a_blocked_subscriber_is_disconnected_when_its_own_shard_switches_over(s
     assert near.client().rpush(FAR, "job") == near.client().llen(FAR) == 1
 
 
+@pytest.mark.parametrize("fault", ["switchover", pytest.param("crash", marks=pytest.mark.long)])
+def test_a_wait_on_several_shards_and_subscriber_counts_outlive_a_primary(service, fault):
+    near, far = service.shards
+    with Resp3(near) as worker:
+        worker.call("SUBSCRIBE", "counted")
+        worker.send("BLPOP", NEAR, FAR, 0)
+        wait_for_blocked_client(far)
+
+        if fault == "crash":
+            far.kill_primary()
+        else:
+            far.switch_over(far.standby())
+        wait_for("the count", lambda: far.client().pubsub_numsub("counted") == [(b"counted", 1)])
+        far.client().rpush(FAR, "job")
+        assert worker.reply() == [FAR, "job"]
+
+
 def test_messages_wait_for_a_shard_that_runs_a_slow_script(service):
     far = service.shards[1]
     with Resp3(far) as subscriber, Resp3(service.shards[0]) as publisher:
