@@ -14,7 +14,6 @@ use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::keys_of;
 use pontoon_keyspace::{Keys, Mutate, SystemTables, evict};
-use pontoon_resp::slot;
 
 use crate::EngineState;
 pub use crate::command::generic::dump::build_stream;
@@ -218,16 +217,4 @@ pub fn delete_leftovers(state: &mut EngineState, cursor: u64) -> Result<u64, Com
     let keys = keys.saturating_sub(leftovers.len() as u64);
     set_hidden(state, Hidden { keys, chunks: 0 })?;
     Ok(next)
-}
-
-/// The number of blocked requests whose keys are in several slots.
-pub fn blocked_across_slots(state: &EngineState) -> usize {
-    let waiters = state.blocking.waiters.values();
-    let spans_slots = |keys: &[Box<[u8]>]| {
-        keys.windows(2)
-            .any(|pair| slot::of(&pair[0]) != slot::of(&pair[1]))
-    };
-    waiters
-        .filter(|blocked| spans_slots(&blocked.waiter.block.keys))
-        .count()
 }

@@ -17,7 +17,8 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, MetricEncoder, NoLabelSet, prometheus_text,
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet,
+    prometheus_text,
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
@@ -29,7 +30,7 @@ use pontoon_engine::command::table;
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::ext::EngineExt;
 use pontoon_engine::lock_times::{self, Holds};
-use pontoon_engine::{EngineState, Guard, Role, indexes, tiering};
+use pontoon_engine::{EngineState, Guard, Role, indexes, tiering, transactions};
 use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_keyspace::shard::Hidden;
 use pontoon_net::{http, tls};
@@ -141,7 +142,7 @@ impl Families<'_> {
 
     /// Encodes a counter. `name` is the exported name, including the `_total` that the library
     /// appends.
-    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+    fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {
         self.start(name.trim_end_matches("_total"), help, MetricType::Counter)?
             .encode_counter::<NoLabelSet, _, u64>(&value, None)
     }
@@ -206,6 +207,7 @@ struct DataSet {
     durability: durability::Status,
     indexes: indexes::Status,
     tiering: tiering::Status,
+    transactions: transactions::Statistics,
     lock_holds: Vec<(&'static str, Holds)>,
 }
 
@@ -227,6 +229,7 @@ impl DataSet {
             durability: durability::status(core),
             indexes,
             tiering: tiering::status(core),
+            transactions: transactions::statistics(core),
             lock_holds: lock_times::by_cause(core),
         }
     }
@@ -287,6 +290,7 @@ impl Collector for DataSet {
         async_writes(&mut out, &self.durability)?;
         search_indexes(&mut out, &self.indexes)?;
         data_tiering(&mut out, &self.tiering)?;
+        key_locks(&mut out, &self.transactions)?;
         lock_holds(&mut out, &self.lock_holds)?;
         out.histogram(
             "pontoon_commit_seconds",
@@ -554,6 +558,29 @@ impl Collector for Node {
     }
 }
 
+fn key_locks(out: &mut Families<'_>, statistics: &transactions::Statistics) -> fmt::Result {
+    out.gauge(
+        "pontoon_shard_locked_keys",
+        "Keys that transactions across shards have locked.",
+        statistics.locked_keys,
+    )?;
+    out.counter(
+        "pontoon_shard_lock_waits_total",
+        "Requests that waited for a locked key.",
+        statistics.lock_waits,
+    )?;
+    out.counter(
+        "pontoon_shard_lock_wait_seconds_total",
+        "Time for which requests waited for locked keys.",
+        statistics.lock_wait_us as f64 / 1e6,
+    )?;
+    out.counter(
+        "pontoon_shard_lock_timeouts_total",
+        "Waits for a locked key that timed out.",
+        statistics.lock_timeouts,
+    )
+}
+
 fn certificates(out: &mut Families<'_>, server: &Server) -> fmt::Result {
     let now_s = (dispatch::wall_us() / 1_000_000).cast_signed();
     let files = || server.options.certificates.iter();
@@ -597,6 +624,13 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         "pontoon_clients_max",
         "Maximum number of clients (maxclients), minus the plain clients of other shards.",
         crate::memory_guard::share_of_maxclients(server) as u64,
+    )?;
+
+    let shards = server.live.shards.get();
+    out.counter(
+        "pontoon_shard_crossing_requests_total",
+        "Requests of this node's clients that were atomic across shards.",
+        shards.map_or(0, |shards| shards.coordinator.crossing.load(Relaxed)),
     )?;
 
     let counters = &server.counters;

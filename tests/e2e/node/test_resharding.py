@@ -118,8 +118,13 @@ def test_a_conversion_reports_what_would_fail(launch):
     client = service.client()
 
     with repeating(lambda: client.sunion(KEYS) or client.mget(KEYS)):
+        survey = service.manage("reshard", 3, "--check", "--observe", 1)["survey"]
+    assert not survey["refused"] and 0 < survey["crossing"]["3"] < survey["requests"]
+
+    client.mset(dict.fromkeys(KEYS[:2], bytes(9 << 20)))
+    with repeating(lambda: client.eval("return 1", 2, *KEYS[:2]) and client.exists(*KEYS)):
         report = refusal(service, 2, "--observe", 1)
-    assert "times SUNION" in report and "MGET" not in report and "--force" in report
+    assert "times EVAL" in report and "EXISTS" not in report and "--force" in report
 
     service.client(db=1).set("key", 1)
     assert "database 1" in refusal(service, 2)

@@ -358,6 +358,9 @@ fn resetstat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<
     exec.server.follow.refused.store(0, Relaxed);
     exec.core.reset_stats();
     exec.core.freed.reset();
+    if let Some(shards) = exec.server.live.shards() {
+        shards.coordinator.crossing.store(0, Relaxed);
+    }
     out.ok();
     Ok(())
 }

@@ -224,8 +224,9 @@ impl Request<'_> {
         let error = reach_of_plain(self.session, spec, args).err();
         let error = error.or_else(|| refusal(spec, args, true, false));
         let error = error.or(leaves_database.then_some(OTHER_DATABASE));
+        let error = error.or_else(|| survey::late_refusal(self.core, self.session, spec, args));
 
-        survey.count_request();
+        survey.count_request(self.session, spec, args);
         if let Some(error) = error {
             survey.count_refusal(spec.full_name, error.as_str());
         }

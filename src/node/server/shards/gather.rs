@@ -309,6 +309,11 @@ async fn complete(caller: &Caller, request: &Request, own: Part) -> Value {
     merge::apply(request, parts, &missing)
 }
 
+/// Whether [`run_nested`] may refuse a command, because its reply depends on other shards.
+pub(super) fn needs_replies(spec: &Spec, args: Args<'_>) -> bool {
+    Kind::of(spec, args).is_some_and(|kind| !matches!(kind, Kind::Info | Kind::Effect))
+}
+
 /// Handles a command of a transaction or script, which cannot wait for other shards. An effect
 /// reaches them afterwards.
 pub(super) fn run_nested(

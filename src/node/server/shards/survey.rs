@@ -1,18 +1,24 @@
-//! Counts the requests that a service without shards would refuse if it had some.
+//! Counts the requests that a service without shards would refuse if it had some, and those that
+//! would cross shards. Only the keys that a request declares are considered.
 //!
 //! Invariants: a survey changes no reply, records no key, and ends by itself.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use pontoon_engine::shard;
+use pontoon_engine::command::table::{self, Control, Flags, Routing, Spec, key};
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::{EngineState, borrow};
 use pontoon_net::shard_status::Survey;
+use pontoon_resp::slot;
 
-use crate::Server;
+use super::{gather, rules};
 use crate::dispatch::Exec;
-use crate::dispatch::slots::{CROSS_SLOT, OTHER_DATABASE};
+use crate::dispatch::slots::{self, ALL_SHARDS, CROSS_SLOT, OTHER_DATABASE};
+use crate::{Server, Session};
 
 /// How long a survey goes on after a controller has last asked for its counts.
 const DURATION: Duration = Duration::from_secs(5);
@@ -43,20 +49,54 @@ pub(super) fn report(state: &State, exec: &Exec<'_>) -> Survey {
         .iter()
         .filter(|client| client.about.lock().db != 0)
         .count();
-    let kinds = [
-        ("an open connection", OTHER_DATABASE, elsewhere),
-        (
-            "a blocked request",
-            CROSS_SLOT,
-            shard::blocked_across_slots(exec.core),
-        ),
-    ];
-    for (what, error, count) in kinds.into_iter().filter(|(.., count)| *count > 0) {
-        survey
-            .standing
-            .insert(format!("{what}: {}", error.as_str()), count as u64);
+    if elsewhere > 0 {
+        let name = format!("an open connection: {}", OTHER_DATABASE.as_str());
+        survey.standing.insert(name, elsewhere as u64);
     }
     survey
+}
+
+/// The error of a command that passes dispatch with shards, but fails when it runs.
+pub(crate) fn late_refusal(
+    core: &EngineState,
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Option<CommandError> {
+    if session.multi.is_some() && (rules::is_change(spec) || gather::needs_replies(spec, args)) {
+        return Some(ALL_SHARDS);
+    }
+
+    let keys = table::keys(spec, args);
+    if keys.len() < 2 {
+        return None;
+    }
+    let mut weights: BTreeMap<u16, usize> = BTreeMap::new();
+    for found in keys {
+        let weight = weights.entry(slot::of(args[found.at])).or_default();
+        if found.flags & key::ACCESS != 0 {
+            *weight += borrow::weight_of(&core.ks, args[found.at]);
+        }
+    }
+
+    // The heaviest values stay. Any other slot can be on another shard, now or after a change.
+    let heaviest = weights.values().copied().max().unwrap_or(0);
+    let borrowed = weights.values().sum::<usize>() - heaviest;
+    match spec.routing {
+        Routing::Split(_) | Routing::FirstExisting | Routing::EachStream => None,
+        Routing::OneShard => (weights.len() > 1).then_some(CROSS_SLOT),
+        _ => (borrowed > borrow::WEIGHT_MAX).then_some(borrow::TOO_LARGE),
+    }
+}
+
+/// Whether a request would need a transaction if its keys were on several shards.
+fn is_atomic(session: &Session, spec: &Spec) -> bool {
+    match (spec.control, spec.routing) {
+        (Control::Exec, _) => true,
+        (Control::Watch, _) | (_, Routing::Split(_)) => false,
+        (_, Routing::FirstExisting | Routing::EachStream) if spec.has(Flags::BLOCKING) => false,
+        _ => session.multi.is_none(),
+    }
 }
 
 impl State {
@@ -72,10 +112,22 @@ impl State {
         survey
     }
 
-    pub(crate) fn count_request(&self) {
-        match &mut *self.counts.lock() {
-            Some((survey, end)) if *end > Instant::now() => survey.requests += 1,
-            _ => self.is_running.store(false, Relaxed),
+    pub(crate) fn count_request(&self, session: &Session, spec: &Spec, args: Args<'_>) {
+        let mut counts = self.counts.lock();
+        let Some((survey, _)) = counts.as_mut().filter(|(_, end)| *end > Instant::now()) else {
+            return self.is_running.store(false, Relaxed);
+        };
+        survey.requests += 1;
+
+        let slots = slots::of_request(session, spec, args);
+        if slots.len() < 2 || !is_atomic(session, spec) {
+            return;
+        }
+        for count in 2..=slot::SHARDS_MAX {
+            let owner = |slot: &u16| slot::layout(count)[usize::from(*slot)];
+            if slots.iter().any(|slot| owner(slot) != owner(&slots[0])) {
+                *survey.crossing.entry(count).or_default() += 1;
+            }
         }
     }
 

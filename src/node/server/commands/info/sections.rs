@@ -619,6 +619,14 @@ pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
             map.map_or(0, |map| map.version),
         );
         field(text, "cluster_messages_dropped", shards.dropped_messages());
+
+        let crossing = load(&shards.coordinator.crossing);
+        let locks = pontoon_engine::transactions::statistics(exec.core);
+        field(text, "cluster_crossing_requests", crossing);
+        field(text, "cluster_locked_keys", locks.locked_keys);
+        field(text, "cluster_lock_waits", locks.lock_waits);
+        field(text, "cluster_lock_wait_usec", locks.lock_wait_us);
+        field(text, "cluster_lock_timeouts", locks.lock_timeouts);
     }
 }
 

@@ -16,6 +16,11 @@ const INCOMPLETE: &str = "Incomplete";
 
 /// The amounts in the sections that otherwise describe the connected node.
 const AMOUNTS: &[&str] = &[
+    "cluster_crossing_requests",
+    "cluster_lock_timeouts",
+    "cluster_lock_wait_usec",
+    "cluster_lock_waits",
+    "cluster_locked_keys",
     "cluster_messages_dropped",
     "data_bytes",
     "data_keys",
