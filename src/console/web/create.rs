@@ -67,8 +67,8 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                            values of about 1 KiB or more, if most of them are rarely read."))
                 div.fields {
                     (form.select("shards", "shards", "Shards", (1..=SHARDS_MAX).map(|n| (n, n)))
-                        .hint("Each shard has the plan's nodes and memory. With more than one, a \
-                               transaction or script needs keys with one hash tag. You can change \
+                        .hint("Each shard has the plan's nodes and memory. With more than one, \
+                               there is no search and only database 0. You can change \
                                the number later."))
                 }
             }

@@ -74,20 +74,7 @@ def test_transactions_and_scripts_run_on_the_shard_of_their_slot(service, client
     assert client.get(key) == b"changed"
 
 
-def test_requests_that_need_several_slots_are_refused(client):
-    for refused in [
-        lambda: client.pipeline().set(KEYS[0], 1).set(KEYS[1], 1).execute(),
-        lambda: client.eval("return 1", 2, *KEYS[:2]),
-        lambda: client.blpop(KEYS, 1),
-        lambda: client.msetnx(dict.fromkeys(KEYS, 1)),
-        lambda: client.sunion(KEYS),
-    ]:
-        with pytest.raises(redis.ResponseError, match="hash to the same slot"):
-            refused()
-    assert client.dbsize() == 0
-
-
-def test_a_transaction_or_script_cannot_reach_beyond_its_shard(client):
+def test_a_transaction_or_script_refuses_what_shards_cannot_undo(client):
     client.mset(dict.fromkeys(KEYS, 1))
     with pytest.raises(redis.ResponseError, match="covers all shards"):
         client.eval("return redis.call('FLUSHALL')", 0)

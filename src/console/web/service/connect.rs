@@ -87,7 +87,7 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
             }
             @if has_shards {
                 p.hint {
-                    "This service has shards. A transaction or script needs keys with one hash tag. "
+                    "This service has shards. Transactions are faster on keys with one hash tag. "
                     "Cluster drivers need the setting " code { "redirect" } "."
                 }
             }
