@@ -50,6 +50,8 @@ const COVERAGE_SEEDS_MIN: u64 = 100;
 const COVERAGE_PERCENT_MIN: f64 = 90.0;
 /// The environment variable that passes `--shards` on to the process of a seed.
 const SHARDS_VARIABLE: &str = "PONTOON_SIMULATION_SHARDS";
+/// The same for `--transactions`.
+const TRANSACTIONS_VARIABLE: &str = "PONTOON_SIMULATION_TRANSACTIONS";
 /// The number of seeds between two progress messages.
 const PROGRESS_INTERVAL: usize = 20;
 
@@ -74,6 +76,9 @@ struct Args {
     /// Runs three shards whose slots move, instead of one Raft group
     #[arg(long, env = SHARDS_VARIABLE)]
     shards: bool,
+    /// Runs transactions across three such shards
+    #[arg(long, env = TRANSACTIONS_VARIABLE)]
+    transactions: bool,
     /// Host turns during which faults are injected, in each seed
     #[arg(long, default_value_t = 50_000)]
     steps: u64,
@@ -96,7 +101,9 @@ struct Args {
 impl Args {
     /// The environment variables for the process of a seed.
     fn env(&self) -> &[(&str, &str)] {
-        if self.shards {
+        if self.transactions {
+            &[(TRANSACTIONS_VARIABLE, "true")]
+        } else if self.shards {
             &[(SHARDS_VARIABLE, "true")]
         } else {
             &[]
@@ -149,8 +156,10 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         steps: args.steps,
         print: args.trace,
     };
-    report_panics(seed, dir.path(), args.shards);
-    let (violations, trace, coverage) = if args.shards {
+    report_panics(seed, dir.path(), args.shards || args.transactions);
+    let (violations, trace, coverage) = if args.transactions {
+        shards::transactions::run(&plan, dir.path())?
+    } else if args.shards {
         shards::run(&plan, dir.path())?
     } else {
         let mut world = World::new(&plan, dir.path());
@@ -339,7 +348,9 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
         let share = seeds as f64 * 100.0 / reports.len() as f64;
         println!("  {name:<13} {n:>9} in {share:>5.1} % of the seeds");
         if count >= COVERAGE_SEEDS_MIN
-            && (REQUIRED_COVERAGE.contains(&name) || shards::REQUIRED_COVERAGE.contains(&name))
+            && (REQUIRED_COVERAGE.contains(&name)
+                || shards::REQUIRED_COVERAGE.contains(&name)
+                || shards::transactions::REQUIRED_COVERAGE.contains(&name))
             && share < COVERAGE_PERCENT_MIN
         {
             println!(
@@ -368,6 +379,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
             trace: false,
             steps,
             shards: args.shards,
+            transactions: args.transactions,
             ..Args::parse_from(["simulation"])
         },
     )?;

@@ -28,7 +28,7 @@ use crate::rows::FileBackend;
 use crate::shards::Membership;
 
 /// The size of a log segment, in bytes.
-const SEGMENT_BYTES: u64 = 64 * 1024;
+pub(crate) const SEGMENT_BYTES: u64 = 64 * 1024;
 /// Number of times that a host yields to tokio's scheduler in one turn of the simulation. The
 /// scheduler polls up to 61 tasks each time.
 const YIELDS_PER_TURN: usize = 12;

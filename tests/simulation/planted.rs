@@ -6,7 +6,7 @@
 
 use anyhow::ensure;
 
-use crate::{SHARDS_VARIABLE, run_world};
+use crate::{SHARDS_VARIABLE, TRANSACTIONS_VARIABLE, run_world};
 
 /// The number of seeds within which each bug must be caught.
 const SEEDS_MAX: u64 = 100;
@@ -19,7 +19,8 @@ struct Case {
     /// The invariants that the bug should break, given as prefixes of violation messages. The bug
     /// counts as caught if any of them is reported.
     breaks: &'static [&'static str],
-    needs_shards: bool,
+    /// The variable that selects the kind of simulation, unless it is the default one.
+    mode: Option<&'static str>,
 }
 
 const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
@@ -27,13 +28,20 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
         bug,
         failpoint: None,
         breaks,
-        needs_shards: false,
+        mode: None,
     }
 }
 
 const fn of_shards(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     Case {
-        needs_shards: true,
+        mode: Some(SHARDS_VARIABLE),
+        ..case(bug, breaks)
+    }
+}
+
+const fn of_transactions(bug: &'static str, breaks: &'static [&'static str]) -> Case {
+    Case {
+        mode: Some(TRANSACTIONS_VARIABLE),
         ..case(bug, breaks)
     }
 }
@@ -44,7 +52,10 @@ const WRONG_VALUE: &[&str] = &["cold value", "state equality", "linearizable", "
 /// The invariants that can be the first to show that a move has lost keys.
 const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 
-const CASES: [Case; 41] = [
+/// The invariants that can be the first to show that a transaction is not atomic or not isolated.
+const TORN: &[&str] = &["whole", "serializable", "expiry"];
+
+const CASES: [Case; 50] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -98,6 +109,15 @@ const CASES: [Case; 41] = [
     of_shards("router-reorders", &["order"]),
     of_shards("router-repeats-writes", &["linearizable", "order"]),
     of_shards("router-ignores-map-version", &["scan"]),
+    of_transactions("participant-aborts-on-timeout", TORN),
+    of_transactions("read-ignores-lock", TORN),
+    of_transactions("decision-deleted-early", TORN),
+    of_transactions("intent-lost-in-failover", TORN),
+    of_transactions("locked-key-expires", &["expiry"]),
+    of_transactions("slot-moves-with-intent", TORN),
+    of_transactions("finish-applied-twice", TORN),
+    of_transactions("read-lock-outlives-lease", TORN),
+    of_transactions("restore-cuts-transaction", &["restore"]),
 ];
 
 /// Tests the bugs in `only`, or all bugs if it is empty, and prints a Markdown table. Returns true
@@ -129,7 +149,7 @@ pub(crate) fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool
     for case in CASES.iter().filter(chosen) {
         let failpoint = case.failpoint.map(|m| ("PONTOON_STAGED_MISHAP", m));
         let mut env: Vec<_> = failpoint.into_iter().collect();
-        env.extend(case.needs_shards.then_some((SHARDS_VARIABLE, "true")));
+        env.extend(case.mode.map(|variable| (variable, "true")));
         env.push(("PONTOON_PLANTED_BUG", case.bug));
 
         let mut others = Vec::new();

@@ -12,6 +12,7 @@ mod controller;
 mod faults;
 mod membership;
 mod restores;
+pub(crate) mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,8 +20,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
+use rand::seq::{IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
@@ -51,7 +53,18 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The violations, the trace, and how often each kind of event has occurred.
 type Outcome = (Vec<String>, Trace, Vec<(&'static str, u64)>);
 
+/// How a simulated service is set up.
+#[derive(Clone, Copy)]
+struct Layout {
+    /// The start of the shards' cluster IDs.
+    service: &'static str,
+    /// Whether the service starts without shards.
+    is_converted: bool,
+    nodes_per_shard: usize,
+}
+
 struct World {
+    layout: Layout,
     rng: SmallRng,
     net: Net,
     trace: Trace,
@@ -76,7 +89,17 @@ fn shard_of(node: u64) -> u16 {
 }
 
 pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
-    let mut world = World::new(plan, dir)?;
+    let layout = Layout {
+        service: "sim",
+        is_converted: plan.seed % 2 == 1,
+        nodes_per_shard: 3,
+    };
+    let mut world = World::new(plan.seed, dir, layout, Trace::new(plan.print))?;
+    world.nodes.iter_mut().for_each(Node::start);
+    for event in REQUIRED_COVERAGE {
+        world.shared.add(event, 0);
+    }
+
     let is_async = plan.seed.is_multiple_of(4);
     clients::start(&world.local, &world.shared, is_async);
 
@@ -87,7 +110,7 @@ pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
         world.start_controller(plan.seed % 8 < 4);
         for _ in 0..plan.steps / STEPS_PER_ROUND {
             world.round();
-            world.change_goal();
+            world.change_goal(&[1, 2, 3]);
             faults.tick(&mut world);
             if world.shared.has_violations() {
                 break;
@@ -95,41 +118,35 @@ pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
         }
     }
     world.converge();
-
-    let mut violations = world.shared.violations.take();
-    let mut restores = 0;
-    if violations.is_empty() {
+    let read = clients::read_all(world.shared.clone());
+    if world
+        .complete("rest: the keys cannot be read", read)
+        .is_some()
+    {
+        let mut violations = world.shared.violations.borrow_mut();
         linearizable::check(&world.shared.histories.borrow(), &mut violations);
-        restores = restores::check(&world.archives, &mut violations)?;
+        let restores = restores::check(&world.archives, &mut violations)?;
+        world.shared.add("restores", restores);
     }
-
-    let mut coverage = world.shared.coverage();
-    coverage.extend([
-        ("moves", world.versions.len().saturating_sub(1) as u64),
-        ("attempts", world.attempts.len() as u64),
-        ("faults", faults.injected),
-        ("restores", restores),
-    ]);
-    let trace = world.trace.clone();
-    std::mem::forget(world);
-    Ok((violations, trace, coverage))
+    Ok(world.into_outcome(&faults))
 }
 
 impl World {
-    fn new(plan: &Plan, dir: &Path) -> anyhow::Result<World> {
-        let mut rng = SmallRng::seed_from_u64(plan.seed);
-        let trace = Trace::new(plan.print);
+    /// Creates the nodes, without starting them.
+    fn new(seed: u64, dir: &Path, layout: Layout, trace: Trace) -> anyhow::Result<World> {
+        let mut rng = SmallRng::seed_from_u64(seed);
         let net = Net::new(rng.random(), trace.clone());
-        let directory = membership::write_directory(dir, plan.seed % 2 == 1)?;
+        let directory = membership::write_directory(dir, layout)?;
 
         let mut nodes = Vec::new();
         for number in 0..SHARDS {
             let ids = nodes_of(number);
-            let members = ids.map(|id| node::member_of(id, id == ids[2])).to_vec();
+            let members = ids.map(|id| node::member_of(id, id == ids[2]));
+            let members = &members[..layout.nodes_per_shard];
             let skew_us = rng.random_range(-SKEW_MAX_US..=SKEW_MAX_US);
-            for id in ids {
+            for id in members.iter().map(|member| member.id) {
                 let dir = dir.join(id.to_string());
-                let tiered = if plan.seed % 3 == 1 {
+                let tiered = if seed % 3 == 1 {
                     Tiered::Always
                 } else {
                     Tiered::Never
@@ -139,16 +156,16 @@ impl World {
                     dir.clone(),
                     rng.random(),
                     net.clone(),
-                    members.clone(),
+                    members.to_vec(),
                     tiered,
                 );
                 node.shard = Some(Membership {
+                    service: layout.service,
                     number,
                     directory: directory.clone(),
                     dir,
                 });
                 node.clocks.set_skew(skew_us, 0);
-                node.start();
                 nodes.push(node);
             }
         }
@@ -162,11 +179,25 @@ impl World {
             archives: (0..SHARDS).map(|_| Archive::new()).collect(),
             versions: Default::default(),
             attempts: Default::default(),
+            layout,
             rng,
             net,
             trace,
             nodes,
         })
+    }
+
+    fn into_outcome(self, faults: &faults::Faults) -> Outcome {
+        let mut coverage = self.shared.coverage();
+        coverage.extend([
+            ("moves", self.versions.len().saturating_sub(1) as u64),
+            ("attempts", self.attempts.len() as u64),
+            ("faults", faults.injected),
+        ]);
+
+        let outcome = (self.shared.violations.take(), self.trace.clone(), coverage);
+        std::mem::forget(self);
+        outcome
     }
 
     fn start_controller(&self, has_archives: bool) {
@@ -278,17 +309,19 @@ impl World {
             == usize::from(SHARDS)
     }
 
-    /// Chooses another number of shards, mostly after the last one has been reached.
-    fn change_goal(&mut self) {
+    /// Chooses another of the `goals`, mostly after the last one has been reached.
+    fn change_goal(&mut self, goals: &[u16]) {
         let odds = if self.is_settled() { 30 } else { 1500 };
         if self.rng.random_range(0..odds) == 0 {
-            let goal = (self.shared.goal.get() + self.rng.random_range(0..SHARDS - 1)) % SHARDS + 1;
+            let current = self.shared.goal.get();
+            let others = goals.iter().copied().filter(|goal| *goal != current);
+            let goal = others.choose(&mut self.rng).unwrap_or(current);
             self.trace.record(|| format!("the goal is {goal} shards"));
             self.shared.goal.set(goal);
         }
     }
 
-    /// Ends all faults. The moves must then finish, and every key must be readable.
+    /// Ends all faults. The moves must then finish.
     fn converge(&mut self) {
         // The goal may have become one shard before the conversion, which then never happens.
         if self.versions.is_empty() {
@@ -299,12 +332,18 @@ impl World {
             node.paused_until = None;
             node.restart_at = node.restart_at.map(|_| Instant::now());
         }
-        if self.run_until("moves: they do not finish", World::is_settled) {
-            let read = self
-                .local
-                .spawn_local(clients::read_all(self.shared.clone()));
-            self.run_until("rest: the keys cannot be read", |_| read.is_finished());
-        }
+        self.run_until("moves: they do not finish", World::is_settled);
+    }
+
+    /// Runs rounds until a task of the clients has finished. Returns `None` after a violation.
+    fn complete<T: 'static>(
+        &mut self,
+        failure: &str,
+        task: impl Future<Output = T> + 'static,
+    ) -> Option<T> {
+        let task = self.local.spawn_local(task);
+        let is_finished = self.run_until(failure, |_| task.is_finished());
+        task.now_or_never()?.ok().filter(|_| is_finished)
     }
 
     /// Runs rounds until `is_done`. Returns false after a violation, which a timeout is too.

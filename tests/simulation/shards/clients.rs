@@ -35,12 +35,12 @@ const KEYS: usize = 8;
 const OPS_MAX: usize = 200;
 const UNKNOWN_COST: usize = 30;
 /// The errors that promise that a request has not run.
-const REJECTIONS: [&str; 4] = ["CLUSTERDOWN", "LOADING", "TRYAGAIN", "MOVED"];
+const REJECTIONS: [&str; 5] = ["CLUSTERDOWN", "EXECABORT", "LOADING", "TRYAGAIN", "MOVED"];
 
 /// What the clients share with each other, and with the world.
 pub(super) struct Shared {
     pub net: Net,
-    trace: Trace,
+    pub trace: Trace,
     rng: RefCell<SmallRng>,
     started: Instant,
     /// The number of shards that the slots are to be divided among.
@@ -49,7 +49,7 @@ pub(super) struct Shared {
     pub to_archive: Cell<Option<u16>>,
     /// Whether all fixed keys exist.
     pub is_filled: Cell<bool>,
-    is_stopping: Cell<bool>,
+    pub is_stopping: Cell<bool>,
     /// How much each position among the current keys has been used.
     uses: RefCell<[usize; KEYS]>,
     pub histories: RefCell<BTreeMap<String, Vec<Operation>>>,
@@ -59,13 +59,6 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(seed: u64, net: Net, trace: Trace) -> Shared {
-        let counted = [
-            "acknowledged",
-            "unknown",
-            "redirections",
-            "scans",
-            "pipelines",
-        ];
         Shared {
             net,
             trace,
@@ -78,7 +71,7 @@ impl Shared {
             uses: RefCell::default(),
             histories: RefCell::default(),
             violations: RefCell::default(),
-            counts: RefCell::new(counted.map(|name| (name, 0)).into()),
+            counts: RefCell::default(),
         }
     }
 
@@ -94,15 +87,19 @@ impl Shared {
         self.counts.borrow().clone().into_iter().collect()
     }
 
-    fn count(&self, name: &'static str) {
-        *self.counts.borrow_mut().entry(name).or_default() += 1;
+    pub(super) fn count(&self, name: &'static str) {
+        self.add(name, 1);
+    }
+
+    pub(super) fn add(&self, name: &'static str, events: u64) {
+        *self.counts.borrow_mut().entry(name).or_default() += events;
     }
 
     pub(super) fn random(&self, range: Range<usize>) -> usize {
         self.rng.borrow_mut().random_range(range)
     }
 
-    fn now(&self) -> u64 {
+    pub(super) fn now(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
 
@@ -146,38 +143,48 @@ pub(super) fn fixed_keys() -> impl Iterator<Item = String> {
     (0..4 * FIXED_PER_TYPE).map(|number| format!("fixed:{number}"))
 }
 
-enum Outcome {
+pub(super) enum Outcome {
     Replied(Value),
     Rejected,
     Unknown,
 }
 
-struct Client {
+pub(super) struct Client {
     shared: Rc<Shared>,
     is_cluster: bool,
     /// The shard that the last redirection named.
     redirected_to: Option<u16>,
+    /// The only node that the client connects to.
+    node: Option<u64>,
     connection: Option<AsyncClient<Socket>>,
 }
 
 impl Client {
-    fn new(shared: &Rc<Shared>, is_cluster: bool) -> Client {
+    pub(super) fn new(shared: &Rc<Shared>, is_cluster: bool) -> Client {
         Client {
             shared: shared.clone(),
             is_cluster,
             redirected_to: None,
+            node: None,
             connection: None,
+        }
+    }
+
+    /// A plain client of one node.
+    pub(super) fn at(shared: &Rc<Shared>, node: u64) -> Client {
+        Client {
+            node: Some(node),
+            ..Client::new(shared, false)
         }
     }
 
     async fn connect(&mut self) -> std::io::Result<AsyncClient<Socket>> {
         let shard = self.redirected_to.take();
         let shard = shard.unwrap_or_else(|| self.shared.random(0..SHARDS.into()) as u16);
-        let socket = self
-            .shared
-            .net
-            .client(nodes_of(shard)[self.shared.random(0..2)])
-            .await?;
+        let node = self
+            .node
+            .unwrap_or(nodes_of(shard)[self.shared.random(0..2)]);
+        let socket = self.shared.net.client(node).await?;
         let mut connection = AsyncClient::new(socket, usize::MAX, None);
 
         let opening = [&["AUTH", "secret"][..], &["CLIENT", "CAPA", "SHARDS"]];
@@ -195,7 +202,7 @@ impl Client {
     }
 
     /// Sends requests whose words are separated by spaces, without waiting for replies.
-    async fn send(&mut self, requests: &[String]) -> Vec<Outcome> {
+    pub(super) async fn send(&mut self, requests: &[String]) -> Vec<Outcome> {
         let connected = match self.connection.take() {
             Some(connection) => Some(connection),
             None => timeout(REPLY_TIMEOUT, self.connect())
@@ -260,7 +267,7 @@ impl Client {
         Outcome::Unknown
     }
 
-    async fn ask(&mut self, request: String) -> Option<Value> {
+    pub(super) async fn ask(&mut self, request: String) -> Option<Value> {
         match self.send(&[request]).await.pop()? {
             Outcome::Replied(reply) => Some(reply),
             _ => None,

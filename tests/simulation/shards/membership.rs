@@ -17,12 +17,14 @@ use pontoon_server::replicas::{Checkpoint, Checkpoints, Cursor, Replicas};
 use pontoon_server::{Server, shards};
 use pontoon_store::Store;
 
-use super::{SHARDS, nodes_of};
+use super::{Layout, SHARDS, nodes_of};
 use crate::net::Net;
 use crate::rows::{self, Rows};
 
 #[derive(Clone)]
 pub(crate) struct Membership {
+    /// The start of the shards' cluster IDs.
+    pub service: &'static str,
     pub number: u16,
     /// The file that lists the shards.
     pub directory: PathBuf,
@@ -30,16 +32,19 @@ pub(crate) struct Membership {
     pub dir: PathBuf,
 }
 
-fn cluster_id(number: u16) -> String {
-    format!("sim-{number}")
+fn cluster_id(service: &str, number: u16) -> String {
+    format!("{service}-{number}")
 }
 
 /// Writes the list of shards. The port of a shard's endpoint is its number.
-pub(super) fn write_directory(dir: &Path, is_converted: bool) -> anyhow::Result<PathBuf> {
+pub(super) fn write_directory(dir: &Path, layout: Layout) -> anyhow::Result<PathBuf> {
     let entry = |number| Entry {
-        cluster_id: cluster_id(number),
+        cluster_id: cluster_id(layout.service, number),
         endpoint: format!("shard:{number}"),
-        peers: nodes_of(number)[..2].iter().map(u64::to_string).collect(),
+        peers: nodes_of(number)[..layout.nodes_per_shard.min(2)]
+            .iter()
+            .map(u64::to_string)
+            .collect(),
         ..Entry::default()
     };
     let shards = (0..SHARDS).map(entry).collect();
@@ -49,7 +54,7 @@ pub(super) fn write_directory(dir: &Path, is_converted: bool) -> anyhow::Result<
         &path,
         serde_json::to_vec(&Directory {
             shards,
-            is_converted,
+            is_converted: layout.is_converted,
         })?,
     )?;
     Ok(path)
@@ -57,7 +62,7 @@ pub(super) fn write_directory(dir: &Path, is_converted: bool) -> anyhow::Result<
 
 impl Membership {
     pub(crate) fn cluster_id(&self) -> String {
-        cluster_id(self.number)
+        cluster_id(self.service, self.number)
     }
 
     pub(crate) fn join(&self, server: &Arc<Server>, net: &Net, host: u64) -> anyhow::Result<()> {

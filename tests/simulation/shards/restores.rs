@@ -20,7 +20,7 @@ use crate::node::NodeHandles;
 
 /// The committed log of one shard.
 pub(super) struct Archive {
-    entries: Vec<pontoon_wal::Entry>,
+    pub entries: Vec<pontoon_wal::Entry>,
     /// The number of entries that the archiver has stored, and the state after them.
     stored: usize,
     restored: Arc<Engine>,
