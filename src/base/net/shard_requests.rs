@@ -62,6 +62,15 @@ pub enum ShardRequest<'a> {
     CloseRouted(Vec<u64>),
     /// Returns 1 if the shard has clients that monitor the whole service, and otherwise 0.
     Activity(Activity<'a>),
+    /// Asks a deciding shard which of a participant's transactions have committed, and aborts the
+    /// others. Returns a position in its log, and a byte for each ticket.
+    Inquire {
+        participant: u16,
+        epoch: u64,
+        tickets: &'a [u8],
+    },
+    /// Applies a participant's parts of committed transactions. Returns a position in its log.
+    Decisions { stamp: &'a [u8], tickets: &'a [u8] },
     /// Turns the connection into a link for routed sessions.
     Route,
 }
@@ -169,6 +178,15 @@ impl<'a> ShardRequest<'a> {
                 .word(activity.busy)
                 .number(activity.stream)
                 .words(activity.lines),
+            Self::Inquire {
+                participant,
+                epoch,
+                tickets,
+            } => named(b"INQUIRE")
+                .number(participant.into())
+                .number(epoch)
+                .word(tickets),
+            Self::Decisions { stamp, tickets } => named(b"DECISIONS").word(stamp).word(tickets),
             Self::Route => named(b"ROUTE"),
         };
         encoder.0
@@ -224,6 +242,12 @@ impl<'a> ShardRequest<'a> {
                 stream: parse(stream)?,
                 lines,
             }),
+            [b"INQUIRE", participant, epoch, tickets] => Self::Inquire {
+                participant: parse(participant)?,
+                epoch: parse(epoch)?,
+                tickets,
+            },
+            [b"DECISIONS", stamp, tickets] => Self::Decisions { stamp, tickets },
             [b"ROUTE"] => Self::Route,
             _ => return None,
         })

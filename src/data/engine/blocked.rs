@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::pressure;
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::{EntryRef, Keys};
 use pontoon_resp::ReplyBuffer;
@@ -25,6 +26,7 @@ use crate::command::blocking::{self, BlockedReply, Kind, Ran, ReadyKey, Waiter, 
 use crate::command::tracking::track_reads;
 use crate::command::{self, CommandError};
 use crate::propagate::record_command;
+use crate::transactions::queue;
 use crate::{budget, tiering};
 
 /// Maximum length in bytes of a reply to a blocked stream read while memory is low. A longer reply
@@ -46,7 +48,10 @@ impl EngineState {
             // Each client is tried once per change. One that blocks again moves to the back of the
             // queue.
             while let Some(client) = self.next_blocked_client(&mut ready) {
-                if !self.should_wake(client, ready.db(), ready.key()) {
+                if !self.should_wake(client, ready.db(), ready.key())
+                    || !Locks::of(&self.ks).is_empty()
+                        && queue::defers_blocked(self, client, ready.key())
+                {
                     continue;
                 }
                 let Continue(must_run) = turns::offer(self, client, &ready) else {

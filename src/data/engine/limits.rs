@@ -56,6 +56,3 @@ pub const ASYNC_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Size in bytes at which a batch of asynchronous writes is proposed without waiting for more
 /// writes.
 pub(crate) const DEFERRED_BYTES_MAX: usize = 512 * 1024;
-/// Maximum bytes of locks, mutations and events that a transaction across shards has on one shard.
-/// A larger one is refused.
-pub const PART_BYTES_MAX: usize = 64 * 1024 * 1024;

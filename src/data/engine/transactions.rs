@@ -106,10 +106,8 @@ struct HeldReply {
 impl HeldReply {
     /// Without a `stamp`, the connection finds the batch's outcome unknown, and closes.
     fn deliver(mut self, stamp: Option<Stamp>) {
-        let mut end = ReplyBuffer::new(Proto::Resp2);
-        end.bulk(&stamp.unwrap_or_default().encode());
-        self.reply.extend_from_slice(end.as_slice());
-
+        self.reply
+            .extend_from_slice(&stamp_reply(stamp.unwrap_or_default()));
         self.slot.deliver(BlockedReply {
             reply: self.reply,
             era: self.era,
@@ -118,6 +116,13 @@ impl HeldReply {
             unserved: None,
         });
     }
+}
+
+/// Encodes a stamp as a bulk string.
+pub fn stamp_reply(stamp: Stamp) -> BytesMut {
+    let mut reply = ReplyBuffer::new(Proto::Resp2);
+    reply.bulk(&stamp.encode());
+    reply.take()
 }
 
 pub fn statistics(state: &EngineState) -> Statistics {
@@ -148,35 +153,29 @@ pub fn last_step(state: &EngineState) -> Stamp {
     state.transactions.last_step
 }
 
-/// Returns the batch whose commit shows that all which this node has executed is committed, and
-/// that it still was the primary. Returns 0 if that is known already.
+/// Returns the batch whose commit shows that everything executed so far is committed, and that this
+/// node still was the primary. Returns 0 if that is known already.
 pub fn confirming_batch(state: &mut EngineState, has_lease: bool) -> u64 {
-    state.end_deferral();
-    if has_lease || !state.pending.is_empty() {
+    if has_lease {
         state.last_uncommitted_batch().unwrap_or(0)
     } else {
         state.force_proposal()
     }
 }
 
-/// Delivers `reply` after the [`confirming_batch`], followed by the [`last_step`] as a bulk string.
-pub fn reply_with_stamp(
-    state: &mut EngineState,
-    reply: BytesMut,
-    has_lease: bool,
-) -> Arc<ReplySlot> {
+/// Delivers `reply` and the [`last_step`] once the pending batch, which has a step, is committed.
+pub fn reply_with_stamp(state: &mut EngineState, reply: BytesMut) -> Arc<ReplySlot> {
+    debug_assert!(!state.pending.is_empty());
+    state.end_deferral();
+
     let slot = Arc::<ReplySlot>::default();
     let held = HeldReply {
         era: state.era(),
-        batch: confirming_batch(state, has_lease),
+        batch: state.batch(),
         reply,
         slot: slot.clone(),
     };
-
-    match held.batch {
-        0 => held.deliver(Some(last_step(state))),
-        _ => state.transactions.replies.push(held),
-    }
+    state.transactions.replies.push(held);
     slot
 }
 

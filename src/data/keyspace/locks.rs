@@ -15,6 +15,10 @@ use crate::{Keys, Keyspace};
 /// The estimated memory of a lock or a stored record, apart from its name and value.
 pub const ENTRY_OVERHEAD: usize = 96;
 
+/// Maximum bytes of locks, mutations and events that a transaction across shards has on one shard.
+/// A larger one is refused.
+pub const PART_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// The capacity that the table keeps while it is empty.
 const IDLE_CAPACITY: usize = 256;
 
@@ -214,6 +218,10 @@ pub fn conflicts_at(keyspace: &Keyspace, key: &[u8], mode: Mode, now_ms: u64) ->
 /// all such keys, in order to lock them. Any other collects those for which it has to wait.
 #[inline]
 pub fn note_access(keyspace: &mut Keyspace, key: &[u8], mode: Mode, now_ms: u64) {
+    if Locks::of(keyspace).noted.bytes() > PART_BYTES_MAX {
+        return;
+    }
+
     if Locks::of(keyspace).is_tentative {
         // Its mutations show which keys the request really changes.
         Locks::of_mut(keyspace).noted.insert(key, Mode::Shared);

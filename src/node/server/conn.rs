@@ -41,6 +41,7 @@ use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, staleness};
 use crate::dispatch::steps::{DISMISSED, NONE_READY};
 use crate::limits::REPLY_BACKLOG_MAX;
+use crate::shards::participant;
 use crate::shards::router::Router;
 pub(crate) use buffer_limits::shrink_if_empty;
 use early_replies::EarlyReplies;
@@ -333,6 +334,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.session = done.session;
         }
 
+        participant::release_session(&self.server, &mut self.session).await;
         if self.blocked.is_some() || self.session.attempts.search.is_waiting() {
             let mut core = self.server.engine.locked().await;
             blocking::remove(&mut core.blocking, self.session.client.id);

@@ -6,6 +6,8 @@
 
 mod accounting;
 mod execute;
+mod locks;
+mod parts;
 mod prerequisites;
 mod repeat;
 mod result;
@@ -123,6 +125,9 @@ impl<'a> Exec<'a> {
                 ..
             } => self.abort = Some(Abort::IndexNotReady),
             DispatchResult::Postponed {
+                cause: Delay::Lock, ..
+            } => self.abort = Some(Abort::Locked),
+            DispatchResult::Postponed {
                 cause: Delay::ShardExchange,
                 ..
             } => self.abort = Some(Abort::Strayed),
@@ -209,6 +214,7 @@ pub(crate) fn run_in_turn(
         server.hub.repeat_marker(core);
     }
     search::leave_queue(core, session, &result);
+    locks::leave_queue(core, session, &result);
     update_attempts(session, &result);
     update_caching(session, args, &result);
 
@@ -424,6 +430,9 @@ fn check_and_execute(
     };
     let spec = match known.map_or_else(|| table::resolve(args), Ok) {
         Ok(spec) => spec,
+        Err(_) if shards::participant::is_request(session, args) => {
+            return parts::serve(server, core, session, args, out);
+        }
         Err(unknown) => return refuse_unknown(server, session, out, unknown, args),
     };
 
@@ -553,6 +562,7 @@ impl Request<'_> {
             self.await_redirect_target()?;
         }
         self.await_cold_values(flags)?;
+        self.await_locks()?;
         Ok(Action::Execute)
     }
 

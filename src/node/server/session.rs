@@ -9,9 +9,11 @@ use bytes::Bytes;
 
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::tracking::Options;
+use pontoon_keyspace::transactions::Ticket;
 
 use super::authorize::Identity;
 use super::clients::Client;
+use super::dispatch::Blocked;
 use super::dispatch::search::SearchProgress;
 use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
@@ -78,6 +80,8 @@ pub struct Session {
     pub reply: ReplyMode,
     pub multi: Option<Multi>,
     pub watch: Watch,
+    /// A routed session's part of a transaction across shards.
+    pub(crate) part: Option<Ticket>,
     /// Set while the client watches keys of other shards.
     pub(crate) watchers: Option<Watchers>,
     pub subscriptions: Subscriptions,
@@ -198,6 +202,8 @@ pub struct Execution {
     /// The deadline for the request's scripts on the worker or REPLICAOF thread. It is `None` on a
     /// connection's thread, where scripts are limited to `SCRIPT_INLINE_MAX`.
     pub script_deadline: Option<Instant>,
+    /// The request has run on the worker thread, and its reply will follow.
+    pub(crate) blocked_on_worker: Option<Blocked>,
     /// Memory was still full after eviction when the request started.
     pub is_memory_full: bool,
     /// The number of errors in the reply that a script has already added to the statistics.
@@ -218,6 +224,8 @@ pub struct Attempts {
     pub(crate) is_further_part: bool,
     /// When the request first had to wait for its slot.
     pub(crate) slot_wait_start: Option<Instant>,
+    /// Since when the request has had a place in the queue for locks.
+    pub(crate) lock_wait_start: Option<Instant>,
     /// The other shards have been asked for the scripts that the request names.
     pub(crate) has_fetched_scripts: bool,
     /// A script of the request has reached a key of another shard, and was undone.
@@ -294,6 +302,7 @@ impl Session {
             reply: ReplyMode::On,
             multi: None,
             watch: Watch::default(),
+            part: None,
             watchers: None,
             subscriptions: Subscriptions::default(),
             tracking: Tracking::default(),

@@ -7,6 +7,7 @@
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
 //! - `feed` spreads the numbers of subscribers, and redirected cache invalidations.
 //! - `waits` blocks a client on the keys of several shards.
+//! - `participant` is a shard's side of transactions across shards.
 //! - `scripts` fetches the scripts that other shards have cached.
 //! - `liveness` notices the failovers and outages of other shards.
 //! - `guests` serves the clients of the service URI at the shards other than 0.
@@ -30,6 +31,7 @@ mod liveness;
 mod maps;
 mod messages;
 mod moves;
+pub(crate) mod participant;
 mod requests;
 pub(crate) mod router;
 mod rules;
@@ -75,7 +77,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The sessions that one shard can have on another: for pings, messages, maps, scripts, a move, a
 /// change and a copy of the rules, gathered commands, reports of activity, links that are being
 /// opened, and those that a failed primary has left behind.
-const SESSIONS_PER_SHARD: usize = 24;
+const SESSIONS_PER_SHARD: usize = 26;
 /// The connections from all shards: their sessions, and a link from each of their client threads.
 const CONNECTIONS_MAX: usize = 4096;
 
@@ -111,6 +113,7 @@ pub(crate) struct Shards {
     rules: rules::State,
     pub coordinator: coordinator::State,
     pub moves: moves::State,
+    participant: participant::State,
     links: router::Links,
     liveness: liveness::State,
     scripts: scripts::State,
@@ -145,6 +148,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
         rules: rules::State::default(),
         coordinator: coordinator::State::default(),
         moves: moves::State::default(),
+        participant: participant::State::default(),
         links: router::Links::default(),
         liveness: liveness::State::default(),
         scripts: scripts::State::default(),
@@ -177,6 +181,7 @@ pub fn spawn_tasks(server: &Server) {
 
     tokio::spawn(shards.clone().follow_directory());
     tokio::spawn(shards.clone().run_moves());
+    tokio::spawn(shards.clone().recover_transactions());
     if shards.number > 0 {
         tokio::spawn(shards.clone().manage_guests());
     }

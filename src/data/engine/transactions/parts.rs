@@ -140,7 +140,7 @@ impl Part {
         size_of::<Part>() + self.locks.bytes() + self.changes.bytes() + commands
     }
 
-    /// Stores the part's intent, and returns the batch that has it.
+    /// Stores the part's intent, and returns the batch that has it, or 0 if that is committed.
     ///
     /// # Errors
     /// Fails if the pending batch is full. The part has then ended.
@@ -183,7 +183,8 @@ impl Part {
         self.read_intent = Some(entry.clone());
         if let Some(known) = state.transactions.parts.read_intents.get_mut(&entry) {
             known.readers += 1;
-            return Ok(known.batch);
+            let is_committed = known.batch <= state.commits.last;
+            return Ok(if is_committed { 0 } else { known.batch });
         }
 
         let ticket = next_ticket(state);

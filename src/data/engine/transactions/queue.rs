@@ -316,19 +316,18 @@ fn stand_in(client: u64) -> u64 {
     !client
 }
 
-/// Holds back new parts for `timeout`, or until [`lift_barrier`]. `client` is 0 for a slot move.
-pub fn set_barrier(state: &mut EngineState, client: u64, timeout: Duration) {
+/// Holds back new parts for `timeout`, or until [`lift_barrier`].
+pub fn set_barrier(state: &mut EngineState, timeout: Duration) {
     let claim = Claim {
-        client: stand_in(client),
+        client: stand_in(0),
         keys: &[],
         purpose: Purpose::Flush,
     };
     enter(state, &claim, || Waker::noop().clone(), timeout);
 }
 
-/// Returns whether the barrier has lasted until now.
-pub fn lift_barrier(state: &mut EngineState, client: u64) -> bool {
-    remove(state, stand_in(client)).is_some()
+pub fn lift_barrier(state: &mut EngineState) {
+    remove(state, stand_in(0));
 }
 
 /// Whether somebody waits for one of `keys`, or for all keys.

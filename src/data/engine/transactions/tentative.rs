@@ -49,6 +49,11 @@ impl Mark {
     }
 }
 
+/// A number that grows with each mutation.
+pub fn position(state: &EngineState) -> usize {
+    state.pending.mutations.len()
+}
+
 pub fn begin(state: &mut EngineState) -> Mark {
     state.pending.mutations.restart();
     Mark {

@@ -66,7 +66,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     }
 
     exec.wait = exec.wait.max(check_watch(exec, &watch)?);
-    if watch.dirty() || watch_expired(exec, &watch) {
+    if has_watch_failed(exec.core, &watch) {
         out.null_array();
         return Ok(());
     }
@@ -100,7 +100,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
 
     let must_restart = matches!(
         exec.abort,
-        Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady)
+        Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady | Abort::Locked)
     );
     let Exec { core, session, .. } = exec;
     session.execution.is_nested = false;
@@ -184,11 +184,14 @@ fn check_watch(exec: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> 
     Ok(wait)
 }
 
-/// Whether a watched key has expired since WATCH, which counts as a change. A key that had already
-/// expired when it was watched does not count.
-fn watch_expired(exec: &Exec<'_>, watch: &Watch) -> bool {
+/// Whether a watched key may have changed since WATCH. Its expiry counts as a change, unless it had
+/// already expired when it was watched.
+pub(crate) fn has_watch_failed(core: &EngineState, watch: &Watch) -> bool {
     let mut keys = watch.keys.iter();
-    keys.any(|(db, key)| exec.core.expired_since_watch(*db, key, &watch.dirty))
+    watch.dirty()
+        || keys.any(|(db, key)| {
+            watch.era != core.era() || core.expired_since_watch(*db, key, &watch.dirty)
+        })
 }
 
 fn watch(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {

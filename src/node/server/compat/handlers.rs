@@ -46,7 +46,7 @@ impl Exec<'_> {
 
         match abort {
             Some(Abort::OutOfMemory) => self.core.out_of_memory = true,
-            Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady) => {
+            Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady | Abort::Locked) => {
                 self.session.overran = true
             }
             None => {}

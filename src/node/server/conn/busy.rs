@@ -14,6 +14,7 @@ use super::Conn;
 use crate::dispatch::steps::Step;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
+use crate::shards::participant;
 use pontoon_engine::ext::EngineExt;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
@@ -42,6 +43,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.replies.mark(reply.era, reply.wait);
             self.consume(len);
             self.sync_with_engine(cx);
+        } else if let Some(blocked) = self.session.execution.blocked_on_worker.take() {
+            self.block_client(blocked);
+            self.consume(len);
         }
         true
     }
@@ -93,6 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 let session = &mut self.session;
                 let out = &mut self.replies.out;
                 if Step::of(session, &args).is_some()
+                    || participant::is_request(session, &args)
                     || !busy::answer(&self.server, &mut core, session, &args, out)
                 {
                     break;

@@ -366,7 +366,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Stops running requests until the blocked command has a reply or times out.
-    fn block_client(&mut self, blocked: Blocked) {
+    pub(super) fn block_client(&mut self, blocked: Blocked) {
         if blocked.requires_commit {
             self.early.hold_later_replies(&mut self.replies);
         }

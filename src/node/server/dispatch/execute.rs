@@ -22,10 +22,11 @@ use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::propagate::record_command;
 use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes, tiering};
+use pontoon_keyspace::locks::Locks;
 use pontoon_resp::ReplyBuffer;
 
 use super::accounting::Share;
-use super::{Abort, Blocked, Delay, DispatchResult, Exec, search, slots, tally};
+use super::{Abort, Blocked, Delay, DispatchResult, Exec, locks, search, slots, tally};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, shards, wait};
@@ -176,6 +177,9 @@ impl<'a> Call<'a> {
         };
         let (mut outcome, is_refused) = transactions::run_command(core, self.is_nested, run);
         outcome.needs_newer_cluster = is_refused;
+        if Locks::of(&core.ks).has_conflict() {
+            outcome.abort = Some(Abort::Locked);
+        }
 
         if exempt.is_some() && memory::crosses_step(self.reply_at, out.len()) {
             session.client.footprint.spare();
@@ -198,7 +202,7 @@ impl<'a> Call<'a> {
     fn roll_back_for_retry(
         &self,
         core: &mut EngineState,
-        session: &Session,
+        session: &mut Session,
         out: &mut ReplyBuffer,
         exceeded: &ExceededLimits,
         abort: Option<Abort>,
@@ -214,6 +218,11 @@ impl<'a> Call<'a> {
                 until: tokio::time::Instant::now().into_std(),
                 cause: Delay::ShardExchange,
             }
+        } else if abort == Some(Abort::Locked) {
+            if core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint) {
+                core.rollback(self.savepoint);
+            }
+            locks::await_noted_keys(core, session)
         } else if abort == Some(Abort::IndexNotReady) {
             // A rollback invalidates every client's cache, so a search avoids a needless one.
             if core.bytes_since(&self.savepoint) > 0 || core.events_since(&self.savepoint) {
@@ -399,6 +408,10 @@ fn call_handler(
         return HandlerOutcome::new(0, Err(error));
     }
 
+    if session.execution.is_nested && !locks::note_command(core, spec, args) {
+        return HandlerOutcome::aborted(Abort::Locked, Ok(()));
+    }
+
     // A nested command cannot be postponed, so it reads its cold values now.
     if session.execution.is_nested
         && let Err(error) = tiering::load_values(core, session.db, spec, args)
@@ -578,7 +591,10 @@ pub fn count_unblocked(
     command: CommandId,
     delivery: &BlockedReply,
 ) {
-    if Share::of(server, session, command.spec(), &[]) != Share::Call {
+    // Only a step of a transaction across shards blocks under the name of EXEC.
+    if Share::of(server, session, command.spec(), &[]) != Share::Call
+        || command.spec().control == Control::Exec
+    {
         return;
     }
 

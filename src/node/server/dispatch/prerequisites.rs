@@ -46,7 +46,8 @@ impl Request<'_> {
         if self.session.attempts.has_fetched_scripts {
             // A lone EVALSHA gets NOSCRIPT instead, upon which drivers send the script.
             let is_unreachable = self.session.client.has_unreachable_script.load(Relaxed);
-            if is_unreachable && self.session.multi.is_some() {
+            let is_step = shards::participant::is_request(self.session, self.args);
+            if is_unreachable && (self.session.multi.is_some() || is_step) {
                 return Err(UNREACHABLE_SCRIPT.into());
             }
             return Ok(());

@@ -86,6 +86,8 @@ pub enum Delay {
     Slot,
     /// Scripts are being fetched from other shards, or messages delivered to them.
     ShardExchange,
+    /// A transaction across shards has locked a key.
+    Lock,
 }
 
 impl Delay {
@@ -93,7 +95,7 @@ impl Delay {
     pub(super) fn is_io(self) -> bool {
         matches!(
             self,
-            Self::DiskSpace | Self::Tiering(_) | Self::ShardExchange
+            Self::DiskSpace | Self::Tiering(_) | Self::ShardExchange | Self::Lock
         )
     }
 
@@ -111,6 +113,8 @@ pub enum Abort {
     SlowScript,
     /// It restarts once the index that it searches is ready.
     IndexNotReady,
+    /// It restarts once a key that it has not declared is unlocked.
+    Locked,
     /// It has reached a key of another shard, and restarts at the coordinator.
     Strayed,
     /// It fails.

@@ -14,6 +14,7 @@ use pontoon_resp::number::parse_u64;
 
 use super::{Delay, Request, Stop, postpone};
 use crate::session::Multi;
+use crate::shards::participant;
 use crate::{Session, shards};
 
 /// How soon a request is tried again if nothing will wake it.
@@ -58,6 +59,10 @@ impl Request<'_> {
             Some(multi) if self.spec.control == Control::Exec => queued_keys(multi, session.db),
             _ if shards::is_request(session, self.args) => {
                 tiering::mutated_keys(shards::imported_mutations(session, self.args)).collect()
+            }
+            _ if participant::is_request(session, self.args) => {
+                let step = participant::step_of(session, self.args);
+                step.iter().flat_map(|step| step.named_keys()).collect()
             }
             _ => named_keys(session.db, self.spec, self.args).collect(),
         };

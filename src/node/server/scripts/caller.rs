@@ -222,7 +222,10 @@ fn finish(
     let server = exec.server;
     let on_worker = exec.session.execution.script_deadline.is_some();
     match ended {
-        _ if matches!(exec.abort, Some(Abort::IndexNotReady | Abort::Strayed)) => {}
+        _ if matches!(
+            exec.abort,
+            Some(Abort::IndexNotReady | Abort::Locked | Abort::Strayed)
+        ) => {}
         Ended::OutOfTime if on_worker => {
             exec.core.rollback(savepoint);
             return Err(TOO_LONG);
@@ -305,7 +308,10 @@ impl<'a, 'b> Caller<'a, 'b> {
 
     /// Whether the script will be rolled back, and run again later.
     fn must_restart(&self) -> bool {
-        matches!(self.exec.abort, Some(Abort::IndexNotReady | Abort::Strayed))
+        matches!(
+            self.exec.abort,
+            Some(Abort::IndexNotReady | Abort::Locked | Abort::Strayed)
+        )
     }
 
     /// Checks a command against the restricted list and the user's ACL rules, and logs a denial.

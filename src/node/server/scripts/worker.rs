@@ -99,7 +99,7 @@ fn serve(job: Job) {
 }
 
 /// Runs a command with a slow script, holding the engine lock throughout. Returns `None` if the
-/// command cannot run now and must be dispatched again.
+/// command has blocked, or cannot run now and must be dispatched again.
 pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto) -> Option<Reply> {
     let mut core = server.engine.lock();
     lock_times::attribute(&mut core, Cause::SlowScript);
@@ -116,8 +116,13 @@ pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto)
     let mut out = ReplyBuffer::new(proto).budgeted();
     let result = dispatch::run(server, &mut core, session, &args, &mut out);
     session.execution.script_deadline = None;
-    let DispatchResult::Replied { mut wait, .. } = result else {
-        return None;
+    let mut wait = match result {
+        DispatchResult::Replied { wait, .. } => wait,
+        DispatchResult::Blocked(blocked) => {
+            session.execution.blocked_on_worker = Some(blocked);
+            return None;
+        }
+        _ => return None,
     };
 
     // Without a leader lease, hold the reply until a new batch commits, which confirms that this

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{Engine, EngineState, Guard, clock, durability, shard};
+use pontoon_engine::{Engine, EngineState, Guard, durability, shard, transactions};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{FIRST_EPOCH, Hidden, Ownership, Phase, SlotMap};
@@ -106,7 +106,7 @@ pub(super) async fn await_time(engine: &Engine, time_ms: u64) {
 
 pub(super) fn now_ms(core: &mut EngineState) -> u64 {
     core.tick();
-    clock::cluster_ms(core)
+    transactions::log_time_ms(core)
 }
 
 /// Returns this shard's state once it is committed. Fails if this node is not the primary.
@@ -135,9 +135,10 @@ async fn exchange(link: &mut Link, state: &Committed) -> anyhow::Result<Stamped>
     Stamped::decode(reply.as_bytes().unwrap_or_default())
 }
 
-/// Makes the other shard of `link` adopt this shard's map.
-pub(super) async fn send(link: &mut Link, engine: &Engine) -> anyhow::Result<()> {
-    exchange(link, &committed(engine).await?).await.map(drop)
+/// Makes the other shard of `link` adopt this shard's map. Returns a time that is not before that
+/// shard's last commit.
+pub(super) async fn send(link: &mut Link, engine: &Engine) -> anyhow::Result<u64> {
+    Ok(exchange(link, &committed(engine).await?).await?.time_ms)
 }
 
 impl Shards {

@@ -6,7 +6,8 @@
 //!    (`backlog`). The target keeps them hidden (`import`).
 //! 3. The source sends a fingerprint of each key in its memory. The target compares them, and
 //!    commits `Copied`. A controller can now archive the target.
-//! 4. When few changes are left, the source commits `Frozen`, and sends the rest.
+//! 4. When few changes and no transactions are left, the source commits `Frozen`, and sends the
+//!    rest.
 //! 5. The target commits `Prepared`. It can no longer abort by itself.
 //! 6. The source commits a map in which the target owns the slots. **This is the only decision.**
 //! 7. The target serves as soon as it has that map, and the source deletes its leftovers.

@@ -62,12 +62,15 @@ pub(crate) fn flags_of(
     })
 }
 
-/// Whether a request is answered even during CLIENT PAUSE, because it may be the one that ends it.
+/// Whether a request is answered even during CLIENT PAUSE, because it may be the one that ends it,
+/// or may unlock keys.
 pub(crate) fn ignores_pause(session: &Session, args: Args<'_>) -> bool {
-    use ShardRequest::{Activity, CloseRouted, Gather};
+    use ShardRequest::{Activity, CloseRouted, Decisions, Gather, Inquire};
     matches!(
         decode(session, args),
-        Ok(Request::Shard(Gather { .. } | CloseRouted(_) | Activity(_)))
+        Ok(Request::Shard(
+            Gather { .. } | CloseRouted(_) | Activity(_) | Inquire { .. } | Decisions { .. }
+        ))
     )
 }
 
@@ -172,6 +175,25 @@ fn serve_shard(
             out.ok();
         }
         ShardRequest::Activity(activity) => shards.activity.receive(exec.server, &activity, out),
+        ShardRequest::Inquire {
+            participant,
+            epoch,
+            tickets,
+        } => {
+            let tickets = tickets.to_vec();
+            return reply_later(exec, async move {
+                let answer = shards.answer_inquiry(participant, epoch, &tickets).await;
+                answer.map(Value::Bulk).map_err(failed)
+            });
+        }
+        ShardRequest::Decisions { stamp, tickets } => {
+            let stamp = stamp.to_vec();
+            let tickets = tickets.to_vec();
+            return reply_later(exec, async move {
+                let answer = shards.apply_decisions(&stamp, &tickets).await;
+                answer.map(Value::Bulk).map_err(failed)
+            });
+        }
         ShardRequest::Route => {
             exec.session.client.becomes_link.store(true, Relaxed);
             exec.session.closing = true;

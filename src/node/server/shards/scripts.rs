@@ -64,6 +64,11 @@ pub(crate) fn each_command(
     args: Args<'_>,
     mut visit: impl FnMut(&Spec, Args<'_>),
 ) {
+    if let Some(step) = super::participant::step_of(session, args) {
+        let commands = step.ops.iter().filter_map(|op| op.command());
+        return commands.for_each(|(spec, args)| visit(spec, args));
+    }
+
     let queue = match &session.multi {
         None if spec.accepts(args.len()) => return visit(spec, args),
         Some(multi) if spec.control == Control::Exec => &multi.queue,

@@ -4,7 +4,7 @@
 //! keys locked can therefore wait, and run again.
 
 use pontoon_common::memory;
-use pontoon_keyspace::locks::{KeySet, Locks, Mode};
+use pontoon_keyspace::locks::{KeySet, Locks, Mode, PART_BYTES_MAX};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::{Reader, Writer};
 use pontoon_keyspace::system::Table;
@@ -15,7 +15,7 @@ use crate::EngineState;
 use crate::budget::transactions::run_command;
 use crate::command::CommandError;
 use crate::command::propagate::Op;
-use crate::limits::{EFFECTS_LEN_MAX, PART_BYTES_MAX};
+use crate::limits::EFFECTS_LEN_MAX;
 use crate::transactions::tentative::{self, Changes};
 
 pub const TOO_LARGE: CommandError = CommandError::new(
@@ -86,7 +86,8 @@ impl Part {
 
         // The mutations must also fit in the batch that applies them later.
         let is_too_large = state.pending.effects.weight() > EFFECTS_LEN_MAX / 2
-            || mark.mutations_len(state) > PART_BYTES_MAX;
+            || mark.mutations_len(state) > PART_BYTES_MAX
+            || Locks::of(&state.ks).noted.bytes() > PART_BYTES_MAX;
         let commands = state.record.split_off(recorded);
         if result.is_err() || is_too_large {
             mark.roll_back(state);

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_common::{background, fault_injection};
 use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::transactions::{self, parts, queue};
 use pontoon_engine::{EngineState, Guard, clock, durability, shard};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
@@ -43,6 +44,10 @@ const CATCH_UP_CREDIT: i64 = 4 << 20;
 /// The slots are frozen once a round of catching up has sent no more than this many bytes.
 const FREEZE_BYTES: usize = 2 * CHUNK_LEN;
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long new transactions across shards are held back for the running ones to end. After a
+/// failure, they may run for as long again, before the next of a limited number of tries.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_TRIES_MAX: usize = 30;
 /// How long the target may take to delete the leftovers of an earlier move.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a move waits for the target to be archived. It then goes on, as moves need no
@@ -64,12 +69,10 @@ struct Attempt<'a> {
     link: Link,
     backlog: Backlog,
     sent: u64,
-    /// When each unacknowledged chunk was sent, and its length.
-    unacknowledged: VecDeque<(Instant, usize)>,
+    /// The length of each unacknowledged chunk.
+    unacknowledged: VecDeque<usize>,
     /// The number of keys that the target has.
     target_keys: u64,
-    /// A time on the target's clock that is not before its last commit.
-    target_time_ms: u64,
 }
 
 /// Makes the move `next`, or a part of it. After a failure, the caller must abort.
@@ -98,7 +101,6 @@ pub(super) async fn run(
         sent: 0,
         unacknowledged: VecDeque::new(),
         target_keys: 0,
-        target_time_ms: 0,
     };
 
     attempt.copy().await?;
@@ -107,6 +109,7 @@ pub(super) async fn run(
         attempt.await_archive().await?;
     }
     attempt.catch_up().await?;
+    attempt.drain_transactions().await?;
 
     let frozen_at = Instant::now();
     let handed_over = timeout(FREEZE_TIMEOUT, attempt.hand_over()).await;
@@ -355,6 +358,48 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
+    /// Keeps the target current until this shard has no transaction. New ones then wait.
+    async fn drain_transactions(&mut self) -> anyhow::Result<()> {
+        for holds_back in [true, false].repeat(DRAIN_TRIES_MAX) {
+            let deadline = Instant::now() + DRAIN_TIMEOUT;
+            while Instant::now() < deadline {
+                {
+                    let mut core = self.lock().await?;
+                    let is_drained = self.is_drained(&core);
+                    if holds_back || is_drained {
+                        queue::set_barrier(&mut core, DRAIN_TIMEOUT);
+                    } else {
+                        queue::lift_barrier(&mut core);
+                    }
+                    if is_drained {
+                        return Ok(());
+                    }
+                }
+
+                self.shards.participant.wake();
+                sleep(POLL_INTERVAL).await;
+                self.catch_up().await?;
+                self.refill_credit();
+            }
+        }
+        bail!("a transaction across shards does not finish; check that all shards are available")
+    }
+
+    /// Whether no key is locked. A shard that gives up its last slots will be removed, so the others
+    /// must also have applied its decisions.
+    fn is_drained(&self, core: &EngineState) -> bool {
+        let keeps_slots = || {
+            self.filter
+                .map
+                .released()
+                .members()
+                .contains(&self.shards.number)
+        };
+        let has_decisions = transactions::statistics(core).decisions > 0;
+        !parts::exist(core) && (!has_decisions || keeps_slots())
+            || fault_injection::is("slot-moves-with-intent")
+    }
+
     /// Freezes the slots, sends their last changes, and commits the decision.
     async fn hand_over(&mut self) -> anyhow::Result<()> {
         let shards = self.shards;
@@ -365,6 +410,11 @@ impl<'a> Attempt<'a> {
         };
         let batch = {
             let mut core = self.lock().await?;
+            queue::lift_barrier(&mut core);
+            ensure!(
+                self.is_drained(&core),
+                "a transaction across shards has started"
+            );
             shards
                 .install(self.server, &mut core, &frozen)
                 .map_err(refusal)?;
@@ -379,7 +429,8 @@ impl<'a> Attempt<'a> {
         self.backlog.push(Chunk::marker(Kind::Prepare)).await?;
         self.send_backlog(usize::MAX).await?;
         self.await_acknowledgements().await?;
-        maps::await_time(engine, self.target_time_ms).await;
+        let target_time_ms = maps::send(&mut self.link, engine).await?;
+        maps::await_time(engine, target_time_ms).await;
 
         let released = Ownership {
             has_leftovers: true,
@@ -440,8 +491,7 @@ impl<'a> Attempt<'a> {
             kind: chunk.kind as u8,
             payload: &chunk.payload,
         };
-        self.unacknowledged
-            .push_back((Instant::now(), chunk.payload.len()));
+        self.unacknowledged.push_back(chunk.payload.len());
         self.link.send(request).await
     }
 
@@ -453,13 +503,12 @@ impl<'a> Attempt<'a> {
     }
 
     async fn await_acknowledgement(&mut self) -> anyhow::Result<()> {
-        let (keys, executed_ms) = two_numbers(self.link.receive().await?)?;
-        let (sent_at, len) = self
+        let (keys, _) = two_numbers(self.link.receive().await?)?;
+        let len = self
             .unacknowledged
             .pop_front()
             .context("unexpected reply")?;
         self.target_keys = keys.try_into()?;
-        self.target_time_ms = executed_ms + sent_at.elapsed().as_millis() as u64 + 1;
         self.add_credit(len as i64 / 2);
 
         let mut moving = self.shards.moves.moving.lock();
