@@ -99,23 +99,11 @@ impl Caller {
         // in the way.
         let upstream = sessions.current(shard);
         upstream.is_current = !upstream.owes_parts();
-        self.handle(sessions.current(shard).id, shard)
-    }
 
-    /// Opens a further session, which closes when it is dropped. That cancels a blocked command.
-    pub(crate) fn extra_session(&self, shard: u16) -> RoutedSession {
-        let mut sessions = self.sessions.lock();
-        let upstream = sessions.open(shard);
-        upstream.is_extra = true;
-        self.handle(upstream.id, shard)
-    }
-
-    fn handle(&self, id: u64, shard: u16) -> RoutedSession {
-        let sessions = self.sessions.clone();
         RoutedSession {
-            id,
+            id: sessions.current(shard).id,
             shard,
-            sessions,
+            sessions: self.sessions.clone(),
         }
     }
 
@@ -187,13 +175,6 @@ impl RoutedSession {
             shard: self.shard,
             reply,
         }
-    }
-}
-
-impl Drop for RoutedSession {
-    fn drop(&mut self) {
-        let upstreams = &mut self.sessions.lock().upstreams;
-        upstreams.retain(|upstream| upstream.id != self.id || !upstream.is_extra);
     }
 }
 

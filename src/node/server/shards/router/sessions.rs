@@ -1,7 +1,7 @@
 //! The routed sessions of one client, which its router shares with a running procedure.
 //!
 //! Invariant: the current sessions all have the same opening, and so the same map, user and
-//! options. Apart from extra ones, each shard has at most one.
+//! options. Each shard has at most one.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -98,9 +98,7 @@ impl Sessions {
     /// Returns the session for the next request to `shard`, which is opened if necessary.
     #[inline]
     pub(super) fn current(&mut self, shard: u16) -> &mut Upstream {
-        let is_usable = |upstream: &Upstream| {
-            upstream.shard == shard && upstream.is_current && !upstream.is_extra
-        };
+        let is_usable = |upstream: &Upstream| upstream.shard == shard && upstream.is_current;
         let Some(position) = self.upstreams.iter().position(is_usable) else {
             return self.open(shard);
         };

@@ -88,8 +88,6 @@ pub(super) struct Upstream {
     pub shard: u16,
     /// Further requests may be sent here.
     pub is_current: bool,
-    /// The session belongs to a procedure alone.
-    pub is_extra: bool,
     /// The shard may have acknowledged writes before their commit.
     pub is_exposed: bool,
     /// The oldest unanswered request, if the shard has returned it as [`UNSERVED`].
@@ -136,7 +134,6 @@ impl Upstream {
             id: 1 + shards.links.sessions_opened.fetch_add(1, Relaxed),
             shard,
             is_current: true,
-            is_extra: false,
             is_exposed: false,
             unserved: None,
             shards: shards.clone(),
