@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::{Reader, Writer, get_bytes, get_u64, put_bytes, put_u64};
-use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::shard::{Ownership, is_protected};
 use pontoon_keyspace::{Keys, Keyspace};
 use pontoon_resp::slot;
 
@@ -53,7 +53,7 @@ pub fn lend(state: &mut EngineState, keys: Args<'_>) -> (usize, Writer) {
 
     for key in keys {
         delete_if_expired(&mut ctx, key);
-        if put_value(ctx.ks, key, offset, &mut weight, &mut values).is_err() {
+        if put_value(ctx.ks, (*key, *key), offset, &mut weight, &mut values).is_err() {
             return (weight, Writer::default());
         }
     }
@@ -115,10 +115,11 @@ fn delete_if_expired(ctx: &mut Ctx<'_>, key: &[u8]) {
     }
 }
 
-/// Appends the mutations that create a key, and adds to `weight`. Fails once that is too much.
+/// Appends the mutations that create `name` with the value of `key`, and adds to `weight`. Fails
+/// once that is too much.
 fn put_value(
     keyspace: &Keyspace,
-    key: &[u8],
+    (key, name): (&[u8], &[u8]),
     offset: ClockOffset,
     weight: &mut usize,
     out: &mut Writer,
@@ -132,7 +133,7 @@ fn put_value(
 
     stored.with_entry(|entry| {
         build(
-            (0, key),
+            (0, name),
             entry.value(),
             entry.expire_at(),
             &mut |mutation| {
@@ -165,6 +166,48 @@ pub fn install(state: &mut EngineState, keys: Args<'_>, values: &[u8]) -> Result
     let offset = ctx.clock_offset();
     for mutation in Reader::new(values) {
         ctx.mutate(offset.mutation_to_internal(mutation.map_err(|_| MALFORMED)?))?;
+    }
+    Ok(())
+}
+
+/// Applies a rename or copy. If only one of its keys is in a slot that is being moved, it is logged
+/// as the value that it produces, because the target lacks the other key. The move starts again if
+/// that value is too large.
+pub(crate) fn transfer(ctx: &mut Ctx<'_>, mutation: Mutation<'_>) -> Result<(), CommandError> {
+    let (Mutation::Rename { db, key, to, .. } | Mutation::Copy { db, key, to, .. }) = mutation
+    else {
+        return ctx.mutate(mutation);
+    };
+    let leaves_move = Ownership::of(&ctx.ks.system)
+        .is_some_and(|own| own.map.is_moving(slot::of(key)) != own.map.is_moving(slot::of(to)));
+    // A single mutation is refused as a whole.
+    if !leaves_move || is_protected(ctx.ks, key) || is_protected(ctx.ks, to) {
+        return ctx.mutate(mutation);
+    }
+
+    let mut value = Writer::default();
+    if put_value(
+        ctx.ks,
+        (key, to),
+        ClockOffset::default(),
+        &mut 0,
+        &mut value,
+    )
+    .is_err()
+    {
+        return ctx.mutate(mutation);
+    }
+
+    if ctx.ks.key(db, to).is_some() {
+        ctx.mutate(Mutation::Del { db, key: to })?;
+        // The replacement counts as a new key.
+        ctx.deleted = None;
+    }
+    for creation in Reader::new(value.bytes()).map_while(Result::ok) {
+        ctx.mutate(creation)?;
+    }
+    if matches!(mutation, Mutation::Rename { .. }) {
+        ctx.mutate(Mutation::Del { db, key })?;
     }
     Ok(())
 }
@@ -225,7 +268,13 @@ pub fn divide(
             Mutation::Del { db, key: to }.append_to(target);
         }
         ctx.mutate(mutation)?;
-        put_value(ctx.ks, to, ClockOffset::default(), &mut weight, target)?;
+        put_value(
+            ctx.ks,
+            (to, to),
+            ClockOffset::default(),
+            &mut weight,
+            target,
+        )?;
     }
 
     for event in changes.events {

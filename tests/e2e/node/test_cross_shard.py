@@ -227,3 +227,20 @@ def test_borrowed_keys_notify_and_invalidate(service, client):
         client.rename(KEYS[0], KEYS[2])
         assert sorted(subscriber.reply()[3] for _ in range(2)) == ["rename_from", "rename_to"]
         assert {cache.reply()[1][0] for _ in range(2)} == {KEYS[0], KEYS[2]}
+
+
+@pytest.mark.long
+def test_renames_between_slots_do_not_starve_a_move(launch):
+    growing = launch(Sharded, "hobbyist", 2, ["--unrestricted"])
+    own = growing.client()
+    own.mset({f"filler:{n}": n for n in range(50_000)})
+    own.rpush("name:0", "a", "b")
+
+    number = 0
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        resharding = pool.submit(growing.reshard, 3)
+        while not resharding.done():
+            own.rename(f"name:{number}", f"name:{number + 1}")
+            number += 1
+        resharding.result()
+    assert own.lrange(f"name:{number}", 0, -1) == [b"a", b"b"] and own.dbsize() == 50_001

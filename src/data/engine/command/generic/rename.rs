@@ -1,8 +1,10 @@
-//! RENAME, RENAMENX, COPY and MOVE. Each logs one mutation that names the keys, not their contents.
+//! RENAME, RENAMENX, COPY and MOVE. Each logs one mutation that names the keys, not their contents,
+//! unless the slot of one key is being moved to another shard.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
+use crate::borrow;
 use crate::command::args as arg;
 use crate::command::settings::notify;
 use crate::command::table::{Command, command};
@@ -73,12 +75,15 @@ fn rename_key(
         return Ok(false);
     }
 
-    ctx.mutate(Mutation::Rename {
-        db,
-        key,
-        to_db: db,
-        to,
-    })?;
+    borrow::transfer(
+        ctx,
+        Mutation::Rename {
+            db,
+            key,
+            to_db: db,
+            to,
+        },
+    )?;
     ctx.notify(notify::GENERIC, "rename_from", key);
     ctx.notify(notify::GENERIC, "rename_to", to);
     Ok(true)
@@ -132,7 +137,7 @@ pub(super) fn copy(
         return Ok(());
     }
 
-    ctx.mutate(Mutation::Copy { db, key, to_db, to })?;
+    borrow::transfer(ctx, Mutation::Copy { db, key, to_db, to })?;
     ctx.notify_in(notify::GENERIC, "copy_to", to_db, to);
     out.int(1);
     Ok(())
