@@ -254,9 +254,22 @@ def test_a_service_with_shards_is_a_source(service, launch, method):
         running = start(about["uri"], "--source-ca", about["ca"], "--method", method, "--pause", 1)
         for key in KEYS:
             synchronize(service, target, f"{{{key}}}")
-        write_across_shards(service.client(), transaction=False)
+        service.client().pipeline().incr(KEYS[0]).incr(KEYS[1]).incr(KEYS[2]).execute()
+        if method == "scan":
+            write_across_shards(service.client(), transaction=False)
         assert len(running.cut_over()["shards"]) == 3
     assert_same(service, target, exact=False)
+
+
+@long
+def test_a_rename_across_the_shards_of_a_source_ends_its_replication(service, new_cluster):
+    about, target = service.status(), new_cluster("hobbyist")
+    service.client().set(KEYS[0], 1)
+    with following(target) as start:
+        running = start(about["uri"], "--source-ca", about["ca"])
+        wait_for("all copies", lambda: b";" in (target.client().get(CHECKPOINT) or b""))
+        service.client().rename(KEYS[0], KEYS[1])
+        assert "--method scan" in running.wait(1)
 
 
 @contextlib.contextmanager

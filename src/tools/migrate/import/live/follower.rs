@@ -52,11 +52,16 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const EXPIRY_SLACK_MS: i64 = 100;
 
 const INTERRUPTED: &str = "replication was interrupted";
+const SHARD_INTERRUPTED: &str = "replication was interrupted, which a script or a command such as \
+                                 RENAME causes if it spans the source's shards; start over with \
+                                 --flush and --method scan";
 
 /// Applies the source's changes to the service.
 pub(crate) struct Follower<'a> {
     shard: Shard<'a>,
     source: Source,
+    /// The explanation for the loss of the stream.
+    interruption: &'static str,
     resync: Option<Resync>,
     batch: Vec<Change>,
     batch_len: usize,
@@ -137,7 +142,13 @@ impl<'a> Follower<'a> {
         shard: Shard<'a>,
         resync: bool,
     ) -> anyhow::Result<Follower<'a>> {
+        let interruption = if shard.session.topology.is_pontoon_cluster {
+            SHARD_INTERRUPTED
+        } else {
+            INTERRUPTED
+        };
         let mut follower = Follower {
+            interruption,
             applied: source.place().clone(),
             shard,
             source,
@@ -161,7 +172,7 @@ impl<'a> Follower<'a> {
         let info = self.shard.control.replication();
         let source_offset = info.and_then(|info| info.offset(&self.source.place().id));
         (self.source_offset, self.last_poll) =
-            (source_offset.context(INTERRUPTED)?, Instant::now());
+            (source_offset.context(self.interruption)?, Instant::now());
         Ok(())
     }
 
@@ -206,8 +217,8 @@ impl<'a> Follower<'a> {
             has_work = resync.is_due(position.offset) && !self.source.within();
         }
 
-        self.source.alive().context(INTERRUPTED)?;
-        let has_work = has_work || self.source.wait().context(INTERRUPTED)?;
+        self.source.alive().context(self.interruption)?;
+        let has_work = has_work || self.source.wait().context(self.interruption)?;
         while let Some(event) = self.source.next_told()? {
             if let ReplEvent::Change(change) = event {
                 self.install(self.source.place().offset - 1)?;
@@ -293,7 +304,7 @@ impl<'a> Follower<'a> {
         for service in self.shard.target.connections() {
             session::sweep(service, db, |_, keys| {
                 keys.retain(|key| slots.holds(key));
-                self.source.alive().context(INTERRUPTED)
+                self.source.alive().context(self.interruption)
             })?;
         }
         Ok(())
@@ -383,7 +394,9 @@ impl<'a> Follower<'a> {
 
         let has_slots = self.shard.session.service.has_slots;
         let applier = Applier::new(&mut self.shard.target, &mut self.shard.report, has_slots);
-        applier.apply(batch, &mut || self.source.alive().context(INTERRUPTED))
+        applier.apply(batch, &mut || {
+            self.source.alive().context(self.interruption)
+        })
     }
 
     /// Checks that the import still holds its lease, then saves the applied offset in the service.
