@@ -48,16 +48,19 @@ impl EngineState {
             // Each client is tried once per change. One that blocks again moves to the back of the
             // queue.
             while let Some(client) = self.next_blocked_client(&mut ready) {
-                if !self.should_wake(client, ready.db(), ready.key())
-                    || !Locks::of(&self.ks).is_empty()
-                        && queue::defers_blocked(self, client, ready.key())
-                {
+                if !self.should_wake(client, ready.db(), ready.key()) {
                     continue;
                 }
                 let Continue(must_run) = turns::offer(self, client, &ready) else {
                     break;
                 };
-                if must_run && let Some(waiter) = blocking::remove(&mut self.blocking, client) {
+
+                // A placeholder changes nothing, so only a command has to wait for locks.
+                if must_run
+                    && (Locks::of(&self.ks).is_empty()
+                        || !queue::defers_blocked(self, client, ready.key()))
+                    && let Some(waiter) = blocking::remove(&mut self.blocking, client)
+                {
                     self.serve(waiter);
                 }
             }

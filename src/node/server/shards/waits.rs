@@ -151,7 +151,8 @@ pub(crate) fn start(
 impl Wait {
     async fn pop(&mut self) -> Result<BytesMut, Stop> {
         // A busy worker usually finds its first queue filled, which then takes one request.
-        let mut ready = Some(0);
+        // A move is a transaction, with which idle workers must not keep their source locked.
+        let mut ready = (self.layout.form != Form::Move).then_some(0);
         loop {
             match self.pop_by_current_map(ready.take()).await {
                 Err(Stop::Replan) => self.replan().await?,

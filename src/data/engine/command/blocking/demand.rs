@@ -8,6 +8,7 @@ use pontoon_keyspace::ValueRef;
 use pontoon_keyspace::types::stream::Id;
 
 use super::{Kind, timeout_seconds};
+use crate::command::list::End;
 use crate::command::table::{self, Find, Group, Spec};
 use crate::command::{Args, CommandError, stream};
 
@@ -52,6 +53,11 @@ impl Layout {
             [_] => (Form::Pop, keys.len(), args.len() - 1),
             _ => (Form::Move, 1, args.len() - 1),
         };
+        if let (Form::Move, [_, _, _, from, to, _]) = (form, args) {
+            End::parse(from)?;
+            End::parse(to)?;
+        }
+
         Ok(Layout {
             form,
             keys: first..first + count,
