@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::ContainerStateTerminated;
 use kube::runtime::reflector::ObjectRef;
 
 use pontoon_backup::now_ms;
+use pontoon_backup::shards::coverage::SINGLE_SHARD_WARNING;
 use pontoon_common::time::stamp;
 use pontoon_kube::launch::{Origin, Restore, Target, exit};
 use pontoon_kube::names::reason;
@@ -223,6 +224,9 @@ impl Pass<'_> {
             text += &format!(", because {losses}");
         }
         text.extend(kept);
+        if self.cache.shard().is_some() && self.state.restore_part.is_none() {
+            text += &format!("; {SINGLE_SHARD_WARNING}");
+        }
         self.commit(reason::RESTORING, text).await
     }
 

@@ -266,6 +266,8 @@ async fn stage(
         own: slots.own,
         has_keys: slots.has_keys,
         time_ms: done.time_ms,
+        index: done.index,
+        dependencies: slots.dependencies,
     };
     let restored = Restored {
         index: done.index,

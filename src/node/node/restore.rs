@@ -22,6 +22,7 @@ use pontoon_backup::rules::{Installed, Replacement};
 use pontoon_backup::target::Target;
 use pontoon_backup::{Error, Repository, format};
 use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::transactions::{Stamp, dependencies};
 use pontoon_raft::force_recover::{bootstrap_checked, shift_after};
 use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
@@ -96,6 +97,7 @@ pub async fn restore_node(
 pub struct Slots {
     pub own: Option<Arc<Ownership>>,
     pub has_keys: bool,
+    pub dependencies: Vec<(u16, Stamp)>,
 }
 
 /// Like [`restore_node`], but also returns the slots of the restored data.
@@ -188,6 +190,7 @@ async fn try_restore(
                 slots.replace(Slots {
                     own: Ownership::of(&data.ks.system).cloned(),
                     has_keys: !data.ks.is_empty(),
+                    dependencies: dependencies(&data.ks.system).collect(),
                 });
                 node.capacity
                     .map_or(Ok(()), |capacity| capacity.check(data, installed))

@@ -6,7 +6,7 @@
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use pontoon_backup::shards::coverage::{self, RestoredShard};
+use pontoon_backup::shards::coverage::{self, RestoredShard, Tear};
 use pontoon_kube::names::reason;
 use pontoon_kube::status::RestoreReport;
 
@@ -48,9 +48,7 @@ impl Pass<'_> {
         &self,
         reports: &[RestoreReport],
     ) -> anyhow::Result<Option<u16>> {
-        // A cache without shards, a failed restore and a pod of an earlier release report no slots.
-        let decode = |report: &RestoreReport| RestoredShard::decode(report.slots.as_ref()?);
-        let Some(restored) = reports.iter().map(decode).collect::<Option<Vec<_>>>() else {
+        let Some(restored) = decode(reports) else {
             return Ok(None);
         };
 
@@ -58,6 +56,11 @@ impl Pass<'_> {
             coverage::check(&restored).context("the restored shards do not cover all slots")?;
         if let Some(text) = coverage::stale_copy_warning(&restored) {
             self.ctx.warn(self.cache, reason::PROBLEM, text).await;
+        }
+        if let Some(tear) = Tear::find(&restored) {
+            self.ctx
+                .warn(self.cache, reason::PROBLEM, tear.warning())
+                .await;
         }
         Ok(Some(layout.count))
     }
@@ -79,4 +82,10 @@ impl Pass<'_> {
         }
         Some(reports)
     }
+}
+
+/// A cache without shards, a failed restore and a pod of an earlier release report no slots.
+pub(super) fn decode(reports: &[RestoreReport]) -> Option<Vec<RestoredShard>> {
+    let decode = |report: &RestoreReport| RestoredShard::decode(report.slots.as_ref()?);
+    reports.iter().map(decode).collect()
 }

@@ -12,13 +12,15 @@ use kube::runtime::reflector::ObjectRef;
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::now_ms;
+use pontoon_backup::shards::coverage::Tear;
 use pontoon_common::time::millis;
 use pontoon_control::restore::{self, Stage, Step, Task, Verdict};
 use pontoon_kube::Cache;
-use pontoon_kube::launch::{Origin, Restore};
+use pontoon_kube::launch::{Origin, Restore, Target};
+use pontoon_kube::names::reason;
 use pontoon_kube::spec::RestoreInPlace;
 
-use super::{Memory, is_derived};
+use super::{Memory, coverage, is_derived};
 use crate::backups::{self, RestoreError};
 use crate::context::names;
 use crate::owned::data_of;
@@ -34,6 +36,9 @@ pub(crate) struct JointRestore {
     /// The number of shards that have a backup of the requested point.
     sources: u16,
     verdict: Option<Verdict>,
+    /// The time to which all shards load again, because the first load has torn a transaction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    until_ms: Option<u64>,
 }
 
 impl JointRestore {
@@ -49,6 +54,9 @@ pub(crate) struct RestorePart {
     id: u32,
     pub stage: Stage,
     source: Option<Restore>,
+    /// The [`JointRestore::until_ms`] to which `stage` refers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    until_ms: Option<u64>,
     pub error: Option<String>,
 }
 
@@ -122,12 +130,14 @@ impl Pass<'_> {
             stage: Stage::Prepared,
             source: Some(self.restore_of(point).await?),
             error: None,
+            until_ms: None,
         });
         self.state.joint_restore = Some(JointRestore {
             id,
             request: request.clone(),
             sources,
             verdict: None,
+            until_ms: None,
         });
         self.state.layout.include(1);
         self.memory.resharding = Memory::default();
@@ -177,6 +187,7 @@ impl Pass<'_> {
                 .filter(|part| part.id == joint.id);
             let part = part.unwrap_or_default();
             stages.push(match part.stage {
+                Stage::Loaded if part.until_ms < joint.until_ms => Stage::Loading,
                 // A pod of release 0.4.0 cannot be held.
                 Stage::Loading if state.has_served => Stage::Loaded,
                 stage => stage,
@@ -230,6 +241,8 @@ impl Pass<'_> {
                 restored.and_then(|r| r.slots.clone());
         }
 
+        self.load_again_if_due(&view.joint);
+
         match restore::next(&view.observed) {
             Step::Tasks(tasks) => {
                 let shards = self.all_shards();
@@ -245,12 +258,7 @@ impl Pass<'_> {
             }
             _ if is_derived(self.cache) => {}
             Step::AddShards => self.state.layout.include(view.joint.sources),
-            Step::Check => {
-                let restored = view.states.iter().flatten().take(view.joint.sources.into());
-                let reports = Vec::from_iter(restored.filter_map(|state| state.restore.clone()));
-                let checked = self.check_slots(&reports).await;
-                self.record_verdict(checked.map(|count| count.unwrap_or(view.joint.sources)));
-            }
+            Step::Check => self.check_loaded_shards(view).await,
             Step::Reject => {
                 self.record_verdict(Err(anyhow!(view.failure.clone().unwrap_or_default())))
             }
@@ -266,6 +274,56 @@ impl Pass<'_> {
 
         self.save().await?;
         Ok(self.state.cluster != cluster || self.has_outdated_layout())
+    }
+
+    /// Records a verdict, or the earlier time to which the shards must load again.
+    async fn check_loaded_shards(&mut self, view: &View) {
+        let restored = view.states.iter().flatten().take(view.joint.sources.into());
+        let reports = Vec::from_iter(restored.filter_map(|state| state.restore.clone()));
+
+        // A full backup may have no log before it.
+        let source = self
+            .state
+            .restore_part
+            .as_ref()
+            .and_then(|part| part.source.as_ref());
+        let has_log = source.is_some_and(|source| !matches!(source.target, Target::Index(_)));
+        if has_log
+            && view.joint.until_ms.is_none()
+            && let Some(tear) = coverage::decode(&reports).and_then(|shards| Tear::find(&shards))
+            && let Some(joint) = &mut self.state.joint_restore
+        {
+            joint.until_ms = Some(tear.consistent_ms);
+            self.ctx
+                .warn(self.cache, reason::PROBLEM, tear.notice())
+                .await;
+            return;
+        }
+
+        let checked = self.check_slots(&reports).await;
+        self.record_verdict(checked.map(|count| count.unwrap_or(view.joint.sources)));
+    }
+
+    /// Replaces this shard's loaded cluster, which has never served, with one of an earlier time.
+    fn load_again_if_due(&mut self, joint: &JointRestore) {
+        let Some(part) = &mut self.state.restore_part else {
+            return;
+        };
+        if part.stage != Stage::Loaded || part.until_ms >= joint.until_ms || joint.verdict.is_some()
+        {
+            return;
+        }
+
+        part.until_ms = joint.until_ms;
+        if let Some((mut source, until_ms)) = part.source.clone().zip(joint.until_ms) {
+            part.stage = Stage::Loading;
+            source.target = Target::Time(until_ms);
+
+            let volume = self.volume();
+            self.state.start_cluster();
+            self.state
+                .add_node(false, Origin::Restore(source), &volume, None);
+        }
     }
 
     /// Records the number of shards that the restored cache needs, or why the restore has failed.

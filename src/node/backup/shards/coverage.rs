@@ -9,6 +9,11 @@ use anyhow::ensure;
 
 use pontoon_common::time::stamp;
 use pontoon_keyspace::shard::{FIRST_EPOCH, Ownership, Phase, SlotMap};
+use pontoon_keyspace::transactions::Stamp;
+
+/// The warning for a restore or recovery of one shard among several.
+pub const SINGLE_SHARD_WARNING: &str = "the other shards keep their parts of later transactions \
+    across shards, so those are incomplete";
 
 /// What the restored data of one shard says about its slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +22,10 @@ pub struct RestoredShard {
     pub has_keys: bool,
     /// The cluster time of the last restored log entry.
     pub time_ms: u64,
+    /// The index of that entry.
+    pub index: u64,
+    /// See [`pontoon_keyspace::transactions::dependencies`].
+    pub dependencies: Vec<(u16, Stamp)>,
 }
 
 /// The shards that a restored service needs.
@@ -33,11 +42,26 @@ impl RestoredShard {
         let mut bytes = self.time_ms.to_be_bytes().to_vec();
         bytes.push(self.has_keys.into());
         bytes.extend(self.own.iter().flat_map(|own| own.encode()));
-        hex::encode(bytes)
+
+        let mut positions = self.index.to_be_bytes().to_vec();
+        for (shard, stamp) in &self.dependencies {
+            positions.extend(shard.to_be_bytes());
+            positions.extend(stamp.encode());
+        }
+        format!("{}.{}", hex::encode(bytes), hex::encode(positions))
     }
 
     /// Returns `None` if `text` is malformed.
     pub fn decode(text: &str) -> Option<RestoredShard> {
+        // A pod of release 0.4.0 reports no positions.
+        let (text, positions) = text.split_once('.').unwrap_or((text, ""));
+        let positions = hex::decode(positions).ok()?;
+        let (index, dependencies) = positions.split_first_chunk().unwrap_or((&[0; 8], &[]));
+        let dependencies = dependencies.chunks(2 + Stamp::LEN).map(|entry| {
+            let (shard, stamp) = entry.split_first_chunk()?;
+            Some((u16::from_be_bytes(*shard), Stamp::decode(stamp)?))
+        });
+
         let bytes = hex::decode(text).ok()?;
         let (time, rest) = bytes.split_first_chunk()?;
         let (has_keys, own) = rest.split_first()?;
@@ -45,6 +69,8 @@ impl RestoredShard {
             own: (!own.is_empty()).then(|| Arc::new(Ownership::decode(own))),
             has_keys: *has_keys != 0,
             time_ms: u64::from_be_bytes(*time),
+            index: u64::from_be_bytes(*index),
+            dependencies: dependencies.collect::<Option<_>>()?,
         })
     }
 
@@ -119,6 +145,52 @@ pub fn stale_copy_warning(restored: &[RestoredShard]) -> Option<String> {
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
+/// A shard whose data ends before its part of a transaction that another shard has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tear {
+    pub shard: u16,
+    /// A restore of all shards to this time has each transaction completely or not at all.
+    pub consistent_ms: u64,
+}
+
+impl Tear {
+    /// Returns the earliest tear among the `restored` shards, which are listed by number.
+    pub fn find(restored: &[RestoredShard]) -> Option<Tear> {
+        let dependencies = restored.iter().flat_map(|shard| &shard.dependencies);
+        let tears = dependencies.filter_map(|&(shard, needed)| {
+            let &RestoredShard { time_ms, index, .. } = restored.get(usize::from(shard))?;
+            // Further entries of the last millisecond may be missing.
+            let consistent_ms = time_ms.saturating_sub(1);
+            let end = Stamp { time_ms, index };
+            end.precedes(needed).then_some(Tear {
+                shard,
+                consistent_ms,
+            })
+        });
+        tears.min_by_key(|tear| tear.consistent_ms)
+    }
+
+    /// The message of a restore that goes back to [`Tear::consistent_ms`].
+    pub fn notice(self) -> String {
+        format!(
+            "the data of shard {} ends before its part of a transaction across shards, so all shards \
+             are restored to {}; to keep their later writes instead, restore each shard alone",
+            self.shard,
+            stamp(self.consistent_ms)
+        )
+    }
+
+    /// The message of a restore that cannot go back.
+    pub fn warning(self) -> String {
+        format!(
+            "the data of shard {} ends before that of others, so the transactions across shards \
+             after {} may be incomplete; restore all shards to a time that all archives cover",
+            self.shard,
+            stamp(self.consistent_ms)
+        )
+    }
+}
+
 /// Whether shard 0 has all slots and no map, while the archives of removed shards still have one.
 fn has_lost_its_shards(restored: &[RestoredShard], newest: &SlotMap) -> bool {
     let first = &restored[0];
@@ -175,6 +247,8 @@ mod tests {
             own: Some(Arc::new(own)),
             has_keys: true,
             time_ms: 1000,
+            index: 10,
+            dependencies: Vec::new(),
         }
     }
 
@@ -211,11 +285,34 @@ mod tests {
     }
 
     #[test]
+    fn a_transaction_is_torn_if_a_log_ends_before_its_step() {
+        let map = SlotMap::even(2, 5);
+        let needing = |time_ms, index| {
+            let mut restored = [0, 1].map(|number| shard(number, &map, Phase::Idle));
+            restored[0].dependencies.push((1, Stamp { time_ms, index }));
+            Tear::find(&restored).map(|tear| (tear.shard, tear.consistent_ms))
+        };
+
+        assert_eq!(needing(1000, 10), None);
+        assert_eq!(needing(1000, 11), Some((1, 999)));
+        // Shard 1 was restored alone since, and its log has other entries now.
+        assert_eq!(needing(500, 99), None);
+    }
+
+    #[test]
+    fn the_report_of_an_older_pod_is_understood() {
+        let old = RestoredShard::decode("000000000000000301").unwrap();
+        assert!(old.time_ms == 3 && old.has_keys && old.dependencies.is_empty());
+    }
+
+    #[test]
     fn removed_shards_are_left_out_once_shard_0_has_no_map() {
         let alone = |time_ms| RestoredShard {
             own: None,
             has_keys: true,
             time_ms,
+            index: 10,
+            dependencies: vec![(1, Stamp::default())],
         };
         let emptied = shard(1, &SlotMap::even(1, 9), Phase::Idle);
         assert_eq!(check(&[alone(900), emptied]).unwrap().count, 1);

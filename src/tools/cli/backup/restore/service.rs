@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+use pontoon_backup::chain;
 use pontoon_backup::rules::{Report, SavedRules};
-use pontoon_backup::shards::coverage::{self, Layout, RestoredShard};
+use pontoon_backup::shards::coverage::{self, Layout, RestoredShard, Tear};
 use pontoon_backup::target::Target;
 use pontoon_common::time::stamp;
 use pontoon_control::restore::{self, Observed, Stage, Step, Task, Verdict};
@@ -189,7 +190,8 @@ impl Restore<'_> {
                 Step::Tasks(tasks) if verdict.is_some() => self.perform(&tasks).await?,
                 Step::Tasks(tasks) => result = self.perform(&tasks).await,
                 Step::Check => {
-                    result = self.check().map(|restored| {
+                    let reloaded = self.avoid_torn_transactions().await;
+                    result = reloaded.and_then(|()| self.check()).map(|restored| {
                         layout = restored;
                         verdict = Some(Verdict::Accepted {
                             count: layout.count,
@@ -266,6 +268,45 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// Loads the shards again, up to an earlier time, if they have only a part of a transaction.
+    async fn avoid_torn_transactions(&mut self) -> anyhow::Result<()> {
+        let loaded = self.shards.iter().filter_map(|shard| shard.loaded.as_ref());
+        let loaded = Vec::from_iter(loaded.map(|loaded| &loaded.restored));
+        let summaries = Vec::from_iter(loaded.iter().copied().map(summary));
+        let Some(tear) = Tear::find(&summaries).filter(|_| self.scope != Scope::OneShard) else {
+            return Ok(());
+        };
+
+        let target = Target::Time(tear.consistent_ms);
+        let later = (0..loaded.len()).filter(|at| summaries[*at].time_ms > tear.consistent_ms);
+        let later = Vec::from_iter(later);
+        let can_go_back = later.iter().all(|at| {
+            let ((_, _, inventory), _) = loaded[*at];
+            chain::choose(inventory, target).is_ok()
+        });
+        if !can_go_back {
+            return Ok(());
+        }
+
+        eprintln!("warning: {}", tear.notice());
+        for at in later {
+            let shard = &mut self.shards[at];
+            if let Some((cluster, loaded)) = shard.cluster.as_ref().zip(shard.loaded.take()) {
+                let dir = cluster.node_dir(loaded.node.id);
+                match self.scope {
+                    Scope::NewService => remove_leftovers(&dir.join("data"))?,
+                    Scope::AllShards | Scope::OneShard => discard(&dir),
+                }
+            }
+
+            // A repeated restore may find longer archives, so the job keeps its target.
+            let requested = std::mem::replace(&mut self.jobs[at].request.target, target);
+            self.load(at).await?;
+            self.jobs[at].request.target = requested;
+        }
+        Ok(())
+    }
+
     /// Whether the restore decides which shards the service has.
     fn sets_layout(&self) -> bool {
         match self.scope {
@@ -280,6 +321,7 @@ impl Restore<'_> {
         let layout = if self.scope == Scope::OneShard {
             let count = shards::count(self.root)?;
             warn_if_outdated(&loaded[0].restored, count);
+            eprintln!("warning: {}", coverage::SINGLE_SHARD_WARNING);
             Layout { count, goal: None }
         } else {
             check_slots(loaded.iter().map(|shard| &shard.restored))?
@@ -352,20 +394,26 @@ impl Restore<'_> {
 pub(super) fn check_slots<'a>(
     restored: impl IntoIterator<Item = &'a NodeRestored>,
 ) -> anyhow::Result<Layout> {
-    let shards = restored
-        .into_iter()
-        .map(|((point, ..), slots)| RestoredShard {
-            own: slots.own.clone(),
-            has_keys: slots.has_keys,
-            time_ms: point.time_ms,
-        });
-    let shards = Vec::from_iter(shards);
+    let shards = Vec::from_iter(restored.into_iter().map(summary));
     let layout = coverage::check(&shards)?;
 
     if let Some(warning) = coverage::stale_copy_warning(&shards) {
         eprintln!("warning: {warning}");
     }
+    if let Some(tear) = Tear::find(&shards) {
+        eprintln!("warning: {}", tear.warning());
+    }
     Ok(layout)
+}
+
+fn summary(((point, ..), slots): &NodeRestored) -> RestoredShard {
+    RestoredShard {
+        own: slots.own.clone(),
+        has_keys: slots.has_keys,
+        time_ms: point.time_ms,
+        index: point.index,
+        dependencies: slots.dependencies.clone(),
+    }
 }
 
 /// Warns if one shard, which is restored alone, lacks slots that it has among `count` shards.
