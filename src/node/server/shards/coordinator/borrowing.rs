@@ -86,6 +86,9 @@ pub(super) async fn run(
                     transaction.expect_changes(shard);
                     transaction.queue(shard, OpKind::Custom, words);
                 }
+                if undeclared::is_script(command.spec) {
+                    transaction.script_shard = Some(executor);
+                }
                 return Ok(reply);
             }
             Outcome::Needs(keys) => add_needs(transaction, command, keys, &mut needs, found),

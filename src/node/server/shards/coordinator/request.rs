@@ -110,10 +110,6 @@ impl Request {
         if let Some(watchers) = session.watchers.take() {
             request.watchers = watchers.lock().clone();
         }
-        let own = Ownership::of(&core.ks.system);
-        if own.is_some_and(|own| request.only_shard(&own.map).is_some()) {
-            return request;
-        }
 
         // The shards check only their own parts, so they could run half of a denied MSET.
         session.execution.is_nested = true;
@@ -123,7 +119,10 @@ impl Request {
         }
         session.execution.is_nested = false;
 
-        dispatch::record(server, core, session, spec, args, Duration::ZERO);
+        let own = Ownership::of(&core.ks.system);
+        if own.is_some_and(|own| request.only_shard(&own.map).is_none()) {
+            dispatch::record(server, core, session, spec, args, Duration::ZERO);
+        }
         request
     }
 
@@ -175,6 +174,7 @@ impl Request {
             command
                 .keys()
                 .all(|(key, _)| map.owner(slot::of(key)) == shard)
+                && command.denial.is_none()
                 && !command.spec.spans_all_shards()
                 && !undeclared::has_wide_patterns(command.spec, &command.words())
         };

@@ -69,6 +69,10 @@ pub(super) struct Transaction<'a> {
     keyless: Vec<Queued>,
     replies: Vec<Bytes>,
     received_bytes: usize,
+    /// An earlier step has changed data.
+    has_changes: bool,
+    /// The shard that has run the last script. It decides, so that its messages precede the reply.
+    pub script_shard: Option<u16>,
 }
 
 impl<'a> Transaction<'a> {
@@ -87,6 +91,8 @@ impl<'a> Transaction<'a> {
             keyless: Vec::new(),
             replies: Vec::new(),
             received_bytes: 0,
+            has_changes: false,
+            script_shard: None,
         }
     }
 
@@ -171,11 +177,16 @@ impl<'a> Transaction<'a> {
 
     /// Runs the remaining operations, and makes all take effect.
     pub(super) async fn commit(&mut self, may_write: bool) -> Result<(), Interruption> {
-        let decider = self.choose_decider();
+        let decider = self.script_shard.unwrap_or_else(|| self.choose_decider());
         let keyless = std::mem::take(&mut self.keyless);
         self.part(decider).queued.extend(keyless);
         let others = self.shards_where(|part| part.session.shard != decider);
-        if !may_write {
+
+        // A poll of an empty queue needs no log entry.
+        let may_have_effects = self.has_changes
+            || self.script_shard.is_some()
+            || self.parts.values().any(|part| !part.queued.is_empty());
+        if !(may_write && may_have_effects) {
             return self.commit_reads(decider, &others).await;
         }
 
@@ -328,6 +339,7 @@ impl<'a> Transaction<'a> {
                     // A slice would keep the values that the same step has lent.
                     self.replies[id.0] = Bytes::copy_from_slice(&reply);
                 }
+                self.has_changes |= receipt.has_changes;
                 Ok(receipt)
             }
             Reply::WatchFailed => Err(Interruption::WatchFailed),
