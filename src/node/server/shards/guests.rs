@@ -32,6 +32,8 @@ use crate::clients::Client;
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 /// How long a shard without slots waits for a pause in the requests of a guest.
 const PAUSE_WAIT_MAX: Duration = Duration::from_secs(4);
+/// How long one round may spend on blocked guests. The next round continues with the rest.
+const UNBLOCK_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct State {
     /// The port by which guests are recognized.
@@ -188,8 +190,10 @@ impl Shards {
 
         // Closing a blocked guest could lose an element that is on its way, so its wait ends first.
         if dismissal >= Some(Dismissal::WhenAnswered) {
+            let started = Instant::now();
             for guest in guests {
-                if server.clients.get(guest.id).is_some() {
+                if guest.is_blocked_elsewhere.load(Relaxed) && started.elapsed() < UNBLOCK_TIME_MAX
+                {
                     self.unblock_everywhere(guest.id).await;
                 }
             }

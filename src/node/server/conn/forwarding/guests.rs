@@ -29,7 +29,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && self.replies.is_empty()
             && self.blocked.is_none()
             && self.session.multi.is_none()
-            && self.session.watch.keys.is_empty();
+            && !self.session.is_watching();
         let is_due = match dismissal {
             Dismissal::WhenIdle => {
                 is_answered && !self.active && self.active_at.elapsed() >= IDLE_MIN
