@@ -4,7 +4,7 @@
 //! returns its `part`, and `merge` combines those.
 //!
 //! Invariants:
-//! - The command is counted and logged only at the client's node, and reaches a shard at most once.
+//! - The command is counted and logged only at the client's node, and no effect is repeated.
 //! - Without the part of some shard, INFO says so and any other command fails, unless it has found
 //!   its only target.
 
@@ -41,6 +41,7 @@ use super::liveness::Peer;
 use super::requests::NOT_PRIMARY;
 use super::router::{Caller, Procedure};
 use super::{Shards, UNSUPPORTED, speaks_cluster};
+use crate::clients::Client;
 use crate::dispatch::{self, Exec};
 use crate::{Server, Session, commands};
 
@@ -165,12 +166,12 @@ impl Kind {
         self.is_search() || matches!(self, Kind::Report | Kind::ByOwner)
     }
 
-    /// Whether release 0.4.0 can run the command. Its shards have clients with equal ids.
+    /// Whether release 0.4.0 can run the command. Its shards have clients with equal ids, and its
+    /// filters match the sessions of other shards.
     fn suits_legacy(self, args: Args<'_>) -> bool {
-        let names_id = |arg: &&[u8]| is(arg, "id") || is(arg, "not-id");
         match self {
-            Kind::Monitor | Kind::Unblock => false,
-            Kind::ClientKill | Kind::OneClient => !args.iter().any(names_id),
+            Kind::Monitor | Kind::Unblock | Kind::ClientKill => false,
+            Kind::OneClient => !is(args[2], "id"),
             _ => true,
         }
     }
@@ -262,7 +263,19 @@ pub(crate) fn start(
             return None;
         }
 
-        let reply = complete(&caller, &request, own).await;
+        let server = caller.server.clone();
+        let completing = complete(
+            server,
+            caller.shards.clone(),
+            caller.client.clone(),
+            request,
+            own,
+        );
+        let reply = match kind {
+            // An effect must reach all shards even if the client's connection fails meanwhile.
+            Kind::Effect | Kind::ClientKill => tokio::spawn(completing).await.ok()?,
+            _ => completing.await,
+        };
         if let Some(error) = reply.as_error() {
             dispatch::record_failure(&caller.server, spec, error);
         }
@@ -273,14 +286,20 @@ pub(crate) fn start(
 }
 
 /// Collects the other parts, and returns the client's reply.
-async fn complete(caller: &Caller, request: &Request, own: Part) -> Value {
+async fn complete(
+    server: Arc<Server>,
+    shards: Arc<Shards>,
+    client: Arc<Client>,
+    request: Request,
+    own: Part,
+) -> Value {
     if own.reply.as_error().is_some() && !request.kind.tolerates_errors() {
         return own.reply;
     }
 
     let mut parts = vec![own];
     let mut missing = Vec::new();
-    for result in caller.shards.ask_others(request).await {
+    for result in shards.ask_others(&request).await {
         match result {
             Ok(part) => parts.push(part),
             Err(reason) => missing.push(reason),
@@ -290,23 +309,23 @@ async fn complete(caller: &Caller, request: &Request, own: Part) -> Value {
 
     if request.kind == Kind::Monitor {
         let notices = missing.iter().map(Missing::to_string);
-        caller.server.monitors.begin(&caller.client, notices);
+        server.monitors.begin(&client, notices);
         return Value::Simple("OK".into());
     }
 
     // A killed client's blocked request must not take an element after this reply.
     let killed: Vec<u64> = parts.iter().flat_map(|p| p.notes.killed.clone()).collect();
     if !killed.is_empty() {
-        close_routed(&caller.server, &killed);
+        close_routed(&server, &killed);
         let mut closing = Vec::new();
         for part in &parts {
             if part.shard != request.origin {
-                closing.push(caller.shards.close_routed_at(part.shard, &killed));
+                closing.push(shards.close_routed_at(part.shard, &killed));
             }
         }
         let _ = timeout(PART_TIMEOUT, join_all(closing)).await;
     }
-    merge::apply(request, parts, &missing)
+    merge::apply(&request, parts, &missing)
 }
 
 /// Whether [`run_nested`] may refuse a command, because its reply depends on other shards.
@@ -315,7 +334,7 @@ pub(super) fn needs_replies(spec: &Spec, args: Args<'_>) -> bool {
 }
 
 /// Handles a command of a transaction or script, which cannot wait for other shards. An effect
-/// reaches them afterwards.
+/// reaches them afterwards, but before the reply is sent.
 pub(super) fn run_nested(
     exec: &mut Exec<'_>,
     args: Args<'_>,
@@ -350,6 +369,7 @@ pub(super) fn run_nested(
     }
 
     handler(exec, args, out)?;
+    exec.session.client.awaits_shards.store(true, Relaxed);
     exec.session.client.start_shard_task(async move {
         let results = shards.ask_others(&request).await;
         for reason in results.into_iter().filter_map(Result::err) {
@@ -450,12 +470,32 @@ impl Shards {
         known: &mut Option<Link>,
         request: &Request,
     ) -> Result<Part, Missing> {
-        let unavailable = Missing::Unavailable(shard);
-        let mut link = match self.reuse_link(known.take(), shard).await {
-            Ok(link) => link,
-            Err(_) => self.await_link(shard).await.map_err(|_| unavailable)?,
-        };
+        // INFO can be repeated, so its link need not be probed first.
+        let term = self.peer(shard).term();
+        if request.kind == Kind::Info
+            && let Some(link) = known.take_if(|link| link.term >= term && !link.is_legacy())
+            && let Ok(part) = self.ask_over(link, shard, known, request).await
+        {
+            return Ok(part);
+        }
 
+        let link = match self.reuse_link(known.take(), shard).await {
+            Ok(link) => Ok(link),
+            Err(_) => self.await_link(shard).await,
+        };
+        let link = link.map_err(|_| Missing::Unavailable(shard))?;
+        self.ask_over(link, shard, known, request).await
+    }
+
+    /// Sends the request, and keeps the `link` in `known` unless it fails.
+    async fn ask_over(
+        &self,
+        mut link: Link,
+        shard: u16,
+        known: &mut Option<Link>,
+        request: &Request,
+    ) -> Result<Part, Missing> {
+        let unavailable = Missing::Unavailable(shard);
         let command: Vec<&[u8]> = request.args.iter().map(|word| &word[..]).collect();
         let part = if !link.is_legacy() {
             let asking = link.ask(ShardRequest::Gather {

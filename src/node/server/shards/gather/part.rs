@@ -134,6 +134,9 @@ fn run(
         ..Notes::default()
     };
     match kind {
+        Kind::Info if server.counters.blocked.load(Relaxed) == 0 => {
+            notes.blocked = Some(BTreeSet::new())
+        }
         Kind::Info => notes.blocked = Some(server.clients.blocked()),
         Kind::AclLog => notes.len_max = authorize::log_len_max(exec.core),
         Kind::LogEntries | Kind::LogLen => {
