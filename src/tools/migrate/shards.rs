@@ -77,8 +77,8 @@ impl<'a> Shards<'a> {
         };
 
         let unavailable = || format!("shard {number} is unavailable");
-        let mut conn = self.service.open_at(uri, halt).with_context(unavailable)?;
-        conn.ask(CAPA_SHARDS).with_context(unavailable)?;
+        let open = || self.service.open_at(uri, halt.clone());
+        let mut conn = open_shard(number == 0, self.count(), open).with_context(unavailable)?;
         // Unlike INFO, this fails at a shard that cannot serve its data. It also waits for the
         // shard's part of each transaction that has been acknowledged.
         conn.ask(&[b"DBSIZE"]).with_context(unavailable)?;
@@ -122,6 +122,25 @@ impl<'a> Shards<'a> {
 pub(crate) struct Placement {
     cluster_id: String,
     slots_version: u64,
+}
+
+/// Connects as a cluster client to one of `count` shards. The address of shard 0 is the service
+/// URI, which can lead to any shard. That one would relay the session, so try to avoid it.
+pub(crate) fn open_shard(
+    is_shard_0: bool,
+    count: usize,
+    open: impl Fn() -> anyhow::Result<Conn>,
+) -> anyhow::Result<Conn> {
+    let mut conn = open()?;
+    for _ in 0..2 * count {
+        if !is_shard_0 || cluster_field(&mut conn, "cluster_shard")? == Some(0) {
+            break;
+        }
+        conn = open()?;
+    }
+
+    conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
+    Ok(conn)
 }
 
 /// The number of the shard that owns `key`, among `count` shards.

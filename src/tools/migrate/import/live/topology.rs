@@ -18,7 +18,7 @@ use super::control::Control;
 use super::slots::{self, Member, Slots};
 use crate::import::options::Options;
 use crate::read::reply::{RESHARDED, ask_optional, field, text};
-use crate::shards::CAPA_SHARDS;
+use crate::shards::{CAPA_SHARDS, open_shard};
 
 /// The read timeout of connections to the source, and the interval of polling loops.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -292,11 +292,13 @@ impl<'a> Topology<'a> {
     }
 
     pub(crate) fn connect_until(&self, uri: &Uri, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
-        let mut conn = self.options.connect_source(uri, TICK, halt)?;
-        if self.is_pontoon_cluster {
-            conn.ask(CAPA_SHARDS).context("CLIENT CAPA")?;
+        let open = || self.options.connect_source(uri, TICK, halt.clone());
+        if !self.is_pontoon_cluster {
+            return open();
         }
-        Ok(conn)
+
+        let is_shard_0 = self.nodes.first().is_some_and(|node| node.uri == *uri);
+        open_shard(is_shard_0, self.nodes.len(), open)
     }
 
     fn connect_announced(&self, uri: &Uri) -> anyhow::Result<Conn> {
