@@ -557,8 +557,14 @@ impl Router {
         Poll::Ready(())
     }
 
-    fn poll_upstreams(&self, session: &Session, cx: &mut Context<'_>) {
-        self.sessions.lock().poll(session, cx);
+    fn poll_upstreams(&mut self, session: &Session, cx: &mut Context<'_>) {
+        let mut sessions = self.sessions.lock();
+        sessions.poll(session, cx);
+
+        // A call can find a session ended before its parts are due. A request in a new session
+        // would overtake those.
+        let is_stranded = |upstream: &Upstream| !upstream.is_current && upstream.owes_parts();
+        self.must_drain |= sessions.upstreams.iter().any(is_stranded);
     }
 }
 
