@@ -7,6 +7,7 @@ use anyhow::Context;
 
 use pontoon_backup::data_size;
 use pontoon_backup::schedule::Base;
+use pontoon_backup::shards::coverage::SINGLE_SHARD_WARNING;
 use pontoon_common::time::stamp;
 use pontoon_console_provisioning::provider::{
     RestorePoint, RestoreRequest, RestoreTo, sharding_of, sources_flag,
@@ -196,6 +197,9 @@ impl Backups {
             self.store.set(&stale_key, &was_stale)?;
         }
         let rules = report.map_or_else(String::new, |r| format!("; {}", r.text("the backup")));
+        if !is_whole {
+            summaries[0] += &format!("; {SINGLE_SHARD_WARNING}");
+        }
         Ok(format!("{}{rules}", summaries[0]))
     }
 

@@ -52,10 +52,12 @@ impl Shards {
     pub(in crate::shards) async fn recover_transactions(self: Arc<Self>) {
         while let Ok(server) = self.server() {
             let era = server.engine.era();
-            let needed = match lock_primary(&server.engine, era).await {
-                Ok(mut core) => self.maintain_parts(&mut core),
-                Err(_) => BTreeSet::new(),
-            };
+            let mut needed = BTreeSet::new();
+            if server.engine.leading()
+                && let Ok(mut core) = lock_primary(&server.engine, era).await
+            {
+                needed = self.maintain_parts(&mut core);
+            }
             drop(server);
 
             for number in needed {

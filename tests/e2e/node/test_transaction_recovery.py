@@ -1,0 +1,121 @@
+"""Transactions across shards stay whole through outages, failovers and restores."""
+
+import contextlib
+
+import pytest
+import redis
+
+from harness import wait_for
+from resp import Resp3, encode
+from shards import KEYS, Sharded, free_ports_in_a_row, suspended
+
+# Shard 0 coordinates, shard 1 prepares, and shard 2 decides.
+_, PREPARED, DECIDED = KEYS
+NEIGHBOR = f"{{{PREPARED}}}:neighbor"
+
+
+def own_view(shard):
+    """A client whose INFO, CLIENT PAUSE and FLUSHALL cover only this shard."""
+    client = shard.client(single_connection_client=True)
+    client.execute_command("CLIENT", "CAPA", "SHARDS")
+    return client
+
+
+def locked_keys(shard):
+    with own_view(shard) as client:
+        return client.info("everything")["cluster_locked_keys"]
+
+
+def increment(client):
+    return client.pipeline().incr(PREPARED).incr(DECIDED).execute()
+
+
+def send_transaction(connection, *commands):
+    connection.write(b"".join(encode(*words) for words in [["MULTI"], *commands, ["EXEC"]]))
+
+
+@contextlib.contextmanager
+def in_doubt(service, *commands):
+    """Prepares the `commands` on shard 1, while shard 2 hangs before it increments its key."""
+    with Resp3(service.shards[0]) as connection:
+        # Without an open session, the coordinator would know that it has not sent the commit.
+        connection.call("EXISTS", DECIDED)
+        decider = service.shards[2]
+        with suspended(decider, decider.status()["nodes"]):
+            send_transaction(connection, *commands, ["INCR", DECIDED])
+            wait_for("the intent", lambda: locked_keys(service.shards[1]))
+            yield
+
+
+@pytest.mark.long_lease
+def test_requests_wait_for_a_locked_key_and_see_the_outcome(launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    shard = service.shards[1]
+    client = shard.client()
+    script = "redis.call('incr', KEYS[1]) return redis.pcall('llen', ARGV[1])"
+
+    with Resp3(shard) as reader, Resp3(shard) as scripted, Resp3(shard) as worker:
+        worker.send("BLPOP", PREPARED, 0)
+        wait_for("the worker", lambda: own_view(shard).info()["blocked_clients"])
+
+        with in_doubt(service, ["RPUSH", PREPARED, "first", "second"]):
+            reader.send("LLEN", PREPARED)
+            scripted.send("EVAL", script, 1, NEIGHBOR, PREPARED)
+            assert client.get(NEIGHBOR) is None
+
+        assert worker.reply() == [PREPARED, "first"]
+        assert [reader.reply(), scripted.reply()] == [":1", ":1"]
+
+    assert client.mget(NEIGHBOR, DECIDED) == [b"1", b"1"]
+    assert locked_keys(shard) == 0
+
+
+@pytest.mark.long
+def test_an_intent_survives_a_failover_while_its_decider_is_unavailable(launch):
+    service = launch(Sharded, "business", 3, ["--unrestricted"])
+    shard = service.shards[1]
+    assert increment(service.client()) == [1, 1]
+    assert shard.client().get(PREPARED) == b"1"
+
+    with in_doubt(service, ["INCR", PREPARED]):
+        # This write commits after the intent.
+        assert shard.client().incr(NEIGHBOR) == 1
+        shard.kill_primary()
+        wait_for("the recovered intent", lambda: locked_keys(shard))
+
+        for request in (["GET", PREPARED], ["DEL", PREPARED], ["FLUSHALL"], ["DBSIZE"]):
+            with pytest.raises(redis.RedisError, match="waits for shard 2"):
+                own_view(shard).execute_command(*request)
+        assert shard.client().incr(NEIGHBOR) == 2
+
+    wait_for("the outcome", lambda: locked_keys(shard) == 0)
+    values = wait_for("both shards", lambda: shard.client().mget(PREPARED, DECIDED))
+    assert values in ([b"1", b"1"], [b"2", b"2"])
+
+
+@pytest.mark.long_lease
+def test_archives_that_end_at_different_times_tear_no_transaction(launch, backup, tmp_path):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    client = service.client()
+    backup("create", "--dir", service.dir)
+    increment(client)
+
+    # A restore that goes back omits the last millisecond of the shortest archive.
+    backup("archive", "--dir", service.dir)
+    client.set(NEIGHBOR, "later")
+    backup("archive", "--dir", service.dir)
+
+    increment(client)
+    backup("archive", "--dir", service.shards[2].dir)
+
+    done = backup("restore", "--to", tmp_path / "fork", "--port", free_ports_in_a_row(3))
+    assert "shard 1 ends before its part" in done.stderr and "incomplete" not in done.stderr
+    fork = launch(Sharded, "hobbyist", 3, ["--unrestricted"], directory=tmp_path / "fork")
+    assert increment(fork.client()) == [2, 2]
+
+    service.stop()
+    in_place = ["restore", "--in-place", service.dir]
+    assert "those are incomplete" in backup(*in_place, "--shard", 1).stderr
+    backup(*in_place)
+    service.start()
+    assert increment(service.client()) == [2, 2]
