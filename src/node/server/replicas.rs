@@ -43,6 +43,7 @@ use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::propagate::Unit;
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables, indexing};
@@ -75,6 +76,8 @@ pub type ReplicaSummary = (String, u16, u64);
 pub struct Replicas {
     all: Mutex<BTreeMap<u64, Arc<Replica>>>,
     stream: Mutex<Stream>,
+    /// The era and number of the last batch with changes that the stream lacks.
+    gap: Mutex<Option<(u64, u64)>>,
     pub(crate) holds: holds::Holds,
     /// The server and the checkpoint source, for the full-sync threads. Unset without a store.
     copies: OnceLock<(Weak<Server>, Arc<CopySource>)>,
@@ -247,6 +250,7 @@ impl Replicas {
             is_psync,
             timeout: Duration::from_secs(timeout.unwrap_or(TIMEOUT_DEFAULT)),
             batch: (core.era(), core.force_proposal()),
+            last_intent: Locks::of(&core.ks).intents().last().copied(),
             reply: reply.clone(),
         };
 
@@ -328,6 +332,15 @@ impl Replicas {
     /// failover.
     pub fn end(&self) {
         self.all.lock().values().for_each(|r| r.client.kill());
+    }
+
+    /// Disconnects the replicas that would miss a change of the pending batch, which the stream
+    /// lacks. The others get it in their copies.
+    pub(crate) fn handle_gap(&self, core: &EngineState) {
+        *self.gap.lock() = Some((core.era(), core.batch()));
+        for replica in self.all.lock().values().filter(|replica| replica.is_fed()) {
+            replica.client.kill();
+        }
     }
 
     fn ping(&self, core: &mut EngineState) {

@@ -251,10 +251,11 @@ def test_a_service_with_shards_is_a_source(service, launch, method):
     fill(service.client())
 
     with following(target) as start:
-        running = start(about["uri"], "--source-ca", about["ca"], "--method", method, "--pause", 1)
-        for key in KEYS:
-            synchronize(service, target, f"{{{key}}}")
-        service.client().pipeline().incr(KEYS[0]).incr(KEYS[1]).incr(KEYS[2]).execute()
+        flags = ["--source-ca", about["ca"], "--method", method, "--pause", 1]
+        with counting(service):
+            running = start(about["uri"], *flags)
+            for key in KEYS:
+                synchronize(service, target, f"{{{key}}}")
         if method == "scan":
             write_across_shards(service.client(), transaction=False)
         assert len(running.cut_over()["shards"]) == 3

@@ -24,10 +24,12 @@ use bytes::BytesMut;
 
 use pontoon_common::background;
 use pontoon_common::memory::Reservation;
-use pontoon_engine::Outcome;
 use pontoon_engine::command::blocking::{BlockedReply, ReplySlot};
+use pontoon_engine::{EngineState, Outcome};
+use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::rdb::Dialect;
 use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::transactions::Ticket;
 
 use super::copy_failed;
 use super::dump::{Dump, Format, Output, RDB_END_LEN};
@@ -87,6 +89,8 @@ pub(super) struct FullSync {
     /// primary, and ensures that the copy includes all writes from before the request, which are
     /// not in this replica's stream.
     pub batch: (u64, u64),
+    /// The newest prepared part of a transaction across shards at the time of the request.
+    pub last_intent: Option<Ticket>,
     pub reply: Arc<ReplySlot>,
 }
 
@@ -249,7 +253,9 @@ impl FullSync {
     /// in which the caller must still set the dialect.
     fn checkpoint(&self, link: &mut Link<'_>) -> io::Result<(String, Format)> {
         let mut core = loop {
-            if let Some(core) = self.server.engine.try_lock() {
+            if let Some(core) = self.server.engine.try_lock()
+                && !self.would_miss_changes(&core)
+            {
                 break core;
             }
             link.maintain()?;
@@ -308,6 +314,17 @@ impl FullSync {
             )));
         }
         Ok((format!("+FULLRESYNC {id} {offset}\r\n"), format))
+    }
+
+    /// Whether some changes would be neither in a checkpoint that starts now, nor in the stream.
+    /// No commands were recorded for the parts that were prepared before the request.
+    fn would_miss_changes(&self, core: &EngineState) -> bool {
+        let first_intent = Locks::of(&core.ks).intents().first();
+        let has_old_intent = first_intent.is_some_and(|first| Some(*first) <= self.last_intent);
+
+        let gap = *self.server.replicas.gap.lock();
+        let outcome = gap.map(|(era, batch)| core.outcome(era, batch));
+        self.replica.wants_stream && (has_old_intent || outcome == Some(Outcome::Pending))
     }
 
     fn deliver(&self, reply: &[u8]) {

@@ -130,6 +130,11 @@ impl Replica {
         self.disconnected.load(Relaxed) || self.client.killed()
     }
 
+    /// Whether the replica's checkpoint has started, so that it relies on the stream.
+    pub(super) fn is_fed(&self) -> bool {
+        !matches!(*self.feed.lock(), Feed::Off)
+    }
+
     /// Adds `len` to the counter `fed`, and returns the maximum bytes of the replication stream
     /// that may now be buffered in memory. The limit is much lower while memory is short, so that
     /// only a replica that keeps up stays connected.

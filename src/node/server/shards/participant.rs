@@ -61,7 +61,7 @@ pub(crate) async fn release_session(server: &Server, session: &mut Session) {
 /// Makes Redis replicas start again if they have missed the changes of a part.
 pub(crate) fn check_replicas(server: &Server, core: &mut EngineState) {
     if parts::take_stream_gap(core) {
-        server.replicas.end();
+        server.replicas.handle_gap(core);
     }
 }
 
