@@ -66,16 +66,17 @@ def python(name):
     return install_once(name, pins, install) / "bin/python"
 
 
-def node_modules():
-    pins = PACKAGES / "package-lock.json"
+def node_modules(name=""):
+    """The Node.js packages of the directory packages/NAME."""
+    pins = PACKAGES / name / "package-lock.json"
 
     def install(directory):
-        shutil.copy(PACKAGES / "package.json", directory)
+        shutil.copy(pins.with_name("package.json"), directory)
         shutil.copy(pins, directory)
         options = ["--silent", "--ignore-scripts", "--no-audit", "--no-fund"]
         subprocess.run(["npm", "ci", *options], cwd=directory, check=True)
 
-    return install_once("node", pins, install) / "node_modules"
+    return install_once(f"node-{name}" if name else "node", pins, install) / "node_modules"
 
 
 def variables(service):
