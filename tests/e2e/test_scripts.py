@@ -114,6 +114,8 @@ SCRIPTS = [
     script("apps", "compat/apps/run", "quiet downloads long"),
     script("simulation", "simulation/run --short", "heavy"),
     script("simulation", "simulation/run --shards --seeds 4 --steps 12000", "heavy"),
+    script("simulation", "simulation/run --transactions --seeds 4 --steps 4000", "heavy"),
+    script("simulation", "simulation/run --transactions --seeds 200 --steps 6000", "heavy long"),
     script("differential", f"{DIFFERENTIAL} 15000 --seconds 90", "ci quiet"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "quiet"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "quiet"),
@@ -236,7 +238,7 @@ def test_all_features_combined(command, run):
 @pytest.mark.alone
 @pytest.mark.long
 @pytest.mark.timeout(3 * 3600)
-@pytest.mark.parametrize("flag", ["--profile=full", "--profile=managed", "--tiered"])
+@pytest.mark.parametrize("flag", ["--profile=full", "--profile=managed", "--tiered", "--shards=3"])
 def test_redis_suite(flag, run):
     run(TESTS / "compat/redis-suite", REDIS_CHECKOUT, flag)
 
