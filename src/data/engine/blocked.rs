@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::pressure;
 use pontoon_keyspace::locks::Locks;
-use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::shard::{self, Ownership};
 use pontoon_keyspace::{EntryRef, Keys};
 use pontoon_resp::ReplyBuffer;
 
@@ -24,7 +24,7 @@ use crate::command::acl::{self, Denied};
 use crate::command::batch::Savepoint;
 use crate::command::blocking::{self, BlockedReply, Kind, Ran, ReadyKey, Waiter, turns};
 use crate::command::tracking::track_reads;
-use crate::command::{self, CommandError};
+use crate::command::{self, CommandError, table};
 use crate::propagate::record_command;
 use crate::transactions::queue;
 use crate::{budget, tiering};
@@ -106,6 +106,12 @@ impl EngineState {
 
     /// Reruns a blocked client's command, and delivers its reply unless it blocks again.
     fn serve(&mut self, waiter: Waiter) {
+        // BLMOVE would pop its element, and then fail to push it to a slot that is handed over.
+        let is_moving = Ownership::of(&self.ks.system).is_some_and(|own| own.is_moving());
+        if is_moving && names_key(&waiter, |key| shard::is_protected(&self.ks, key)) {
+            return release(waiter, true);
+        }
+
         let spec = waiter.command.spec();
         let Some(handler) = command::handler_of(spec) else {
             return;
@@ -267,12 +273,11 @@ impl EngineState {
         self.release_all(|waiter| waiter.wait <= committed);
     }
 
-    /// Unblocks the clients that wait for a key which `is_lost` selects, because another shard has
-    /// its slot now. Each request runs again, and is then redirected.
+    /// Unblocks the clients whose command has a key that `is_lost` selects, because another shard
+    /// has its slot now. Each request runs again, and is then redirected.
     pub(crate) fn release_blocked_on(&mut self, is_lost: impl Fn(&[u8]) -> bool) {
         let waiters = self.blocking.waiters.iter();
-        let lost =
-            waiters.filter(|(_, blocked)| blocked.waiter.block.keys.iter().any(|key| is_lost(key)));
+        let lost = waiters.filter(|(_, blocked)| names_key(&blocked.waiter, &is_lost));
         let mut clients: Vec<u64> = lost.map(|(client, _)| *client).collect();
         clients.sort_unstable();
 
@@ -289,6 +294,13 @@ impl EngineState {
             release(waiter, can_retry);
         }
     }
+}
+
+/// Whether a blocked command has such a key, which may also be its destination.
+fn names_key(waiter: &Waiter, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+    let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|arg| &arg[..]).collect();
+    let keys = table::keys(waiter.command.spec(), &args);
+    keys.iter().any(|key| is_wanted(args[key.at]))
 }
 
 /// Returns a blocked request to its connection, or fails it with UNBLOCKED.

@@ -136,14 +136,17 @@ def test_a_conversion_reports_what_would_fail(launch):
 
 def test_tracking_and_blocked_clients_go_on_after_a_conversion(launch):
     service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
-    with Resp3(service) as tracker, Resp3(service) as blocked:
+    with Resp3(service) as tracker, Resp3(service) as blocked, Resp3(service) as mover:
         tracker.call("CLIENT", "TRACKING", "ON", "BCAST")
         blocked.send("BLPOP", *KEYS, 0)
-        wait_for("a blocked client", lambda: service.client().info("clients")["blocked_clients"])
+        mover.send("BRPOPLPUSH", "{b}stays", "{a}moves", 0)
+        wait_for("both", lambda: service.client().info("clients")["blocked_clients"] == 2)
         service.reshard(2)
 
         service.client().rpush(KEYS[2], "job")
         assert blocked.reply() == [KEYS[2], "job"]
+        service.client().rpush("{b}stays", "job")
+        assert (mover.reply(), service.client().lpop("{a}moves")) == ("job", b"job")
 
         def is_reported():
             service.client().set(KEYS[2], "new")
