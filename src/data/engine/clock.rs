@@ -8,6 +8,8 @@
 //!
 //! Invariants:
 //! - The internal time never goes back, and never runs more than 0.4 % fast or slow.
+//!   However, a new primary starts no earlier than its log, whose times a transaction can have
+//!   raised to the clock of another shard (`transactions.rs`).
 //! - Wall clocks change its rate only while a majority of the voters' clocks is ahead of cluster
 //!   time, or a majority is behind.
 //! - Wall clocks set it only if no reachable voter has an estimate: in a new or restored service,

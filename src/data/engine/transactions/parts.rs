@@ -229,6 +229,10 @@ impl Part {
         for mutation in Reader::new(&self.changes.mutations).flatten() {
             // A shard that was restored alone can have an intent for slots that have moved since.
             if keys_of(&mutation).all(|key| owns(ctx.ks, key)) && ctx.mutate(mutation).is_err() {
+                debug_assert!(
+                    fault_injection::any(),
+                    "a part's keys stay as its steps found them"
+                );
                 tracing::error!("a change of a transaction across shards cannot be applied");
             }
         }
