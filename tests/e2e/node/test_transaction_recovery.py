@@ -1,6 +1,8 @@
 """Transactions across shards stay whole through outages, failovers and restores."""
 
+import concurrent.futures
 import contextlib
+import threading
 
 import pytest
 import redis
@@ -8,6 +10,7 @@ import redis
 from harness import wait_for
 from resp import Resp3, encode
 from shards import KEYS, Sharded, free_ports_in_a_row, suspended
+from tiered_data import tiering
 
 # Shard 0 coordinates, shard 1 prepares, and shard 2 decides.
 _, PREPARED, DECIDED = KEYS
@@ -119,3 +122,69 @@ def test_archives_that_end_at_different_times_tear_no_transaction(launch, backup
     backup(*in_place)
     service.start()
     assert increment(service.client()) == [2, 2]
+
+
+@pytest.mark.long
+@pytest.mark.long_lease
+def test_busy_keys_starve_no_writer_flush_or_removal_of_their_decider(launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    client = service.shards[0].client()
+    stop = threading.Event()
+
+    @contextlib.contextmanager
+    def repeated(transaction):
+        def repeat():
+            own = service.shards[0].client()
+            results = []
+            while not stop.is_set():
+                results.append(transaction(own))
+            return results
+
+        stop.clear()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            try:
+                yield [pool.submit(repeat) for _ in range(4)]
+            finally:
+                stop.set()
+
+    def enqueue(own):
+        return own.pipeline().sadd(DECIDED, "queue").lpush(PREPARED, "job").execute()
+
+    with repeated(enqueue) as workers:
+        for request in (["SADD", DECIDED, "other"], ["FLUSHALL"], ["DBSIZE"]):
+            wait_for("jobs", lambda: client.llen(PREPARED) > 200)
+            assert client.execute_command(*request)
+    assert all(worker.result() for worker in workers)
+
+    client.flushall()
+    with repeated(increment) as workers:
+        service.reshard(2)
+    results = sorted(result for worker in workers for result in worker.result())
+    assert results == [[count, count] for count in range(1, len(results) + 1)]
+    assert increment(client) == [len(results) + 1] * 2
+
+
+@pytest.mark.long
+@pytest.mark.long_lease
+def test_cold_values_and_a_slow_script_commit_once(launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    client = service.shards[0].client()
+    client.config_set("tiered", "yes")
+    views = [own_view(shard) for shard in service.shards[1:]]
+    wait_for("tiering", lambda: all(tiering(view)["tiered"] for view in views))
+    client.config_set("debug-cool-values", "always")
+    elements = [bytes([letter]) * 1000 for letter in b"abc"]
+
+    for length, element in enumerate(elements, 1):
+        both = client.pipeline().rpush(PREPARED, element).rpush(DECIDED, element)
+        assert both.execute() == [length, length]
+    assert client.lmove(PREPARED, DECIDED) == elements[0]
+
+    slow = "for i = 1, 2e7 do end return redis.call('lmove', KEYS[1], KEYS[2], 'left', 'right')"
+    assert client.eval(slow, 2, PREPARED, DECIDED) == elements[1]
+    assert all(tiering(view)["disk_reads"] > 0 for view in views)
+
+    service.stop()
+    service.start()
+    both = service.client().pipeline().lrange(PREPARED, 0, -1).lrange(DECIDED, 0, -1)
+    assert both.execute() == [elements[2:], elements + elements[:2]]
