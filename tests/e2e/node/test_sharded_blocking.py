@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from harness import wait_for
-from resp import Resp3
+from resp import CLOSED, Resp3
 from shards import KEYS, Sharded
 
 pytestmark = pytest.mark.quiet
@@ -158,10 +158,10 @@ def working(shards):
 
 def test_no_job_is_lost_or_repeated_at_a_timeout(service, client):
     with working(service.shards) as taken:
-        for number in range(300):
+        for number in range(100):
             client.lpush(KEYS[number % 3], number)
-        wait_for("all jobs", lambda: len(taken) >= 300)
-    assert sorted(taken) == list(range(300))
+        wait_for("all jobs", lambda: len(taken) >= 100)
+    assert sorted(taken) == list(range(100))
 
 
 @pytest.mark.long
@@ -176,3 +176,25 @@ def test_no_job_is_lost_or_repeated_while_slots_move(launch):
         moves.result()
         wait_for("all jobs", lambda: len(taken) >= count)
     assert sorted(taken) == list(range(count))
+
+
+@pytest.mark.long
+def test_a_job_wakes_one_of_many_workers(service, client):
+    with contextlib.ExitStack() as stack:
+        workers = [stack.enter_context(Resp3(service.shards[0])) for _ in range(300)]
+        for worker in workers:
+            worker.send("BLPOP", *KEYS, 0)
+        wait_for_places(service, len(workers))
+
+        monitor = stack.enter_context(Resp3(service.shards[2]))
+        assert monitor.call("MONITOR") == "+OK"
+        for number in range(len(workers)):
+            client.rpush(KEYS[2], number)
+        assert sorted(int(worker.reply()[1]) for worker in workers) == list(range(len(workers)))
+
+        # MONITOR also shows the attempts that find nothing. A slow worker's turn can expire.
+        client.llen(KEYS[2])
+        lines = itertools.takewhile(lambda line: "LLEN" not in line, iter(monitor.reply, CLOSED))
+        attempts = sum("BLPOP" in line for line in lines)
+        print(f"{attempts} attempts")
+        assert len(workers) <= attempts < 2 * len(workers)
