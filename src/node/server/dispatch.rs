@@ -378,6 +378,9 @@ pub fn refuse(
 
     server.stats.count_error(error.as_str().as_bytes());
     if let Some(multi) = &mut session.multi {
+        if !multi.aborted && session.client.is_routed() {
+            session.execution.queue_error = Some(error.clone());
+        }
         multi.aborted = true;
     }
     out.error(error.as_str());
@@ -524,6 +527,21 @@ impl Request<'_> {
             self.check_command_allowed()?;
         }
 
+        let queues = !REPEATS
+            && self.session.multi.is_some()
+            && !spec.has_property(Properties::NEVER_QUEUED);
+        // The client's node has already admitted the command. EXEC checks what has changed since.
+        if queues && self.session.client.is_routed() && self.core.is_primary() {
+            self.check_slot_is_served()?;
+            return Ok(Action::Queue(effective_flags(
+                server,
+                self.core,
+                self.session,
+                spec,
+                args,
+            )));
+        }
+
         // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
         // rules.
         let is_primary = REPEATS || self.core.is_primary();
@@ -543,9 +561,6 @@ impl Request<'_> {
         } else {
             effective_flags(server, self.core, self.session, spec, args)
         };
-        let queues = !REPEATS
-            && self.session.multi.is_some()
-            && !spec.has_property(Properties::NEVER_QUEUED);
         self.check_admission::<REPEATS>(flags, queues)?;
         if !REPEATS && let Some(shards) = server.live.shards() {
             self.check_other_shards(shards, queues)?;
@@ -899,4 +914,5 @@ fn refuse_unknown(
 /// Begins a transaction.
 pub fn begin_transaction(session: &mut Session) {
     session.multi = Some(Multi::default());
+    session.execution.queue_error = None;
 }

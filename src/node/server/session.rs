@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::tracking::Options;
 use pontoon_keyspace::transactions::Ticket;
@@ -212,6 +213,8 @@ pub struct Execution {
     pub(crate) loan: Option<Box<Loan>>,
     /// This routed session ends at a request that needs several shards.
     pub(crate) needs_coordinator: bool,
+    /// What has aborted this routed session's transaction. Its client sees only the reply to EXEC.
+    pub(crate) queue_error: Option<CommandError>,
 }
 
 /// What a request keeps from one attempt to the next. It is reset once the request is answered, has

@@ -175,6 +175,16 @@ def test_a_script_strays_within_a_pipeline_or_a_watched_transaction(service):
         assert raw.call("GET", KEYS[2]) == "4"
 
 
+@pytest.mark.parametrize("keys", [KEYS[2:], KEYS], ids=["one", "three"])
+def test_exec_names_the_reason_for_which_another_shard_refuses_it(service, client, keys):
+    with Raw(service.shards[1]) as raw:
+        assert raw.run([["MULTI"], *(["INCR", key] for key in keys)])[-1] == "+QUEUED"
+        client.config_set("min-replicas-to-write", 1)
+        reply = raw.call("EXEC")
+        client.config_set("min-replicas-to-write", 0)
+    assert "because of: NOREPLICAS" in reply and client.dbsize() == 0
+
+
 def test_large_values_stay_where_they_are(client):
     source, target, other = KEYS
     client.rpush(source, "first", "second", LARGE)

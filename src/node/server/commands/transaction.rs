@@ -59,6 +59,9 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     {
         return Err(dispatch::CROSS_SLOT);
     }
+    if let Some(cause) = exec.session.execution.queue_error.take() {
+        return Err(CommandError::text(dispatch::exec_abort(&cause)));
+    }
     if multi.aborted {
         return Err(CommandError::new(
             "EXECABORT Transaction discarded because of previous errors.",
