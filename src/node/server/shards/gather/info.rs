@@ -24,6 +24,7 @@ const AMOUNTS: &[&str] = &[
     "cluster_messages_dropped",
     "data_bytes",
     "data_keys",
+    "import_unapplied_changes",
     "log_bytes",
     "log_syncs",
     "store_backlog_bytes",
