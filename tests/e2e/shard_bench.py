@@ -40,7 +40,8 @@ VALUE = os.urandom(1000)
 # The slots that a third shard takes from each of two, as in `resp/slot.rs`.
 THIRDS = [(5462, 8191), (13653, 16383)]
 LOAD_KEYS = 100_000
-WARM_UP_SECONDS = 0.5
+# The pipelines of each connection before a measurement. The first ones overlap with handshakes.
+WARM_UP_ROUNDS = 50
 SIDEKIQ_JOB = (
     '{"retry":true,"queue":"default","args":[1],"class":"HardJob","jid":"b4a577edbccf1d805744efa9",'
     '"created_at":1700000000.123,"enqueued_at":1700000000.123}'
@@ -288,11 +289,11 @@ def sample(service: Sharded, load: list[Any], count: Callable[[], int]) -> Sampl
     def totals() -> list[float]:
         return [count(), time.monotonic(), *map(client_cpu, pids)]
 
-    idle = count()
+    connections, pipeline = (load[load.index(flag) + 1] for flag in ("-c", "-P"))
+    warm = count() + WARM_UP_ROUNDS * connections * pipeline
     process = subprocess.Popen(list(map(str, load)), stdout=subprocess.DEVNULL)
     try:
-        wait_for("the load", lambda: process.poll() is not None or count() > idle)
-        time.sleep(WARM_UP_SECONDS)
+        wait_for("the load", lambda: process.poll() is not None or count() > warm)
         first = totals()
         time.sleep(OPTIONS.seconds)
         done, seconds, *cpu = (b - a for a, b in zip(first, totals(), strict=True))
