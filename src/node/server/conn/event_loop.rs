@@ -176,7 +176,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return Break(CLOSED);
         }
         let has_room = was_full && self.replies.len() < REPLY_BACKLOG_MAX;
-        Continue(has_routed || has_room || was_postponed && !self.replies.is_release_postponed())
+        let may_have_more = has_routed && (self.replies.has_held() || self.session.tracking.on);
+        Continue(may_have_more || has_room || was_postponed && !self.replies.is_release_postponed())
     }
 
     /// Closes the connection once a client that has quit or left has nothing more to receive.
@@ -244,7 +245,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if !self.execute(server, cx) {
             return Continue(std::mem::take(&mut self.has_backlog));
         }
-        if self.need.is_some() || self.session.client.is_routed() && self.input.is_empty() {
+
+        let writes_to_socket = !self.session.client.is_routed()
+            && !self.router.as_deref().is_some_and(Router::has_pending);
+        if self.need.is_some() || !writes_to_socket && self.input.is_empty() {
             return Continue(true);
         }
 

@@ -129,6 +129,7 @@ impl Sessions {
         let client = &session.client;
         self.upstreams.retain_mut(|upstream| {
             let Poll::Ready(answer) = upstream.poll_end(client, cx) else {
+                upstream.mute_unless_awaited(session.tracking.on);
                 return true;
             };
 

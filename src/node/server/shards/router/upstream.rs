@@ -72,12 +72,16 @@ struct Signal {
     connection: Waker,
     /// The last read found nothing, and nothing has happened since.
     is_quiet: AtomicBool,
+    /// The connection could not use this session's replies yet, so they do not wake it.
+    is_muted: AtomicBool,
 }
 
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
         self.is_quiet.store(false, Relaxed);
-        self.connection.wake_by_ref();
+        if !self.is_muted.load(Relaxed) {
+            self.connection.wake_by_ref();
+        }
     }
 }
 
@@ -98,6 +102,8 @@ pub(super) struct Upstream {
     /// `None` for a session on this node.
     route: Option<Arc<Route>>,
     has_shut_down: bool,
+    /// The router waits for the answer to the oldest part.
+    is_awaited: bool,
     output: BytesMut,
     pub input: BytesMut,
     signal: Option<(Arc<Signal>, Waker)>,
@@ -141,6 +147,7 @@ impl Upstream {
             transport,
             route: None,
             has_shut_down: false,
+            is_awaited: false,
             output: BytesMut::from(opening),
             input: BytesMut::new(),
             signal: None,
@@ -210,8 +217,21 @@ impl Upstream {
         client: &Client,
         cx: &mut Context<'_>,
     ) -> Poll<Answer> {
+        self.is_awaited = true;
         ready!(self.poll_calls(client, cx));
-        self.poll_oldest(skips, client, cx)
+        let answer = self.poll_oldest(skips, client, cx);
+        self.is_awaited = answer.is_pending();
+        answer
+    }
+
+    /// Decides whether the session's next input wakes the connection. If it `may_push` messages,
+    /// that is always so. Call this after polling the session, before the connection sleeps.
+    #[inline]
+    pub(super) fn mute_unless_awaited(&self, may_push: bool) {
+        let is_needed = may_push || self.is_awaited || !self.calls.is_empty() || !self.owes_parts();
+        if let Some((signal, _)) = &self.signal {
+            signal.is_muted.store(!is_needed, Relaxed);
+        }
     }
 
     #[inline]
@@ -437,10 +457,12 @@ impl Upstream {
             let signal = Arc::new(Signal {
                 connection: cx.waker().clone(),
                 is_quiet: AtomicBool::new(false),
+                is_muted: AtomicBool::new(false),
             });
             (signal.clone(), Waker::from(signal))
         });
         signal.is_quiet.store(true, Relaxed);
+        signal.is_muted.store(false, Relaxed);
 
         let mut space = [std::mem::MaybeUninit::uninit(); READ_LEN];
         let mut buffer = ReadBuf::uninit(&mut space);
