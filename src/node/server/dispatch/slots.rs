@@ -48,7 +48,8 @@ pub(crate) const OTHER_DATABASE: CommandError =
     CommandError::new("ERR a service with shards has only database 0; run SELECT 0");
 
 pub(crate) const ALL_SHARDS: CommandError = CommandError::new(
-    "CROSSSLOT this command covers all shards, so it cannot be part of a transaction or script",
+    "CROSSSLOT this command covers all shards, so it cannot be part of a transaction or script; \
+     send it by itself, or in a pipeline without MULTI",
 );
 pub(crate) const CHANGES_SESSION: CommandError = CommandError::new(
     "ERR with shards, a command that changes the connection cannot be part of a transaction with keys",
