@@ -185,6 +185,10 @@ def test_exec_names_the_reason_for_which_another_shard_refuses_it(service, clien
     assert "because of: NOREPLICAS" in reply and client.dbsize() == 0
 
 
+def test_wait_can_be_part_of_a_transaction(client):
+    assert client.pipeline().incr(KEYS[0]).wait(1, 0).execute() == [1, 0]
+
+
 def test_large_values_stay_where_they_are(client):
     source, target, other = KEYS
     client.rpush(source, "first", "second", LARGE)

@@ -139,7 +139,12 @@ pub(crate) fn reach_of_plain(
     match (spec.control, &session.multi) {
         (Control::Exec, Some(multi)) if multi.aborted || session.watch.dirty() => Ok(Reach::None),
         (Control::Exec, Some(_)) => reach_of_exec(session, spec, args),
-        (_, Some(_)) if spec.spans_all_shards() => Err(ALL_SHARDS),
+        // WAIT reads no data, so it needs no lock on the shards.
+        (_, Some(_))
+            if spec.spans_all_shards() && !spec.has_property(Properties::AWAITS_STANDBYS) =>
+        {
+            Err(ALL_SHARDS)
+        }
         (_, Some(_)) => Ok(Reach::None),
         _ if spec.has(Flags::PUBSUB) => Ok(Reach::None),
         _ if spec.spans_all_shards() => Ok(Reach::All),

@@ -190,6 +190,7 @@ pub(super) fn move_key(
 
 fn copies_to_other_database(args: Args<'_>) -> Option<&'static str> {
     let mut pairs = args[3..].windows(2);
-    let names_other = pairs.any(|pair| arg::is(pair[0], "db") && pair[1] != b"0");
+    let names_other =
+        pairs.any(|pair| arg::is(pair[0], "db") && arg::int(pair[1]).is_ok_and(|db| db != 0));
     names_other.then_some("ERR Copying to another database is not allowed in cluster mode")
 }
