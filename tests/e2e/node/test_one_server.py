@@ -101,6 +101,13 @@ def test_a_pause_holds_the_writes_of_all_shards(service, clients):
         assert [writer.reply() for writer in writers] == ["+OK"] * 3
 
 
+def test_a_read_only_setting_accepts_the_value_that_it_shows(clients):
+    path = clients[1].config_get("tls-cert-file")["tls-cert-file"]
+    assert clients[1].config_set("tls-cert-file", path)
+    with pytest.raises(redis.ResponseError, match="Unable to update TLS"):
+        clients[1].config_set("tls-cert-file", "other.pem")
+
+
 def test_maxclients_limits_the_service(service, clients):
     def is_refused():
         with contextlib.closing(service.shards[2].client()) as extra:

@@ -189,6 +189,24 @@ pub(crate) fn check_set(exec: &mut Exec<'_>, args: Args<'_>) -> Result<(), Comma
     parse_set(exec, args).map(drop)
 }
 
+/// Returns a CONFIG SET without the read-only parameters that it sets to their current values. Such
+/// a value, like a certificate's path, is this node's own, so another shard would refuse it.
+pub(crate) fn without_node_values<'a>(exec: &Exec<'_>, args: Args<'a>) -> Vec<&'a [u8]> {
+    let mut kept = args[..2].to_vec();
+    for pair in args[2..].chunks(2) {
+        let is_node_value = table::by_name(pair[0]).is_some_and(|parameter| {
+            pair.len() == 2
+                && parameter.traits & (PROTECTED | IMMUTABLE) == 0
+                && live::of(parameter.name).is_some_and(|row| row.set.is_none())
+                && is_current(exec, parameter, pair[1])
+        });
+        if !is_node_value {
+            kept.extend_from_slice(pair);
+        }
+    }
+    kept
+}
+
 /// Returns the parameters that a CONFIG SET names, with their validated values.
 fn parse_set(
     exec: &mut Exec<'_>,

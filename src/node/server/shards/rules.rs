@@ -79,8 +79,18 @@ pub(super) fn change(
     _: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let shards = exec.server.live.shards().cloned().ok_or(UNSUPPORTED)?;
-    let command = blocking::own(args);
-    reply_later_to(exec, Some(command.clone()), async move {
+    let command = if is(args[0], "config") {
+        blocking::own(&config::without_node_values(exec, args))
+    } else {
+        blocking::own(args)
+    };
+
+    reply_later_to(exec, Some(blocking::own(args)), async move {
+        // Only the command's name is left.
+        if command.len() == 2 {
+            return Ok(Value::Null);
+        }
+
         let command: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
         let _turn = shards.rules.changing.lock().await;
         if sets_tiering(&command) {
