@@ -25,7 +25,7 @@ use crate::backups::{self, RestoreError};
 use crate::context::names;
 use crate::owned::data_of;
 use crate::reconcile::Pass;
-use crate::state::{NodeRecord, State};
+use crate::state::{NodeRecord, State, Volume};
 
 /// A restore of all shards, as shard 0 records it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -61,6 +61,14 @@ pub(crate) struct RestorePart {
 }
 
 impl RestorePart {
+    /// The stage, in which a load that has to be repeated does not count.
+    fn stage_in(&self, joint: &JointRestore) -> Stage {
+        match self.stage {
+            Stage::Loaded if self.until_ms < joint.until_ms => Stage::Loading,
+            stage => stage,
+        }
+    }
+
     /// Whether the shard has a new cluster, and has not followed a verdict yet.
     pub(crate) fn is_held(&self) -> bool {
         matches!(self.stage, Stage::Loading | Stage::Loaded)
@@ -186,8 +194,7 @@ impl Pass<'_> {
                 .clone()
                 .filter(|part| part.id == joint.id);
             let part = part.unwrap_or_default();
-            stages.push(match part.stage {
-                Stage::Loaded if part.until_ms < joint.until_ms => Stage::Loading,
+            stages.push(match part.stage_in(&joint) {
                 // A pod of release 0.4.0 cannot be held.
                 Stage::Loading if state.has_served => Stage::Loaded,
                 stage => stage,
@@ -241,7 +248,8 @@ impl Pass<'_> {
                 restored.and_then(|r| r.slots.clone());
         }
 
-        self.load_again_if_due(&view.joint);
+        let volume = self.volume();
+        load_again_if_due(&mut self.state, &view.joint, &volume);
 
         match restore::next(&view.observed) {
             Step::Tasks(tasks) => {
@@ -302,28 +310,6 @@ impl Pass<'_> {
 
         let checked = self.check_slots(&reports).await;
         self.record_verdict(checked.map(|count| count.unwrap_or(view.joint.sources)));
-    }
-
-    /// Replaces this shard's loaded cluster, which has never served, with one of an earlier time.
-    fn load_again_if_due(&mut self, joint: &JointRestore) {
-        let Some(part) = &mut self.state.restore_part else {
-            return;
-        };
-        if part.stage != Stage::Loaded || part.until_ms >= joint.until_ms || joint.verdict.is_some()
-        {
-            return;
-        }
-
-        part.until_ms = joint.until_ms;
-        if let Some((mut source, until_ms)) = part.source.clone().zip(joint.until_ms) {
-            part.stage = Stage::Loading;
-            source.target = Target::Time(until_ms);
-
-            let volume = self.volume();
-            self.state.start_cluster();
-            self.state
-                .add_node(false, Origin::Restore(source), &volume, None);
-        }
     }
 
     /// Records the number of shards that the restored cache needs, or why the restore has failed.
@@ -417,5 +403,96 @@ impl Pass<'_> {
         backups
             .prepare_shard(self.ctx, self.cache, cluster, point)
             .await
+    }
+}
+
+/// Replaces this shard's loaded cluster, which has never served, with one of an earlier time.
+fn load_again_if_due(state: &mut State, joint: &JointRestore, volume: &Volume) {
+    let Some(part) = &mut state.restore_part else {
+        return;
+    };
+    if part.stage != Stage::Loaded || part.until_ms >= joint.until_ms || joint.verdict.is_some() {
+        return;
+    }
+
+    part.until_ms = joint.until_ms;
+    if let Some((mut source, until_ms)) = part.source.clone().zip(joint.until_ms) {
+        part.stage = Stage::Loading;
+        source.target = Target::Time(until_ms);
+
+        state.start_cluster();
+        state.add_node(false, Origin::Restore(source), volume, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_kube::launch::ArchiveSource;
+
+    use super::*;
+
+    fn source(target: Target) -> Restore {
+        Restore {
+            source: ArchiveSource {
+                store: "s3://backups".into(),
+                credentials_secret: "store".into(),
+                master_key_secret: "key".into(),
+                timeline: "c-0".into(),
+                seen: 1,
+            },
+            target,
+            shift_expiry: false,
+            rules_secret: None,
+        }
+    }
+
+    #[test]
+    fn a_torn_restore_is_loaded_once_more_before_it_is_checked() {
+        let volume = Volume {
+            disk_mib: 1,
+            storage_class: None,
+        };
+        let mut joint = JointRestore {
+            id: 0,
+            request: RestoreInPlace::default(),
+            sources: 2,
+            verdict: None,
+            until_ms: None,
+        };
+        let part = RestorePart {
+            stage: Stage::Loaded,
+            source: Some(source(Target::Newest)),
+            ..RestorePart::default()
+        };
+        let mut state = State::default();
+        state.add_node(
+            false,
+            Origin::Restore(source(Target::Newest)),
+            &volume,
+            None,
+        );
+        state.restore_part = Some(part.clone());
+
+        let first = state.clone();
+        load_again_if_due(&mut state, &joint, &volume);
+        assert_eq!(state, first);
+
+        // An outdated copy of the shard's state must not pass for the second load.
+        joint.until_ms = Some(999);
+        assert_eq!(part.stage_in(&joint), Stage::Loading);
+
+        load_again_if_due(&mut state, &joint, &volume);
+        assert!(state.is_held() && state.cluster != first.cluster);
+        let origins = Vec::from_iter(state.nodes.iter().map(|node| node.origin.clone()));
+        assert_eq!(origins, [Origin::Restore(source(Target::Time(999)))]);
+
+        let part = state.restore_part.as_mut().expect("the part stays");
+        assert_eq!(part.stage_in(&joint), Stage::Loading);
+        part.stage = Stage::Loaded;
+        assert_eq!(part.stage_in(&joint), Stage::Loaded);
+
+        let second = state.clone();
+        load_again_if_due(&mut state, &joint, &volume);
+        assert_eq!(state, second);
     }
 }
