@@ -10,6 +10,7 @@
 //! - The replication offset advances when a command is executed, not when it commits, so it
 //!   includes every write that may be acknowledged to a client.
 
+pub(crate) mod applied;
 mod changes;
 mod rewrite;
 

@@ -26,7 +26,7 @@ use super::tentative::Changes;
 use super::{Receipt, decisions, delete, depend_on, mark_step, put, queue};
 use crate::EngineState;
 use crate::command::CommandError;
-use crate::command::propagate::Op;
+use crate::command::propagate::{Op, applied};
 use crate::state::events;
 
 /// How long a prepared part waits for its outcome before it asks the decider.
@@ -242,10 +242,12 @@ impl Part {
             state.publish(event);
         }
 
-        match self.commands.take() {
-            _ if !state.record.on => {}
-            Some(commands) => state.record.extend(commands),
-            None => state.transactions.parts.has_stream_gap |= self.has_changes(),
+        if state.record.on {
+            let derived = || applied::commands_of(&state.ks, &self.changes.mutations);
+            match self.commands.take().or_else(derived) {
+                Some(commands) => state.record.extend(commands),
+                None => state.transactions.parts.has_stream_gap = true,
+            }
         }
         state.propagate_recorded(true);
         events::count_since(state, &start);

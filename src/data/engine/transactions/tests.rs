@@ -11,6 +11,7 @@ use pontoon_keyspace::{Effects, Keys, Sequence, new_keyspace};
 use super::parts::Part;
 use super::queue::{Admission, Claim, Purpose};
 use super::*;
+use crate::command::batch::Event;
 use crate::command::settings::notify;
 use crate::command::{Settings, handler_of, table};
 
@@ -50,12 +51,16 @@ fn commit(state: &mut EngineState) -> bytes::Bytes {
 
 fn run(state: &mut EngineState, command: &str) -> Result<String, CommandError> {
     let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-    let handler = table::resolve(&args)
+    run_args(state, &args)
+}
+
+fn run_args(state: &mut EngineState, args: &[&[u8]]) -> Result<String, CommandError> {
+    let handler = table::resolve(args)
         .ok()
         .and_then(handler_of)
         .expect("a data command");
     let mut out = ReplyBuffer::new(Proto::Resp2);
-    handler(&mut state.ctx(0), &args, &mut out)?;
+    handler(&mut state.ctx(0), args, &mut out)?;
     Ok(String::from_utf8_lossy(out.as_slice()).trim().into())
 }
 
@@ -338,4 +343,35 @@ fn a_restore_shifts_the_expiry_times_of_intents() {
         state.ks.key(0, b"k").map(|key| key.expire_at()),
         Some(9_000_000_000_005)
     );
+}
+
+#[test]
+fn redis_replicas_get_the_changes_of_a_part_without_commands() {
+    let state = &mut primary();
+    let replica = &mut primary();
+    for (change, last_command, read) in [
+        ("rpush k a b c d", "RPUSH", "lrange k 0 -1"),
+        ("lpop k 2", "LPOP", "lrange k 0 -1"),
+        ("pexpireat k 9000000000000", "PEXPIREAT", "pexpiretime k"),
+        ("linsert k before d x", "RESTORE", "lrange k 0 -1"),
+        ("rename k l", "RESTORE", "pexpiretime l"),
+        ("sadd k a b", "SADD", "scard k"),
+        ("spop k", "SREM", "smembers k"),
+    ] {
+        state.record.on = false;
+        let receipt = prepare(state, change);
+        state.record.on = true;
+        parts::finish(state, receipt.ticket, Stamp::default()).expect("finished");
+
+        let Some(Event::Propagate(unit)) = state.pending.events.pop() else {
+            panic!("{change} is not propagated");
+        };
+        assert_eq!(unit.ops[unit.ops.len() - 1].args[0], last_command);
+        for op in unit.ops.iter().filter(|op| op.args[0] != "SELECT") {
+            let args: Vec<&[u8]> = op.args.iter().map(|arg| &arg[..]).collect();
+            run_args(replica, &args).expect("runs");
+        }
+        assert_eq!(run(replica, read), run(state, read), "{change}");
+    }
+    assert!(!parts::take_stream_gap(state));
 }

@@ -27,7 +27,7 @@ impl Done<'_> {
 
 /// Translates mutations into commands. If they trim a stream, `stream_len` is that stream's length
 /// after all of them.
-fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Commands {
+pub(super) fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Commands {
     use Mutation::*;
     let claims = changes.iter().filter_map(|m| match *m {
         StreamPending { key, group, .. } => Some((key, group)),
