@@ -487,7 +487,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // A client whose replies wait for a commit does not count as idle. A client that leaves
         // ready replies unread does.
         let awaits_commit = self.replies.ready.is_empty() && !self.replies.is_empty();
-        if !awaits_commit && std::mem::take(&mut self.active) {
+        if !awaits_commit && !self.session.client.is_routed() && std::mem::take(&mut self.active) {
             self.active_at = Instant::now();
         }
 

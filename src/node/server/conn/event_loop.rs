@@ -47,6 +47,12 @@ impl Backpressure {
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Runs the event loop until the connection must wait, close or reach another node.
     pub(super) fn drive(&mut self, server: &Server, cx: &mut Context<'_>) -> Poll<Event> {
+        if self.session.client.is_routed()
+            && let Break(result) = self.run_new_requests(server, cx)
+        {
+            return result;
+        }
+
         for _ in 0..ROUNDS_MAX {
             match self.run_round(server, cx) {
                 Continue(true) => {}
@@ -55,6 +61,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
         yield_to_others(cx)
+    }
+
+    /// Reads and runs the requests that have woken an idle routed session. It gets only a few at a
+    /// time, which cost less than the two rounds that this saves.
+    fn run_new_requests(&mut self, server: &Server, cx: &mut Context<'_>) -> Step {
+        let is_idle = self.input.is_empty()
+            && self.pushing.is_empty()
+            && self.has_sent_all()
+            && !self.has_running_request()
+            && !self.session.closing;
+        // Invalidations must precede the replies to later requests.
+        if !is_idle || self.session.tracking.on || pressure::is_paused(cx.waker()) {
+            return Continue(());
+        }
+        self.check_interrupted(cx)?;
+
+        let backpressure = self.backpressure(cx);
+        self.read_input(cx, backpressure)?;
+        if !self.input.is_empty() && !self.backpressure(cx).is_active() {
+            self.run_input(server, cx)?;
+        }
+        Continue(())
     }
 
     /// Runs one round, and continues with whether it made progress.
