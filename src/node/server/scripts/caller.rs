@@ -399,8 +399,12 @@ impl<'a, 'b> Caller<'a, 'b> {
             return Ok(());
         }
 
-        // A plain client would take one shard's result for that of the service.
-        if spec.spans_all_shards() && !shards::speaks_cluster(server, self.exec.session) {
+        // A plain client would take one shard's result for that of the service. WAIT has the same
+        // result everywhere, because it counts no standby in a script.
+        if spec.spans_all_shards()
+            && !spec.has_property(table::Properties::AWAITS_STANDBYS)
+            && !shards::speaks_cluster(server, self.exec.session)
+        {
             if shards::has_slots(server, self.exec.core) {
                 return Err(slots::ALL_SHARDS);
             }
