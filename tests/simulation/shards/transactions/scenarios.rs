@@ -49,6 +49,8 @@ pub(super) fn play(world: &mut World, bank: &Rc<Bank>, seed: u64) -> Option<()> 
         3 => {
             scenario.delay_finish([4, 2], &[1])?;
             scenario.world.shared.goal.set(3);
+            // The controller takes a while to find the holder of the map.
+            scenario.run_for(800);
         }
         _ => scenario.delay_finish([0, 4], &[1, 2])?,
     }
@@ -94,6 +96,10 @@ impl Scenario<'_> {
         let mut client = self.client_of(1)?;
         let bank = self.bank.clone();
         let (keys, mut client) = self.world.complete(STALLED, async move {
+            // A reader's intent stays for a while, so a failover recovers it beside the writer's.
+            let read = Operation::ReadAndTransfer(pair[0], [2, 3], Method::Multi);
+            bank.perform(&mut client, read).await;
+
             let keys = workload::set_expiring_keys(&bank, &mut client, pair).await;
             (keys, client)
         })?;
