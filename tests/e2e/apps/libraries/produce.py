@@ -5,14 +5,22 @@ import itertools
 import os
 import sys
 import time
+from pathlib import Path
 
 URL = os.environ["REDIS_URL"]
 QUEUES = ["high", "default", "low", "mail"]
+# On a busy machine, a worker can be slower than its producer.
+BACKLOG_MAX = 6
 
 
 def report(event, detail):
     with open(os.environ["EVENTS"], "a") as events:
         events.write(f"{event} {detail}\n")
+
+
+def backlog():
+    events = [line.split(" ")[0] for line in Path(os.environ["EVENTS"]).read_text().splitlines()]
+    return events.count("sent") - events.count("done")
 
 
 def queue_of(number):
@@ -27,4 +35,7 @@ if __name__ == "__main__":
             report("sent", number)
         except Exception as error:
             report("wrong" if isinstance(error, AssertionError) else "error", repr(error))
+
         time.sleep(0.4)
+        while backlog() >= BACKLOG_MAX:
+            time.sleep(0.1)
