@@ -1158,6 +1158,11 @@ spec:
                     x-kubernetes-validations:
                     - message: must consist of letters from Ag$lshzxeKEtmdn
                       rule: self.matches(r'^([Ag$lshzxeKEtmdn]*)$')
+                  orderedWrites:
+                    description: >-
+                      Run the writes of a pipeline in order even if they go to different shards; each
+                      change of shard then waits for the earlier writes. The default is false.
+                    type: boolean
                   pubsubBufferLimit:
                     description: "Output buffer limit for subscribers: HARD SOFT SECONDS, such as \"32mb 8mb 60\"."
                     maxLength: 64
