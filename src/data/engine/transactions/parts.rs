@@ -449,8 +449,16 @@ pub(super) fn unlock_all(state: &mut EngineState) {
 /// Turns the stored intents into prepared parts. Their events are lost with the previous primary.
 pub(super) fn recover(state: &mut EngineState) {
     let recovered = intents(&state.ks.system).map(|(ticket, intent)| {
+        // The intent of readers outlasts them. If another intent changes one of its keys, they had
+        // ended, and their lock must not keep that change from being applied.
+        let held = Locks::of(&state.ks);
         let mut locks = KeySet::default();
-        locks.extend(intent.locks);
+        for (key, mode) in intent.locks {
+            if held.intent_on(key).is_none_or(|writer| writer == ticket) {
+                locks.insert(key, mode);
+            }
+        }
+
         Part {
             ticket,
             client: 0,

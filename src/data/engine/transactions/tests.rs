@@ -375,3 +375,17 @@ fn redis_replicas_get_the_changes_of_a_part_without_commands() {
     }
     assert!(!parts::take_stream_gap(state));
 }
+
+#[test]
+fn the_unused_intent_of_readers_does_not_block_a_recovered_change() {
+    let state = &mut primary();
+    let reader = prepare(state, "get k");
+    parts::finish(state, reader.ticket, Stamp::default()).expect("finished");
+    let writer = prepare(state, "rpush k a");
+    commit(state);
+
+    elect(state);
+    assert_eq!(parts::in_doubt(state).count(), 2);
+    parts::finish(state, writer.ticket, Stamp::default()).expect("finished");
+    assert_eq!(run(state, "llen k"), Ok(":1".into()));
+}
