@@ -135,7 +135,11 @@ fn wait_unless_granted(
         _ if now >= deadline => LOCKED,
         _ => return Err(Stop::Retry(postponed(RENEWAL_INTERVAL.min(deadline - now)))),
     };
-    queue::count_timeout(core);
+
+    // After a shorter wait, the coordinator tries again, and the client sees no error.
+    if limit == WAIT_MAX || admission != Admission::Queued {
+        queue::count_timeout(core);
+    }
     Err(error.into())
 }
 
