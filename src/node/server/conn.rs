@@ -90,6 +90,8 @@ pub struct Conn<S> {
     /// The rest of a large pushed message, which is copied to `replies` piece by piece.
     pushing: Bytes,
     eof: bool,
+    /// The socket has failed, and the connection only finishes the requests that it has read.
+    discards_replies: bool,
     /// The input has requests that could not run when they were read.
     has_backlog: bool,
     /// The buffered requests have not been tried yet, because the engine was locked or paused.
@@ -232,6 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             early: EarlyReplies::default(),
             pushing: Bytes::new(),
             eof: false,
+            discards_replies: false,
             has_backlog: false,
             input_unexamined: false,
             flushing: false,
@@ -280,6 +283,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         loop {
             match poll_fn(|cx| self.next_event(&server, cx)).await {
                 Event::Closed => break,
+                Event::Needs(_) if self.discards_replies => break,
                 Event::Needs(Need::ReadIndex) => self.request_read_index().await,
                 Event::Needs(_) if self.session.client.is_routed() => {
                     self.decline_routed_requests().await;
@@ -538,6 +542,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        if self.discards_replies && !self.replies.ready.is_empty() {
+            self.replies.ready.clear();
+            self.stall = None;
+        }
+
         while !self.replies.ready.is_empty() {
             match Pin::new(&mut self.stream).poll_write(cx, &self.replies.ready) {
                 Poll::Ready(Ok(0)) => {

@@ -60,6 +60,16 @@ def test_a_change_of_the_session_applies_to_the_rest_of_a_pipeline(connection, o
     assert [connection.reply().split()[0] for _ in expected] == expected
 
 
+@pytest.mark.parametrize(
+    "requests", [[f"INCR {FAR}", "PING"], ["MULTI", f"INCR {MIDDLE}", f"INCR {FAR}", "EXEC"]]
+)
+def test_a_pipeline_runs_although_its_client_closes_without_reading(service, connection, requests):
+    send(connection, requests * 20)
+    connection.close()
+    client = service.client()
+    wait_for("the whole pipeline", lambda: client.get(FAR) == b"20", seconds=20)
+
+
 def test_requests_are_forwarded_while_a_script_holds_the_lock(service, connection):
     assert connection.call("CONFIG", "SET", "busy-reply-threshold", 20) == "+OK"
     assert connection.call("INCR", FAR) == ":1"

@@ -201,11 +201,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         if let Poll::Ready(Err(_)) = self.write(cx) {
-            return Break(CLOSED);
+            return self.handle_socket_error();
         }
         let has_room = was_full && self.replies.len() < REPLY_BACKLOG_MAX;
         let may_have_more = has_routed && (self.replies.has_held() || self.session.tracking.on);
         Continue(may_have_more || has_room || was_postponed && !self.replies.is_release_postponed())
+    }
+
+    /// Closes the connection, unless it has a router. A client may send a pipeline and close at
+    /// once. One server runs that before its first write fails, but shards need several turns.
+    #[cold]
+    fn handle_socket_error(&mut self) -> Step<bool> {
+        // A forwarding node may already have resumed the session elsewhere.
+        if self.router.is_none() || self.state_sender.is_some() {
+            return Break(CLOSED);
+        }
+
+        self.discards_replies = true;
+        self.flushing = false;
+        self.eof = true;
+        self.has_backlog = true;
+        Continue(true)
     }
 
     /// Closes the connection once a client that has quit or left has nothing more to receive.
@@ -315,7 +331,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         let len = match self.read(cx) {
             Poll::Ready(Ok(len)) => len,
-            Poll::Ready(Err(_)) => return Break(CLOSED),
+            Poll::Ready(Err(_)) => return self.handle_socket_error(),
             Poll::Pending => {
                 self.intake.stalled(cx, self.input.len());
                 return Continue(false);
