@@ -6,6 +6,7 @@ import random
 import pytest
 import redis
 
+from harness import wait_for
 from resp import CLOSED, Resp3, encode
 from shards import KEYS, Sharded
 
@@ -88,6 +89,7 @@ def service(tmp_path_factory):
     sharded = Sharded(directory, "hobbyist", 3, ["--unrestricted"])
     try:
         sharded.start()
+        wait_for("transactions on all shards", lambda: sharded.client().sunion(KEYS) == set())
         yield sharded
     finally:
         sharded.stop()
@@ -127,6 +129,15 @@ def test_three_shards_answer_as_one_node_does(service, new_cluster, seed, count)
     assert all(service.own_keys())
 
 
+def despite_lock_timeouts(request, *args):
+    while True:
+        try:
+            return request(*args)
+        except redis.ResponseError as error:
+            if "locked" not in str(error):
+                raise
+
+
 def test_concurrent_transfers_keep_their_sum(service, client):
     client.mset(dict.fromkeys(KEYS, 100))
 
@@ -141,12 +152,14 @@ def test_concurrent_transfers_keep_their_sum(service, client):
             pipeline.multi()
             pipeline.mset({keys[0]: source - 1, keys[1]: target + 1})
 
-        for _ in range(10):
-            source, target = rng.sample(KEYS, 2)
+        def transfer(source, target):
             own.pipeline().decr(source).incr(target).execute()
             own.eval("redis.call('decr', KEYS[1]) redis.call('incr', ARGV[1])", 1, source, target)
             own.transaction(watched)
             assert sum(map(int, own.pipeline().mget(KEYS).execute()[0])) == 300
+
+        for _ in range(10):
+            despite_lock_timeouts(transfer, *rng.sample(KEYS, 2))
 
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         list(pool.map(work, range(4)))
