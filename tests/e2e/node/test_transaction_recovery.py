@@ -33,6 +33,13 @@ def increment(client):
     return client.pipeline().incr(PREPARED).incr(DECIDED).execute()
 
 
+def serving(service):
+    """A client, once all shards have their slot maps and the keys are unlocked."""
+    client = service.shards[0].client()
+    wait_for("all shards", lambda: client.mget(KEYS))
+    return client
+
+
 def send_transaction(connection, *commands):
     connection.write(b"".join(encode(*words) for words in [["MULTI"], *commands, ["EXEC"]]))
 
@@ -50,6 +57,27 @@ def in_doubt(service, *commands):
             yield
 
 
+@pytest.mark.long_lease
+def test_no_read_misses_a_decided_transaction(launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    client = serving(service)
+    _, participant, decider = [shard.client() for shard in service.shards]
+    script = "return {redis.call('incr', KEYS[1]), redis.pcall('get', ARGV[1])}"
+    increment(client)
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        writer = pool.submit(lambda: [increment(client) for _ in range(100)])
+        for count in range(1, 51):
+            assert int(decider.get(DECIDED)) <= int(participant.get(PREPARED))
+
+            decided = int(decider.get(DECIDED))
+            runs, seen = participant.eval(script, 1, NEIGHBOR, PREPARED)
+            assert runs == count and decided <= int(seen)
+        assert writer.result()[-1] == [101, 101]
+
+
+# This needs an idle machine, because the transaction is aborted after two seconds in doubt.
+@pytest.mark.long
 @pytest.mark.long_lease
 def test_requests_wait_for_a_locked_key_and_see_the_outcome(launch):
     service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
@@ -77,7 +105,7 @@ def test_requests_wait_for_a_locked_key_and_see_the_outcome(launch):
 def test_an_intent_survives_a_failover_while_its_decider_is_unavailable(launch):
     service = launch(Sharded, "business", 3, ["--unrestricted"])
     shard = service.shards[1]
-    assert increment(service.client()) == [1, 1]
+    assert increment(serving(service)) == [1, 1]
     assert shard.client().get(PREPARED) == b"1"
 
     with in_doubt(service, ["INCR", PREPARED]):
@@ -99,9 +127,10 @@ def test_an_intent_survives_a_failover_while_its_decider_is_unavailable(launch):
 @pytest.mark.long_lease
 def test_archives_that_end_at_different_times_tear_no_transaction(launch, backup, tmp_path):
     service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
-    client = service.client()
+    client = serving(service)
     backup("create", "--dir", service.dir)
     increment(client)
+    assert client.get(PREPARED) == b"1"
 
     # A restore that goes back omits the last millisecond of the shortest archive.
     backup("archive", "--dir", service.dir)
@@ -114,14 +143,14 @@ def test_archives_that_end_at_different_times_tear_no_transaction(launch, backup
     done = backup("restore", "--to", tmp_path / "fork", "--port", free_ports_in_a_row(3))
     assert "shard 1 ends before its part" in done.stderr and "incomplete" not in done.stderr
     fork = launch(Sharded, "hobbyist", 3, ["--unrestricted"], directory=tmp_path / "fork")
-    assert increment(fork.client()) == [2, 2]
+    assert increment(serving(fork)) == [2, 2]
 
     service.stop()
     in_place = ["restore", "--in-place", service.dir]
     assert "those are incomplete" in backup(*in_place, "--shard", 1).stderr
     backup(*in_place)
     service.start()
-    assert increment(service.client()) == [2, 2]
+    assert increment(serving(service)) == [2, 2]
 
 
 @pytest.mark.long
