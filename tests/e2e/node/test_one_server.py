@@ -24,14 +24,25 @@ def service(tmp_path_factory):
         sharded.stop()
 
 
+def complete_info(client, *sections):
+    """INFO leaves out a shard that is slow to answer, so this asks until it has all."""
+
+    def ask():
+        info = client.info(*sections)
+        return "cluster_missing_shards" not in info and info
+
+    return wait_for("the figures of all shards", ask)
+
+
 @pytest.fixture
-def clients(service):
+def clients(service, request):
     """One connection at each shard of an empty service."""
     clients = [
-        shard.client(single_connection_client=True, client_name=f"at-{number}")
-        for number, shard in enumerate(service.shards)
+        shard.client(single_connection_client=True, client_name=request.node.name)
+        for shard in service.shards
     ]
-    wait_for("all shards", lambda: all("cluster_missing_shards" not in c.info() for c in clients))
+    for client in clients:
+        complete_info(client)
     wait_for("an empty service", clients[0].flushall)
     yield clients
     for client in clients:
@@ -39,7 +50,7 @@ def clients(service):
 
 
 def wait_for_blocked(client, count):
-    wait_for("the blocked clients", lambda: client.info("clients")["blocked_clients"] == count)
+    wait_for("the blocked clients", lambda: complete_info(client)["blocked_clients"] == count)
 
 
 def test_info_counts_each_key_and_request_once(clients):
@@ -51,12 +62,12 @@ def test_info_counts_each_key_and_request_once(clients):
     second.dbsize()
     second.pipeline().incr(KEYS[2]).execute()
 
-    stats = third.info("commandstats")
+    stats = complete_info(third, "commandstats")
     expected = {"mset": 1, "get": 3, "dbsize": 1, "multi": 1, "exec": 1, "config|resetstat": 1}
     assert {name: stats[f"cmdstat_{name}"]["calls"] for name in expected} == expected
     assert not stats.keys() & {"cmdstat_debug", "cmdstat_unwatch"}
 
-    infos = [client.info() for client in clients]
+    infos = [complete_info(client) for client in clients]
     assert [(info["db0"]["keys"], info["keyspace_hits"]) for info in infos] == [(3, 3)] * 3
     assert len({(info["run_id"], info["master_replid"]) for info in infos}) == 1
     assert [info["cluster_shard"] for info in infos] == [0, 1, 2]
@@ -66,17 +77,19 @@ def test_info_counts_each_key_and_request_once(clients):
     assert (own["db0"]["keys"], 3 * own["maxmemory"]) == (1, infos[0]["maxmemory"])
 
 
-def test_a_client_is_listed_unblocked_and_killed_from_any_shard(service, clients):
+def test_a_client_is_listed_unblocked_and_killed_from_any_shard(service, clients, request):
     for client in clients:
         client.mget(KEYS)
-    listed = [entry for entry in clients[1].client_list() if entry["name"].startswith("at-")]
+    listed = [entry for entry in clients[1].client_list() if entry["name"] == request.node.name]
     assert [int(entry["id"]) for entry in listed] == [client.client_id() for client in clients]
 
     with Resp3(service.shards[1]) as worker:
         worker_id = worker.call("CLIENT", "ID")[1:]
         worker.send("BLPOP", KEYS[2], 0)
         wait_for_blocked(clients[0], 1)
-        assert [entry["flags"] for entry in clients[0].client_list(client_id=[worker_id])] == ["b"]
+        wait_for(
+            "the flag", lambda: clients[0].client_list(client_id=[worker_id])[0]["flags"] == "b"
+        )
         assert clients[0].client_unblock(worker_id, error=True)
         assert worker.reply().startswith("-UNBLOCKED")
 
@@ -122,7 +135,7 @@ def test_maxclients_limits_the_service(service, clients):
         wait_for("a refused connection", is_refused)
     finally:
         clients[0].config_set("maxclients", limit)
-    assert not is_refused()
+    wait_for("an accepted connection", lambda: not is_refused())
 
 
 def test_the_slow_log_and_a_monitor_show_each_command_once(service, clients):
@@ -131,9 +144,11 @@ def test_the_slow_log_and_a_monitor_show_each_command_once(service, clients):
         clients[0].config_set("slowlog-log-slower-than", 0)
         for key in KEYS:
             clients[1].set(key, "seen")
-        clients[0].config_set("slowlog-log-slower-than", 10_000)
+        clients[0].config_set("slowlog-log-slower-than", -1)
 
-        lines = [monitor.reply().split("] ")[1] for _ in KEYS]
+        # A shard that has stalled can add a notice.
+        commands = (line for line in iter(monitor.reply, CLOSED) if "pontoon:0]" not in line)
+        lines = [next(commands).split("] ")[1] for _ in KEYS]
         assert sorted(lines) == sorted(f'"SET" "{key}" "seen"' for key in KEYS)
 
     entries = clients[2].slowlog_get(3)[::-1]

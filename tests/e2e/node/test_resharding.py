@@ -117,13 +117,17 @@ def test_a_conversion_reports_what_would_fail(launch):
     service = launch(Sharded, "hobbyist", 1, ["--unrestricted"])
     client = service.client()
 
-    with repeating(lambda: client.sunion(KEYS) or client.mget(KEYS)):
+    def observe_some_requests():
         survey = service.manage("reshard", 3, "--check", "--observe", 1)["survey"]
+        return survey["requests"] >= 10 and survey
+
+    with repeating(lambda: client.sunion(KEYS) or client.mget(KEYS)):
+        survey = wait_for("a survey with requests", observe_some_requests)
     assert not survey["refused"] and 0 < survey["crossing"]["3"] < survey["requests"]
 
     client.mset(dict.fromkeys(KEYS[:2], bytes(9 << 20)))
     with repeating(lambda: client.eval("return 1", 2, *KEYS[:2]) and client.exists(*KEYS)):
-        report = refusal(service, 2, "--observe", 1)
+        report = wait_for("a refusal", lambda: refusal(service, 2, "--check", "--observe", 1))
     assert "times EVAL" in report and "EXISTS" not in report and "--force" in report
 
     service.client(db=1).set("key", 1)
