@@ -6,6 +6,7 @@ use anyhow::{bail, ensure};
 use rand::Rng;
 
 use super::client::{Interrupted, request, text};
+use super::pushes::shard_of;
 use super::service::{Service, tag_with_owners};
 use super::worker::{STEP_INTERVAL, Worker};
 use crate::wire::Conn;
@@ -105,6 +106,9 @@ pub(super) fn slow_reader(worker: &mut Worker<'_>) -> anyhow::Result<()> {
 
             // The kernel enlarges the buffer of a socket that has been read quickly.
             let mut reader = worker.connect(2)?;
+            if shard_of(&mut reader)?.as_deref() == Some("1") {
+                bail!(Interrupted("the reader needs no router".into()));
+            }
             reader.call(&format!("CLIENT SETNAME {key}"))?;
             reader.send(&reads)?;
             wait_until_blocked(service, &mut inspectors, &key)?;

@@ -148,7 +148,7 @@ fn subscribe<'a>(worker: &mut Worker<'a>, channel: &str) -> anyhow::Result<Clien
 }
 
 /// The shard that a client is connected to, if the service has shards.
-fn shard_of(client: &mut Client<'_>) -> anyhow::Result<Option<String>> {
+pub(super) fn shard_of(client: &mut Client<'_>) -> anyhow::Result<Option<String>> {
     let info = text(&client.call("INFO cluster")?);
     let number = info
         .lines()

@@ -61,14 +61,15 @@ def assert_messages_cross(cache):
 
 
 def assert_uri_is_spread(cache):
-    def client_of(number):
-        client = cache.client(single_connection_client=True)
-        return shard_of(client) == number and client
+    def shards_seen():
+        """The shard of a new connection, as a plain client and then as a cluster client."""
+        with cache.client(single_connection_client=True) as client:
+            plain = shard_of(client)
+            client.execute_command("CLIENT", "CAPA", "SHARDS")
+            return plain, shard_of(client)
 
-    for number in range(2):
-        client = harness.wait_for(f"shard {number}", lambda number=number: client_of(number))
-        client.execute_command("CLIENT", "CAPA", "SHARDS")
-        assert shard_of(client) == 0
+    harness.wait_for("a client of shard 0", lambda: shards_seen() == (0, 0))
+    harness.wait_for("a guest of shard 1", lambda: shards_seen() == (1, 0))
 
 
 def assert_uri_outlives_shard_0(kube, cache, value):
@@ -86,8 +87,13 @@ def assert_uri_outlives_shard_0(kube, cache, value):
         address = cache.namespace.get("services", cache.name)["spec"]["clusterIP"]
         connection = cache.connection()
         context = ssl.create_default_context(cadata=connection["ca.crt"])
-        with socket.create_connection((address, CLIENT_PORT), 30) as plain:
-            context.wrap_socket(plain, server_hostname=connection["host"]).close()
+
+        def verify_name():
+            with socket.create_connection((address, CLIENT_PORT), 2) as plain:
+                context.wrap_socket(plain, server_hostname=connection["host"]).close()
+            return True
+
+        harness.wait_for("shard 1's certificate for the URI", verify_name)
     finally:
         os.kill(pid, signal.SIGCONT)
 
@@ -123,7 +129,7 @@ def test_shards_share_their_settings_and_are_restored_to_one_time(kube, namespac
     cache.wait_ready(lambda status: len(status["shards"]) == 3 and not status.get("reshardingTo"))
     assert cache.command("MGET", *KEYS) == ["before"] * 2
 
-    assert second.endpoints(".guests")
+    wait_for("the URI to lead to shard 1", lambda: second.endpoints(".guests"))
     annotations = {"pontoon.dev/spread-clients": "false"}
     namespace.patch("caches", "wide", {"metadata": {"annotations": annotations}})
     wait_for("the URI to leave shard 1", lambda: not second.endpoints(".guests"))

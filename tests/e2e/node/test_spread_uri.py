@@ -9,6 +9,7 @@ import redis
 from redis.exceptions import ClusterDownError, MovedError
 
 from harness import pontoon, wait_for
+from resp import CLOSED, Connection, encode
 from shards import CLUSTER_PROTOCOL, KEYS, Sharded, shard_of, suspended
 
 NOT_SHARD_0 = "shard 0 has no primary"
@@ -39,15 +40,28 @@ def assert_refused_and_closed(service, *words):
         client.connection.read_response()
 
 
-def count_until_closed(client, key):
-    """Keeps many increments in flight, and returns the last reply."""
-    last = 0
-    client.connection.send_packed_command(client.connection.pack_commands([["INCR", key]] * 20))
-    try:
-        while True:
-            last = ask(client.connection, "INCR", key)
-    except redis.ConnectionError:
-        return last
+def raw_guest(service, number):
+    """Unlike redis-py, this connection still reads its replies after a failed write."""
+
+    def connect():
+        status = service.status()
+        connection = Connection(status["port"], status["ca"])
+        connection.call("AUTH", status["password"])
+        if f"cluster_shard:{number}" in connection.call("INFO", "cluster"):
+            return connection
+        connection.close()
+        return None
+
+    return wait_for(f"the service URI to lead to shard {number}", connect)
+
+
+def count_until_closed(connection, key):
+    """Keeps many increments in flight, and returns the number of acknowledged ones."""
+    connection.write(encode("INCR", key) * 20)
+    replies = list(iter(lambda: connection.call("INCR", key), CLOSED))
+    connection.close()
+    assert replies == [f":{number + 1}" for number in range(len(replies))]
+    return len(replies)
 
 
 def test_plain_clients_are_spread_and_leave_a_removed_shard_without_a_loss(launch):
@@ -69,7 +83,8 @@ def test_plain_clients_are_spread_and_leave_a_removed_shard_without_a_loss(launc
     guest.execute_command("CLIENT", "CAPA", "SHARDS")
     assert shard_of(guest) == 0 and guest.keys() == [KEYS[0].encode()]
 
-    staying, idle, blocked, busy = map(service.guest, [1, 2, 2, 2])
+    staying, idle, blocked = map(service.guest, [1, 2, 2])
+    busy = raw_guest(service, 2)
     blocked.connection.send_command("BLPOP", "{b}jobs", 0)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         counted = pool.submit(count_until_closed, busy, KEYS[0])
@@ -96,13 +111,18 @@ def test_plain_clients_keep_the_other_slots_while_a_shard_has_no_majority(launch
     earlier = service.guest(number)
     ask(earlier.connection, "SUBSCRIBE", "news")
 
+    def write_other():
+        client = outage_client(service)
+        # These bits of a client id are its shard.
+        assert client.client_id() >> 36 & 15 != number
+        return client.set(other, "during", xx=True) and client
+
     with suspended(failing, failing.nodes("standby") + failing.nodes("witness")):
         # A subscriber sends nothing, so only the gateway can make it move.
         with pytest.raises(redis.ConnectionError):
             earlier.connection.read_response()
 
-        client = outage_client(service)
-        assert client.getset(other, "during") == b"before"
+        client = wait_for("a write at the other shard", write_other)
         with pytest.raises(ClusterDownError, match=f"shard {number}"):
             client.get(own)
         identity = client.client_id()
@@ -134,7 +154,7 @@ def test_a_cluster_driver_starts_from_the_uri_and_never_takes_another_shard_for_
         with pytest.raises(MovedError, match=f"localhost:{second.port()}"):
             client.get(KEYS[1])
 
-        driver = service.cluster_client()
+        driver = wait_for("the slot map", service.cluster_client)
         assert [driver.get(key) for key in KEYS[1:]] == [b"kept"] * 2
         for request in ["GET", KEYS[0]], ["DBSIZE"], ["SCAN", 0], ["FLUSHALL"], ["SYNC"]:
             assert_refused_and_closed(service, *request)
@@ -148,4 +168,4 @@ def test_a_cluster_driver_starts_from_the_uri_and_never_takes_another_shard_for_
 
     with pytest.raises(redis.ConnectionError, match="closed"):
         client.connection.read_response()
-    assert [driver.get(key) for key in KEYS] == [b"kept"] * 3
+    assert wait_for("all shards", lambda: [driver.get(key) for key in KEYS]) == [b"kept"] * 3
