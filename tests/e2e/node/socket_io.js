@@ -3,6 +3,7 @@
 const { once } = require("node:events");
 const { readFileSync } = require("node:fs");
 const { createServer } = require("node:http");
+const { setTimeout: sleep } = require("node:timers/promises");
 
 const [modules, directory, ...ports] = process.argv.slice(2);
 const Redis = require(`${modules}/ioredis`);
@@ -19,9 +20,8 @@ async function start(port, number) {
   await Promise.all([once(publisher, "ready"), once(subscriber, "ready")]);
 
   const http = createServer();
-  const server = new Server(http, { adapter: createAdapter(publisher, subscriber) });
-  // This reply follows those to the adapter's subscriptions.
-  await subscriber.ping();
+  const adapter = createAdapter(publisher, subscriber, { requestsTimeout: 30_000 });
+  const server = new Server(http, { adapter });
   await once(http.listen(0, "127.0.0.1"), "listening");
 
   const client = connect(`http://127.0.0.1:${http.address().port}`, { transports: ["websocket"] });
@@ -32,6 +32,10 @@ async function start(port, number) {
 
 async function main() {
   const servers = await Promise.all(ports.map(start));
+  for (const server of servers) {
+    while ((await server.of("/").adapter.serverCount()) < servers.length) await sleep(10);
+  }
+
   const found = await Promise.all(servers.map((server) => server.fetchSockets()));
   const answers = await servers[0].timeout(30_000).emitWithAck("question");
 

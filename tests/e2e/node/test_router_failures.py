@@ -86,8 +86,8 @@ def test_a_blocked_subscriber_is_disconnected_when_its_own_shard_switches_over(s
 @pytest.mark.parametrize("fault", ["switchover", pytest.param("crash", marks=pytest.mark.long)])
 def test_a_wait_on_several_shards_and_subscriber_counts_outlive_a_primary(service, fault):
     near, far = service.shards
-    with Resp3(near) as worker:
-        worker.call("SUBSCRIBE", "counted")
+    with Resp3(near) as worker, Resp3(near) as subscriber:
+        subscriber.call("SUBSCRIBE", "counted")
         worker.send("BLPOP", NEAR, FAR, 0)
         wait_for_blocked_client(far)
 

@@ -12,7 +12,7 @@ from harness import wait_for
 from resp import CLOSED, Resp3
 from shards import KEYS, Sharded
 
-pytestmark = pytest.mark.quiet
+pytestmark = [pytest.mark.quiet, pytest.mark.long_lease]
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def service(tmp_path_factory):
 def client(service):
     client = service.client()
     client.flushall()
-    wait_for_places(service, 0)
+    wait_for("no blocked client", lambda: not client.info("clients")["blocked_clients"])
     return client
 
 
@@ -83,6 +83,8 @@ def test_each_command_waits_and_is_served(service, client, command, write, reply
         assert client.lrange(command.split()[2], 0, -1) == [reply.encode()]
 
 
+# A stall of 250 ms passes a turn on, so CI checks the order in unit tests instead.
+@pytest.mark.long
 def test_clients_are_served_in_their_order_and_count_once(service, client):
     with contextlib.ExitStack() as stack:
         workers = [stack.enter_context(Resp3(service.shards[0])) for _ in range(6)]
@@ -102,8 +104,10 @@ def test_a_client_that_is_unblocked_or_leaves_takes_nothing(service, client):
         for reply in [None, "-UNBLOCKED client unblocked via CLIENT UNBLOCK"]:
             worker.send("BLPOP", *KEYS, 0)
             wait_for_places(service, 1)
+            assert client.info("clients")["blocked_clients"] == 1
             assert client.client_unblock(identity, error=bool(reply))
             assert worker.reply() == reply
+            wait_for_places(service, 0)
 
         worker.send("BLPOP", *KEYS, 0)
         wait_for_places(service, 1)

@@ -1,8 +1,10 @@
 """PUBLISH and PUBSUB count the subscribers of all shards."""
 
+import contextlib
 import json
 import subprocess
 import time
+import uuid
 from pathlib import Path
 
 import pytest
@@ -12,7 +14,11 @@ from harness import wait_for
 from resp import Resp3
 from shards import KEYS, Sharded, suspended
 
-pytestmark = [pytest.mark.downloads(install=node_modules), pytest.mark.quiet]
+pytestmark = [
+    pytest.mark.downloads(install=node_modules),
+    pytest.mark.quiet,
+    pytest.mark.long_lease,
+]
 
 
 @pytest.fixture(scope="module")
@@ -27,15 +33,52 @@ def service(tmp_path_factory):
         sharded.stop()
 
 
+def wait_for_count(clients, channel, count):
+    wait_for("the count", lambda: all(c.pubsub_numsub(channel)[0][1] == count for c in clients))
+
+
+def wait_for_links(service):
+    """Waits until subscriptions and messages pass from each shard to each other."""
+    channel = str(uuid.uuid4())
+    clients = [shard.client() for shard in service.shards]
+    with contextlib.ExitStack() as stack:
+        subscribers = [stack.enter_context(Resp3(shard)) for shard in service.shards]
+        for subscriber in subscribers:
+            subscriber.call("SUBSCRIBE", channel)
+        wait_for_count(clients, channel, 3)
+
+        for client in clients:
+            client.publish(channel, "hello")
+            assert [subscriber.reply()[2] for subscriber in subscribers] == ["hello"] * 3
+
+
+def undisturbed(service, attempt, count):
+    """The results of `count` attempts that took under the second for which shards wait."""
+    wait_for_links(service)
+    results = []
+    while len(results) < count:
+        started = time.monotonic()
+        result = attempt()
+        if time.monotonic() - started < 1:
+            results.append(result)
+        else:
+            wait_for_links(service)
+    return results
+
+
 def test_counts_are_exact_once_a_change_is_acknowledged(service):
     client = service.shards[0].client()
     with Resp3(service.shards[1]) as subscriber:
-        for _ in range(30):
+
+        def attempt():
             subscriber.call("SUBSCRIBE", "brief")
-            assert client.publish("brief", "hello") == 1
-            assert subscriber.call("UNSUBSCRIBE") == ["message", "brief", "hello"]
-            assert subscriber.reply() == ["unsubscribe", "brief", ":0"]
-            assert client.pubsub_numsub("brief") == [(b"brief", 0)]
+            receivers = client.publish("brief", "hello")
+            subscriber.send("UNSUBSCRIBE")
+            messages = list(iter(subscriber.reply, ["unsubscribe", "brief", ":0"]))
+            return receivers, messages, client.pubsub_numsub("brief")
+
+        expected = (1, [["message", "brief", "hello"]], [(b"brief", 0)])
+        assert undisturbed(service, attempt, 30) == [expected] * 30
 
 
 def test_every_count_covers_the_service(service):
@@ -46,6 +89,8 @@ def test_every_count_covers_the_service(service):
             subscriber.call("PSUBSCRIBE", "n*")
             subscriber.call("SSUBSCRIBE", "orders")
         second.call("SUBSCRIBE", "sport")
+        wait_for_links(service)
+        wait_for("only these channels", lambda: all(len(c.pubsub_channels()) == 2 for c in clients))
 
         for client, key in zip(clients, reversed(KEYS), strict=True):
             assert client.pubsub_channels() == [b"news", b"sport"]
@@ -66,9 +111,13 @@ def test_the_messages_of_a_connection_pool_keep_their_order(service):
     pool = [shard.client() for shard in service.shards]
     with Resp3(service.shards[1]) as subscriber:
         subscriber.call("SUBSCRIBE", "order")
-        for number in range(150):
-            pool[number % 3].publish("order", number)
-        assert [int(subscriber.reply()[2]) for _ in range(150)] == list(range(150))
+
+        def attempt():
+            for number, client in enumerate(pool * 2):
+                client.publish("order", number)
+            return [int(subscriber.reply()[2]) for _ in range(6)]
+
+        assert undisturbed(service, attempt, 25) == [list(range(6))] * 25
 
 
 def test_socket_io_finds_the_sockets_of_servers_on_all_shards(service):

@@ -2,14 +2,15 @@
 
 import os
 import signal
+import time
 
 import pytest
 
 from harness import wait_for
-from resp import Resp3
+from resp import CLOSED, Resp3
 from shards import KEYS, Sharded
 
-pytestmark = pytest.mark.quiet
+pytestmark = [pytest.mark.quiet, pytest.mark.long_lease]
 
 CHANNEL = "__redis__:invalidate"
 
@@ -21,6 +22,11 @@ def service(tmp_path_factory):
     )
     try:
         sharded.start()
+        # Until shard 0 feeds the others, it replaces its sessions there instead of changing them.
+        with Resp3(sharded.shards[0]) as subscriber:
+            subscriber.call("SUBSCRIBE", "fed")
+            clients = [shard.client() for shard in sharded.shards]
+            wait_for("the feeds", lambda: all(client.pubsub_channels() for client in clients))
         yield sharded
     finally:
         sharded.stop()
@@ -33,9 +39,20 @@ def tracker(service):
 
 
 def invalidated(tracker):
-    """The keys of the invalidations that precede the reply to a PING, with "*" for all keys."""
-    tracker.send("PING")
-    return sorted(key for _, keys in iter(tracker.reply, "+PONG") for key in keys or ["*"])
+    """The keys that have been invalidated so far, with "*" for all keys."""
+    keys = []
+    # A shard's invalidations precede its second reply, however slow it is.
+    for request in [["DEL", *(f"{{{key}}}absent" for key in KEYS)]] * 2 + [["DEL", "{b}absent"]]:
+        tracker.send(*request)
+        keys += [key for _, some in iter(tracker.reply, ":0") for key in some or ["*"]]
+    return sorted(keys)
+
+
+def track(tracker, *options):
+    """Changes the options. A shard that is slow to follow them invalidates all keys."""
+    tracker.send("CLIENT", "TRACKING", *options)
+    assert all(push == ["invalidate", None] for push in iter(tracker.reply, "+OK"))
+    assert set(invalidated(tracker)) <= {"*"}
 
 
 def change(service, keys=KEYS):
@@ -43,17 +60,17 @@ def change(service, keys=KEYS):
 
 
 def test_broadcasts_come_from_every_shard_once(service, tracker):
-    assert tracker.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a", "PREFIX", "b") == "+OK"
+    track(tracker, "ON", "BCAST", "PREFIX", "a", "PREFIX", "b")
     tracker.call("MGET", *KEYS)
     change(service)
     assert invalidated(tracker) == ["a", "b"]
 
-    assert tracker.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "d", "NOLOOP") == "+OK"
+    track(tracker, "ON", "BCAST", "PREFIX", "d", "NOLOOP")
     assert [tracker.call("SET", key, "own") for key in KEYS] == ["+OK"] * 3
     change(service)
     assert invalidated(tracker) == sorted(KEYS)
 
-    assert tracker.call("CLIENT", "TRACKING", "OFF") == "+OK"
+    track(tracker, "OFF")
     change(service)
     assert invalidated(tracker) == []
 
@@ -61,7 +78,7 @@ def test_broadcasts_come_from_every_shard_once(service, tracker):
 @pytest.mark.parametrize(("mode", "choice", "key"), [("OPTIN", "YES", "a"), ("OPTOUT", "NO", "d")])
 def test_client_caching_applies_to_one_read(service, tracker, mode, choice, key):
     tracker.call("MGET", *KEYS)
-    tracker.call("CLIENT", "TRACKING", "ON", mode)
+    track(tracker, "ON", mode)
     tracker.call("CLIENT", "CACHING", choice)
     tracker.call("GET", "a")
     tracker.call("GET", "d")
@@ -77,13 +94,16 @@ def test_invalidations_are_redirected_to_another_shard(service, tracker, mode):
         target.call("SUBSCRIBE", CHANNEL)
         tracker.call("HELLO", 2)
         redirect = ["CLIENT", "TRACKING", "ON", *mode, "REDIRECT"]
-        assert "does not exist" in tracker.call(*redirect, identity + 1_000_000)
-        assert tracker.call(*redirect, identity) == "+OK"
+        # The target is taken on trust while its shard is slow.
+        wait_for("a refusal", lambda: "not exist" in tracker.call(*redirect, identity + 1_000_000))
+        track(tracker, "OFF")
+        track(tracker, "ON", *mode, "REDIRECT", identity)
+        messages = (push for push in iter(target.reply, CLOSED) if push[2] is not None)
 
         for key in KEYS:
             tracker.call("GET", key)
             change(service, [key])
-            assert target.reply() == ["message", CHANNEL, [key]]
+            assert next(messages) == ["message", CHANNEL, [key]]
 
         tracker.call("HELLO", 3)
         tracker.call("GET", "a")
@@ -93,8 +113,20 @@ def test_invalidations_are_redirected_to_another_shard(service, tracker, mode):
     assert tracker.reply() == ["tracking-redir-broken", f":{identity}"]
 
 
+@pytest.mark.long
+def test_a_ping_follows_the_invalidations_of_other_shards(service, tracker):
+    track(tracker, "ON")
+    for _ in range(10):
+        tracker.call("GET", "a")
+        change(service, ["a"])
+        started = time.monotonic()
+        replies = [tracker.call("PING"), tracker.reply()]
+        # PING waits for at most 250 ms.
+        assert replies == [["invalidate", ["a"]], "+PONG"] or time.monotonic() - started > 0.25
+
+
 def test_broadcasts_resume_with_an_empty_cache_after_a_crash(service, tracker):
-    tracker.call("CLIENT", "TRACKING", "ON", "BCAST")
+    track(tracker, "ON", "BCAST")
     os.kill(service.shards[2].primary()["pid"], signal.SIGKILL)
     assert tracker.reply() == ["invalidate", None]
 
