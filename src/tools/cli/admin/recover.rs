@@ -12,6 +12,7 @@ use rand::Rng;
 use serde_json::json;
 
 use pontoon_backup::rules::{Replacement, Report, SavedRules};
+use pontoon_backup::shards::coverage::SINGLE_SHARD_WARNING;
 use pontoon_config as config;
 use pontoon_raft::force_recover::{Survivor, relocate};
 use pontoon_supervisor as supervisor;
@@ -96,6 +97,10 @@ pub(super) async fn run(
         );
     }
 
+    if dir.is_some_and(is_one_of_several_shards) {
+        eprintln!("warning: if this node lacks writes, {SINGLE_SHARD_WARNING}");
+    }
+
     let needed = survivor.confirmation();
     match &args.confirm {
         None => {
@@ -178,6 +183,11 @@ pub(super) async fn run(
         },
     );
     Ok(ExitStatus::Yes)
+}
+
+fn is_one_of_several_shards(dir: &Path) -> bool {
+    let root = supervisor::shards::root_of(dir);
+    root.is_some_and(|root| supervisor::shards::count(&root).is_ok_and(|count| count > 1))
 }
 
 fn warn_of_data_loss(survivor: &Survivor, new_id: &str) {
