@@ -25,7 +25,7 @@ use rand::rngs::SmallRng;
 use rand::seq::{IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
-use tokio::task::LocalSet;
+use tokio::task::{JoinHandle, LocalSet};
 
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::shard::{Ownership, Phase, SlotMap};
@@ -33,7 +33,7 @@ use pontoon_resp::slot;
 
 pub(crate) use self::membership::Membership;
 
-use self::clients::Shared;
+use self::clients::{Client, Shared};
 use self::restores::Archive;
 use crate::invariants::linearizable;
 use crate::net::Net;
@@ -48,6 +48,8 @@ pub(crate) const REQUIRED_COVERAGE: [&str; 4] = ["moves", "scans", "pipelines", 
 const STEPS_PER_ROUND: u64 = 4;
 /// The largest error of a shard's clocks, which is half the difference that a move accepts.
 const SKEW_MAX_US: i64 = 100_000;
+/// The number of pipelines that may wait for a handover.
+const BURSTS_MAX: usize = 24;
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The violations, the trace, and how often each kind of event has occurred.
@@ -108,9 +110,11 @@ pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
         world.shared.is_filled.get()
     }) {
         world.start_controller(plan.seed % 8 < 4);
+        let mut bursts = Vec::new();
         for _ in 0..plan.steps / STEPS_PER_ROUND {
             world.round();
             world.change_goal(&[1, 2, 3]);
+            world.start_burst(&mut bursts);
             faults.tick(&mut world);
             if world.shared.has_violations() {
                 break;
@@ -318,6 +322,26 @@ impl World {
             let goal = others.choose(&mut self.rng).unwrap_or(current);
             self.trace.record(|| format!("the goal is {goal} shards"));
             self.shared.goal.set(goal);
+        }
+    }
+
+    /// Starts a pipeline at the target of a move, for a slot that is about to arrive there. The
+    /// other pipelines wait for the frozen slots by then, so none would straddle the change.
+    fn start_burst(&mut self, bursts: &mut Vec<JoinHandle<()>>) {
+        bursts.retain(|burst| !burst.is_finished());
+        if bursts.len() >= BURSTS_MAX || self.rng.random_range(0..3) != 0 {
+            return;
+        }
+
+        for (node, own) in self.primaries() {
+            let Some(own) = own.filter(|own| own.phase == Phase::Prepared) else {
+                continue;
+            };
+            let mut keys = (0..100).map(|number| format!("burst:{number}"));
+            if let Some(key) = keys.find(|key| own.map.is_moving(slot::of(key.as_bytes()))) {
+                let client = Client::at(&self.shared, node);
+                bursts.push(self.local.spawn_local(client.burst(key)));
+            }
         }
     }
 

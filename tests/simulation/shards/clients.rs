@@ -383,6 +383,22 @@ impl Client {
         }
     }
 
+    /// Increments a shared counter in one pipeline, whose replies must increase.
+    pub(super) async fn burst(mut self, key: String) {
+        let requests = vec![format!("INCR {key}"); 16];
+        let mut values = Vec::new();
+        for outcome in self.send(&requests).await {
+            if let Outcome::Replied(Value::Int(value)) = outcome {
+                values.push(value);
+            }
+        }
+
+        if !values.is_sorted() {
+            self.shared
+                .violate(format!("order: a pipeline of INCR {key} gave {values:?}"));
+        }
+    }
+
     async fn set_expiring_keys(mut self) {
         while self.shared.pause(10).await {
             let (key, ttl) = (self.shared.random(0..50), self.shared.random(1..150));
