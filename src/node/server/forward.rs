@@ -44,7 +44,7 @@ pub use links::Links;
 pub use proxy::{ForwardOutcome, ReturnedSession, forward};
 
 pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};
-pub(crate) use links::serve_routed_channels;
+pub(crate) use links::serve_channels;
 pub(crate) use retry::starts_with_blocking;
 
 /// The server's access to other nodes.

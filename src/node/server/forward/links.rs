@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use futures_util::{StreamExt, future, stream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use pontoon_common::memory::pressure;
@@ -163,42 +162,22 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream) {
 }
 
 /// Runs each session of a link in a task of this thread.
-pub(super) async fn serve_channels(server: Arc<Server>, stream: Stream) {
+pub(crate) async fn serve_channels(server: Arc<Server>, stream: Stream) {
     Account::mark_current_as_shared();
     let accept = |channel: link::Channel| {
         pressure::note_growth(CONNECTION_BYTES);
-        tokio::task::spawn_local(serve_channel(server.clone(), channel));
+        let server = server.clone();
+        tokio::task::spawn_local(async move {
+            let sockets = Registration::open();
+            let session = async {
+                channel.charge_to_current_task();
+                super::accept_session(server, Box::new(channel)).await;
+            };
+            sockets.scope(session).await;
+        });
     };
 
     if let Err(error) = link::serve(stream, accept).await {
         tracing::debug!(%error, "link for forwarded sessions closed");
     }
-}
-
-/// Runs all sessions of another shard's link in the calling task. They then run right after their
-/// requests were read, while those are in the CPU cache, and their replies share one write.
-pub(crate) async fn serve_routed_channels(server: Arc<Server>, stream: Stream) {
-    Account::mark_current_as_shared();
-    // The link limits the number of its channels.
-    let (sender, mut accepted) = mpsc::unbounded_channel::<link::Channel>();
-    let driver = link::serve(stream, move |channel| {
-        pressure::note_growth(CONNECTION_BYTES);
-        let _ = sender.send(channel);
-    });
-
-    let channels = stream::poll_fn(move |cx| accepted.poll_recv(cx));
-    let serve = |channel: link::Channel| serve_channel(server.clone(), channel);
-    let sessions = channels.for_each_concurrent(None, serve);
-    if let (Err(error), ()) = future::join(driver, sessions).await {
-        tracing::debug!(%error, "link for routed sessions closed");
-    }
-}
-
-async fn serve_channel(server: Arc<Server>, channel: link::Channel) {
-    let sockets = Registration::open();
-    let session = async {
-        channel.charge_to_current_task();
-        super::accept_session(server, Box::new(channel)).await;
-    };
-    sockets.scope(session).await;
 }

@@ -157,6 +157,6 @@ async fn serve(server: Arc<Server>, incoming: Incoming) {
 
     let conn = Conn::open(stream, server.clone(), session);
     if let Some(stream) = conn.run_until_link().await {
-        forward::serve_routed_channels(server, stream).await;
+        forward::serve_channels(server, stream).await;
     }
 }
