@@ -21,7 +21,7 @@ use pontoon_engine::command::{Args, CommandError, blocking};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, durability, tiering};
 use pontoon_keyspace::SystemTables;
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_net::shard_requests::ShardRequest;
@@ -35,6 +35,9 @@ use crate::dispatch::Exec;
 
 /// The number of the shard that holds the rules.
 pub(super) const HOLDER: u16 = 0;
+/// The newest cluster version on which a user or setting depends. Demanding the holder's own would
+/// keep all changes from the shards that a rolling upgrade has not reached yet.
+const NEEDED_VERSION_MAX: u32 = version::TIERING;
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
 /// The bytes above which no user is added or changed. It leaves room in a copy for the change that
 /// exceeds it, and for later changes of settings.
@@ -124,8 +127,8 @@ pub(super) fn write(
         return Ok(());
     }
 
-    let cluster_version = exec.core.ks.system.cluster_version();
-    debug::write_rules(exec, &version, &[cluster_version.into()], out)
+    let needed = NEEDED_VERSION_MAX.min(exec.core.ks.system.cluster_version());
+    debug::write_rules(exec, &version, &[needed.into()], out)
 }
 
 /// Makes the tables equal to those in a `reply` from [`write`], and returns its version.
