@@ -33,7 +33,9 @@ COMMANDS = {
     ],
     "rq": [
         "python produce.py with_rq",
-        "python -m rq.cli worker -w rq.SimpleWorker -ds round_robin high default low mail",
+        # A resharding can fail a WATCH, after which RQ leaves a job to its next maintenance.
+        "python -m rq.cli worker --maintenance-interval 10 -w rq.SimpleWorker -ds round_robin"
+        " high default low mail",
     ],
     "sidekiq": [
         "ruby with_sidekiq.rb",
