@@ -5,11 +5,13 @@
 //! Everything that a shard session sends is an internal request, so such a session runs no command.
 
 mod accounting;
+mod context;
 mod execute;
 mod locks;
 mod parts;
 mod prerequisites;
 mod repeat;
+mod replies;
 mod result;
 pub(crate) mod search;
 pub(crate) mod slots;
@@ -18,16 +20,18 @@ pub(crate) mod steps;
 mod tally;
 pub(crate) mod tiering;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 pub(crate) use accounting::FURTHER_PART;
+pub use context::{Exec, Handler};
 pub use execute::{count_unblocked, execute, wall_us};
 pub(crate) use execute::{record, record_failure};
 pub(crate) use repeat::LastCommand;
+pub(crate) use replies::exec_abort;
+pub use replies::{refuse, suppress_reply};
 pub use result::{Abort, Blocked, Delay, DispatchResult};
 pub use slots::CROSS_SLOT;
 pub(crate) use tally::{Tally, publish as publish_counts};
@@ -38,39 +42,15 @@ use pontoon_common::memory::{self, pressure};
 use pontoon_engine::budget;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::batch::Event;
-use pontoon_engine::command::blocking::ReplySlot;
-use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec, Unknown};
-use pontoon_engine::command::tracking::Invalidation;
+use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{EngineState, Role, durability};
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_engine::{EngineState, Role};
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::session::{Attempts, Multi, ReplyMode};
-use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, shards, wait};
+use super::session::{Attempts, Multi};
+use super::{Server, Session, authorize, commands, replicaof, scripts, shards};
 use crate::limits::QUEUED_COMMANDS_MAX;
-
-/// The context of one call of a connection or server command. The handler returns its outcome in
-/// the fields after `session`.
-pub struct Exec<'a> {
-    pub server: &'a Server,
-    pub core: &'a mut EngineState,
-    pub session: &'a mut Session,
-    /// The number of the batch that must commit before the reply is sent, or 0 for none.
-    pub wait: u64,
-    /// See [`Exec::require_commit`].
-    pub requires_commit: bool,
-    pub abort: Option<Abort>,
-    /// A handler sets this instead of writing a reply, if a background task will deliver the reply
-    /// to this slot later.
-    pub reply_slot: Option<Arc<ReplySlot>>,
-    /// WAIT and WAITAOF set this instead of writing a reply, if they must block until more standbys
-    /// have acknowledged the writes.
-    pub acks: Option<wait::WaitTarget>,
-}
 
 /// The error of a write while the disk is full.
 pub(crate) const DISK_FULL: CommandError =
@@ -78,100 +58,6 @@ pub(crate) const DISK_FULL: CommandError =
 
 /// How often a write is tried again while the cgroup has no memory for it.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum size in bytes of a stored ACL user or setting that is still accepted while memory is
-/// low.
-const SMALL_ENTRY_LEN: usize = 4096;
-
-impl<'a> Exec<'a> {
-    pub(crate) fn new(
-        server: &'a Server,
-        core: &'a mut EngineState,
-        session: &'a mut Session,
-    ) -> Self {
-        Exec {
-            server,
-            core,
-            session,
-            wait: 0,
-            requires_commit: false,
-            abort: None,
-            reply_slot: None,
-            acks: None,
-        }
-    }
-
-    /// Runs a command of this transaction or script, and adds its outcome to this call's.
-    pub(crate) fn execute_nested(
-        &mut self,
-        spec: &'static Spec,
-        args: Args<'_>,
-        out: &mut ReplyBuffer,
-    ) {
-        match execute(self.server, self.core, self.session, spec, args, out) {
-            DispatchResult::Replied {
-                wait,
-                requires_commit,
-                is_out_of_memory,
-            } => {
-                self.wait = self.wait.max(wait);
-                self.requires_commit |= requires_commit;
-                if is_out_of_memory {
-                    self.abort = Some(Abort::OutOfMemory);
-                }
-            }
-            DispatchResult::NeedsWorker => self.abort = Some(Abort::SlowScript),
-            DispatchResult::Postponed {
-                cause: Delay::Search,
-                ..
-            } => self.abort = Some(Abort::IndexNotReady),
-            DispatchResult::Postponed {
-                cause: Delay::Lock, ..
-            } => self.abort = Some(Abort::Locked),
-            DispatchResult::Postponed {
-                cause: Delay::ShardExchange,
-                ..
-            } => self.abort = Some(Abort::Strayed),
-            // A nested command is not routed, and waits for nothing else.
-            _ => {}
-        }
-    }
-
-    /// Makes the reply, and that of the transaction or script around the command, wait for its
-    /// commit even with `async` durability.
-    pub(crate) fn require_commit(&mut self) {
-        self.requires_commit = true;
-        durability::propose_without_delay(self.core);
-    }
-
-    /// Changes a system table, and makes the reply wait for the commit.
-    pub(crate) fn mutate_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
-        if self.server.disk.for_commands() == Space::Full {
-            return Err(DISK_FULL);
-        }
-        // Refuse a large entry while memory is low: ACL users do not count toward maxmemory, and
-        // each can have a megabyte of rules.
-        if let Mutation::SystemPut { value, .. } = mutation
-            && value.len() > SMALL_ENTRY_LEN
-            && pressure::is_low()
-        {
-            return Err(CommandError::NO_MEMORY);
-        }
-
-        let mut ctx = self.core.ctx(0);
-        ctx.mutate(mutation)?;
-        self.wait = self.wait.max(ctx.wait);
-        self.require_commit();
-        Ok(())
-    }
-
-    /// Whether this node is the primary and is ready to execute writes.
-    pub fn leading(&self) -> bool {
-        matches!(self.core.role, Role::Leading { .. })
-    }
-}
-
-/// The handler of a connection or server command; see the `commands` module.
-pub type Handler = fn(&mut Exec<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
 
 /// Runs one request of a session.
 pub fn run(
@@ -224,35 +110,13 @@ pub(crate) fn run_in_turn(
         session.buffers.args = 0;
 
         let errors = out.error_count() - errors;
-        count_errors(server, session, errors);
-        apply_reply_mode(session, out, from, errors > 0);
+        replies::count_errors(server, session, errors);
+        replies::apply_reply_mode(session, out, from, errors > 0);
     }
     if !session.tracking.evicted_keys.is_empty() {
-        report_evictions(core, session, out, from, &mut result);
+        replies::report_evictions(core, session, out, from, &mut result);
     }
     result
-}
-
-/// Tells a client with CLIENT TRACKING which of its keys were evicted before its request ran.
-#[cold]
-fn report_evictions(
-    core: &mut EngineState,
-    session: &mut Session,
-    out: &mut ReplyBuffer,
-    from: usize,
-    result: &mut DispatchResult,
-) {
-    let keys = std::mem::take(&mut session.tracking.evicted_keys);
-    if let DispatchResult::Replied { wait, .. } = result {
-        prepend_invalidations(out, from, &keys);
-        // An eviction must not be revealed before it is committed.
-        *wait = (*wait).max(core.last_uncommitted_batch().unwrap_or(0));
-    } else {
-        core.publish(Event::Invalidate(Invalidation {
-            keys: Some(keys),
-            to: vec![(session.client.id, 0)],
-        }));
-    }
 }
 
 /// Prepares the next attempt of a request that stays at this node, or else the next request.
@@ -281,45 +145,6 @@ fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult
     }
 }
 
-/// Counts the `errors` in a reply, except those that a script has counted already.
-#[inline]
-fn count_errors(server: &Server, session: &mut Session, errors: u64) {
-    let uncounted = errors.saturating_sub(std::mem::take(&mut session.execution.errors_counted));
-    if uncounted > 0 && !session.client.is_shard.load(Relaxed) {
-        server.counters.errors.fetch_add(uncounted, Relaxed);
-    }
-}
-
-/// Applies CLIENT REPLY to the reply that starts at offset `from`.
-#[inline]
-fn apply_reply_mode(session: &mut Session, out: &mut ReplyBuffer, from: usize, has_error: bool) {
-    match session.reply {
-        ReplyMode::On => return,
-        ReplyMode::SkipNext => {
-            session.reply = ReplyMode::Skip;
-            return;
-        }
-        ReplyMode::Skip => session.reply = ReplyMode::On,
-        ReplyMode::Off => {}
-    }
-
-    // Subscription confirmations are pushed messages, which CLIENT REPLY does not suppress.
-    let is_push = session.last_command.ends_with("subscribe") && !has_error;
-    if !is_push {
-        out.truncate(from);
-    }
-}
-
-/// Inserts a cache invalidation for each key before the reply that starts at offset `from`.
-fn prepend_invalidations(out: &mut ReplyBuffer, from: usize, keys: &[Bytes]) {
-    let reply = out.as_slice()[from..].to_vec();
-    out.truncate(from);
-    for key in keys {
-        out.raw(&invalidation::key_message(key));
-    }
-    out.raw(&reply);
-}
-
 const NO_AUTH: CommandError = CommandError::new("NOAUTH Authentication required.");
 const NOT_IN_MULTI: CommandError =
     CommandError::new("ERR Command not allowed inside a transaction");
@@ -332,67 +157,6 @@ const REPLIED: DispatchResult = DispatchResult::Replied {
     requires_commit: false,
     is_out_of_memory: false,
 };
-
-/// Discards the reply that starts at offset `from`, if CLIENT REPLY says so.
-pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize) {
-    match session.reply {
-        ReplyMode::On => return,
-        ReplyMode::Skip => session.reply = ReplyMode::On,
-        ReplyMode::Off | ReplyMode::SkipNext => {}
-    }
-    out.truncate(from);
-}
-
-/// Rejects a command before it runs, and aborts the open transaction, if any.
-pub fn refuse(
-    server: &Server,
-    session: &mut Session,
-    spec: Option<&Spec>,
-    out: &mut ReplyBuffer,
-    error: &CommandError,
-) -> DispatchResult {
-    if let Some(spec) = spec {
-        server.counters.calls.count_rejected(spec);
-    }
-
-    // Redis answers a rejected EXEC with EXECABORT, even outside MULTI.
-    if spec.is_some_and(|spec| spec.control == Control::Exec) {
-        session.multi = None;
-        if *error == shards::coordinator::STRAYED {
-            session.execution.errors_counted += 1;
-            out.error(error.as_str());
-            return REPLIED;
-        }
-
-        session.unwatch();
-        let text = exec_abort(error);
-        server.stats.count_error(text.as_bytes());
-        out.error(&text);
-        return REPLIED;
-    }
-
-    // A router sends a whole transaction at once, whose commands must not run one by one.
-    if spec.is_some_and(|spec| spec.control == Control::Multi) && session.client.is_routed() {
-        begin_transaction(session);
-    }
-
-    server.stats.count_error(error.as_str().as_bytes());
-    if let Some(multi) = &mut session.multi {
-        if !multi.aborted && session.client.is_routed() {
-            session.execution.queue_error = Some(error.clone());
-        }
-        multi.aborted = true;
-    }
-    out.error(error.as_str());
-    REPLIED
-}
-
-/// The error of an EXEC that is refused because of `error`.
-pub(crate) fn exec_abort(error: &CommandError) -> String {
-    let reason = error.as_str();
-    let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
-    format!("EXECABORT Transaction discarded because of: {reason}")
-}
 
 /// Returns the command flags to check a request against. For EXEC they include the flags of all
 /// queued commands. For a script or function call they are derived from the flags that it declares.
@@ -436,7 +200,7 @@ fn check_and_execute(
         Err(_) if shards::participant::is_request(session, args) => {
             return parts::serve(server, core, session, args, out);
         }
-        Err(unknown) => return refuse_unknown(server, session, out, unknown, args),
+        Err(unknown) => return replies::refuse_unknown(server, session, out, unknown, args),
     };
 
     let mut request = Request {
@@ -882,33 +646,6 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
         return false;
     }
     !(server.live.redirects() && spec.has_property(Properties::DISCOVERY))
-}
-
-fn refuse_unknown(
-    server: &Server,
-    session: &mut Session,
-    out: &mut ReplyBuffer,
-    unknown: Unknown,
-    args: Args<'_>,
-) -> DispatchResult {
-    // Close the connection if it looks like HTTP: a web page can make a browser send an HTTP
-    // request whose body contains commands.
-    if is(args[0], "post") || is(args[0], "host:") {
-        tracing::debug!(
-            addr = session.client.addr,
-            "client closed: it sent an HTTP request"
-        );
-        session.closing = true;
-        return REPLIED;
-    }
-
-    let text = unknown.message(args);
-    server.stats.count_error(&text);
-    if let Some(multi) = &mut session.multi {
-        multi.aborted = true;
-    }
-    out.error_bytes(&text);
-    REPLIED
 }
 
 /// Begins a transaction.

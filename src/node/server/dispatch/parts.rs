@@ -239,7 +239,7 @@ impl Request<'_> {
             draft.commands = None;
         }
         part.accept(self.core, draft)?;
-        super::count_errors(self.server, self.session, output.errors);
+        super::replies::count_errors(self.server, self.session, output.errors);
         Ok(Some(output))
     }
 
