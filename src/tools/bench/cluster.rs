@@ -62,7 +62,7 @@ impl Pontoon {
         plan: Plan,
         options: &ClusterArgs,
     ) -> anyhow::Result<Pontoon> {
-        Pontoon::start_binary(&std::env::current_exe()?, dir, plan, options).await
+        Pontoon::start_binary(&super::node_binary()?, dir, plan, options).await
     }
 
     /// Like [`Pontoon::start`], with another build of Pontoon.

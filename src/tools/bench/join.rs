@@ -188,7 +188,7 @@ impl Node {
             format!("--log-file={}", log.display()),
         ];
 
-        let program = std::env::current_exe()?;
+        let program = super::node_binary()?;
         let output_path = dir.join(format!("node-{id}.printed"));
         let process = Process::start("the joining node", &program, &args, &output_path)?;
 

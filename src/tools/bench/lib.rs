@@ -75,6 +75,7 @@ mod workdir;
 mod workload;
 mod zones;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
@@ -190,6 +191,14 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             signal = shutdown_signal() => { signal?; bail!("interrupted") }
         }
     })
+}
+
+/// The binary that runs the nodes: the one in `PONTOON_BENCH_BINARY`, or else this one.
+fn node_binary() -> std::io::Result<PathBuf> {
+    match std::env::var_os("PONTOON_BENCH_BINARY") {
+        Some(path) if !path.is_empty() => std::path::absolute(path),
+        _ => std::env::current_exe(),
+    }
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -76,7 +76,7 @@ impl MemoryLimit {
     /// under the limit.
     pub(crate) fn node_launcher(&self, path: &Path) -> anyhow::Result<PathBuf> {
         let procs = quoted(&self.dir.join("cgroup.procs"));
-        let program = quoted(&std::env::current_exe()?);
+        let program = quoted(&super::node_binary()?);
         let cases = format!("dev) set -- \"$@\" --program=\"$0\" ;;\nnode) echo $$ >{procs} ;;");
         write_script(
             path,

@@ -71,7 +71,7 @@ impl Member {
 
     fn spawn(&self, dir: &Path, members: &str, layout: &Layout) -> anyhow::Result<Process> {
         let id = self.id;
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(super::node_binary()?);
         command.args([
             "node".into(),
             "--unrestricted=true".into(),
