@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //!
-//! - Entries, votes, truncations, purges and the committed id pass through one queue to one thread,
+//! - Entries, votes, truncations, purges and the committed id pass through one queue to one writer,
 //!   in submission order. When an operation is reported as done, it and all earlier ones are on
 //!   disk.
 //! - A failed write or sync stops the log permanently. It is never retried, because the contents of
@@ -12,7 +12,8 @@
 //! - Every record is verified by its checksum when it is read. Data that was once durable and has
 //!   changed is reported as [`Error::Damage`]. Recovery discards an incomplete record at the end of
 //!   the log only if its missing sectors are still zeros, which indicates a torn write.
-//! - Only the writer thread writes, and only to the last segment.
+//! - Only the last segment is written, by the thread that holds the writer's lock: the writer
+//!   thread, or a caller of [`Log::write_queued`].
 //!
 //! See [`record`] for the format, `recover` for recovery at startup, and `writer` for the write
 //! loop.
@@ -78,7 +79,7 @@ pub struct Entry {
     pub body: Bytes,
 }
 
-/// A completion callback. The writer thread calls it once, when the operation is durable or has
+/// A completion callback. The writer calls it once, when the operation is durable or has
 /// failed. It must not block.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
@@ -239,6 +240,8 @@ impl Drop for Threads {
 #[derive(Clone)]
 pub struct Log {
     shared: Arc<Shared>,
+    /// Locked before `Shared::inner`.
+    writer: Arc<Mutex<writer::Writer>>,
     threads: Arc<Threads>,
 }
 
@@ -324,18 +327,8 @@ impl Log {
             recovered.pos,
             recovered.state,
         );
-        let manager = shared.clone();
-        let handles = match shared.options.pace.clone() {
-            Some(latency) => {
-                tokio::spawn(tasks::run_writer(writer, shared.clone(), latency));
-                tokio::spawn(tasks::run_segment_manager(manager));
-                None
-            }
-            None => Some([
-                spawn("log-writer", move || writer.run())?,
-                spawn("log-keeper", move || segment_manager::run(&manager))?,
-            ]),
-        };
+        let writer = Arc::new(Mutex::new(writer));
+        let handles = start_workers(writer.clone(), shared.clone())?;
 
         let threads = Threads {
             shared: shared.clone(),
@@ -343,6 +336,7 @@ impl Log {
         };
         Ok(Log {
             shared,
+            writer,
             threads: Arc::new(threads),
         })
     }
@@ -354,6 +348,14 @@ impl Log {
     /// Fails if the entries do not follow the last entry, or if one does not fit in a segment.
     /// Nothing is appended then, and `done` is dropped.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
+        self.append_quietly(entries, done)?;
+        self.wake_writer();
+        Ok(())
+    }
+
+    /// Like [`Log::append`], but does not wake the writer thread. The caller must then call
+    /// [`Log::write_queued`].
+    pub fn append_quietly(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         let max = self.entry_len();
         let mut cost = 0;
         for entry in &entries {
@@ -392,16 +394,27 @@ impl Log {
         // writer needs only that of the first entry.
         let ticket = (ticket + 1).saturating_sub(entries.len() as u64);
         inner.queued_bytes += cost;
-        self.enqueue(
-            inner,
-            Op::Entries {
-                entries,
-                ticket,
-                done,
-            },
-            true,
-        );
+        inner.queue.push(Op::Entries {
+            entries,
+            ticket,
+            done,
+        });
+        inner.urgent = true;
         Ok(())
+    }
+
+    /// Writes and syncs the queued operations on this thread, which saves two thread switches. All
+    /// their callbacks run here too, so the caller must hold no lock that one of them takes.
+    ///
+    /// If the writer is busy or the write may take long, this only wakes the writer thread.
+    pub fn write_queued(&self) {
+        let is_written = self
+            .writer
+            .try_lock()
+            .is_some_and(|mut writer| writer.write_if_quick());
+        if !is_written {
+            self.wake_writer();
+        }
     }
 
     /// The maximum size of an entry's body, in bytes.
@@ -538,10 +551,14 @@ impl Log {
         inner.urgent |= urgent;
         drop(inner);
         if urgent {
-            self.shared.wake_thread.notify_one();
-            if self.shared.options.pace.is_some() {
-                self.shared.wake_task.notify_one();
-            }
+            self.wake_writer();
+        }
+    }
+
+    fn wake_writer(&self) {
+        self.shared.wake_thread.notify_one();
+        if self.shared.options.pace.is_some() {
+            self.shared.wake_task.notify_one();
         }
     }
 
@@ -637,6 +654,24 @@ impl Log {
     pub fn close(&self) {
         self.threads.stop();
     }
+}
+
+/// Starts the writer and the segment manager. Returns their threads, unless they run as tasks.
+fn start_workers(
+    writer: Arc<Mutex<writer::Writer>>,
+    shared: Arc<Shared>,
+) -> Result<Option<[JoinHandle<()>; 2]>, Error> {
+    let manager = shared.clone();
+    if let Some(latency) = shared.options.pace.clone() {
+        tokio::spawn(tasks::run_writer(writer, shared, latency));
+        tokio::spawn(tasks::run_segment_manager(manager));
+        return Ok(None);
+    }
+
+    Ok(Some([
+        spawn("log-writer", move || writer::run(&writer, &shared))?,
+        spawn("log-keeper", move || segment_manager::run(&manager))?,
+    ]))
 }
 
 fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {

@@ -6,29 +6,24 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use pontoon_common::background::SimulatedLatency;
 
-use super::writer::{Writer, stop, take_batch};
+use super::writer::Writer;
 use super::{Shared, segment_manager};
 
-/// Runs the writer until the log is closed or a write fails.
-pub(super) async fn run_writer(mut writer: Writer, shared: Arc<Shared>, latency: SimulatedLatency) {
+/// Runs the writer until the log is closed.
+pub(super) async fn run_writer(
+    writer: Arc<Mutex<Writer>>,
+    shared: Arc<Shared>,
+    latency: SimulatedLatency,
+) {
     loop {
         shared.wake_task.notified().await;
         tokio::time::sleep(latency()).await;
 
-        let (batch, closing) = {
-            let mut inner = shared.inner.lock();
-            (take_batch(&mut inner), inner.closing)
-        };
-        if let Some(batch) = batch
-            && let Err(error) = writer.process_batch(batch)
-        {
-            stop(&shared, error);
-            return;
-        }
-
-        if closing {
+        if !writer.lock().write_queued() {
             return;
         }
     }

@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod limits;
+mod writes;
 
 use super::disk::{Disk, Os};
 use super::*;

@@ -9,6 +9,7 @@ use super::state::State;
 use super::{Done, Id, Inner, Op, Segment, Shared, fault_injection, space};
 use crate::limits;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -24,6 +25,12 @@ pub(super) const PAGE: u32 = 4096;
 const IDLE_DELAY: Duration = Duration::from_secs(2);
 /// The size in bytes to which an idle log shrinks both its entry cache and its write buffer.
 const IDLE_BUFFER_LEN: usize = 256 * 1024;
+/// The largest batch that is written on a caller's thread, in bytes.
+const QUICK_LEN: usize = 32 * 1024;
+/// After a batch that took this long, the next one is left to the writer thread.
+const QUICK_TIME: Duration = Duration::from_millis(10);
+/// The same in the simulation. It is the median latency there, so that both paths are common.
+const SIMULATED_QUICK_TIME: Duration = Duration::from_millis(2);
 
 /// Appends records to the active segment.
 pub(super) struct Writer {
@@ -43,6 +50,8 @@ pub(super) struct Writer {
     /// Whether anything has been written since the last sync.
     dirty: bool,
     synced_at: Instant,
+    /// How long the last sync took.
+    sync_time: Duration,
     /// When the last batch larger than a page was synced. Used to detect that the log is idle.
     busy_at: Instant,
     /// The bytes written since the writer last checked the free space.
@@ -57,7 +66,7 @@ pub(super) struct Writer {
 }
 
 /// The operations that are written together and share one sync.
-pub(super) struct Batch {
+struct Batch {
     ops: Vec<Op>,
     pending_committed: Option<Option<Id>>,
     /// The memory used by the batch's entries, in bytes, as counted in `Inner::queued_bytes`.
@@ -85,6 +94,7 @@ impl Writer {
             buf_offset: 0,
             dirty: false,
             synced_at: Instant::now(),
+            sync_time: Duration::ZERO,
             busy_at: Instant::now(),
             unchecked_bytes: 0,
             state,
@@ -93,22 +103,51 @@ impl Writer {
         }
     }
 
-    /// Writes batches until the log is closed or a write fails.
-    pub(crate) fn run(mut self) {
-        let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            while let Some(batch) = wait_for_batch(&self.shared) {
-                self.process_batch(batch)?;
-            }
-            Ok(())
-        }));
-        match result {
+    /// Writes all queued operations. Returns whether the log still accepts more.
+    pub(crate) fn write_queued(&mut self) -> bool {
+        let mut inner = self.shared.inner.lock();
+        let is_running = inner.check_running().is_ok();
+        let batch = take_batch(&mut inner);
+        drop(inner);
+
+        if let Some(batch) = batch {
+            self.process_or_stop(batch);
+        }
+        is_running
+    }
+
+    /// Writes all queued operations and returns true, unless they are large, the disk is slow, or
+    /// they may have to wait for the next segment.
+    pub(crate) fn write_if_quick(&mut self) -> bool {
+        let is_slow = match &self.shared.options.pace {
+            Some(latency) => latency() >= SIMULATED_QUICK_TIME,
+            None => self.sync_time >= QUICK_TIME,
+        };
+        // The page is for the records that are not entries.
+        let room = (self.header.len - self.pos).saturating_sub(PAGE) as usize;
+
+        let mut inner = self.shared.inner.lock();
+        if is_slow || inner.queued_bytes >= room.min(QUICK_LEN) {
+            return false;
+        }
+        let batch = take_batch(&mut inner);
+        drop(inner);
+
+        if let Some(batch) = batch {
+            self.process_or_stop(batch);
+        }
+        true
+    }
+
+    fn process_or_stop(&mut self, batch: Batch) {
+        match std::panic::catch_unwind(AssertUnwindSafe(|| self.process_batch(batch))) {
             Ok(Ok(())) => {}
             Ok(Err(e)) => stop(&self.shared, e),
             Err(_) => stop(&self.shared, io::Error::other("the writer panicked")),
         }
     }
 
-    pub(crate) fn process_batch(&mut self, batch: Batch) -> io::Result<()> {
+    fn process_batch(&mut self, batch: Batch) -> io::Result<()> {
         let Batch {
             mut ops,
             pending_committed,
@@ -329,9 +368,9 @@ impl Writer {
 
         self.dirty = false;
         self.synced_at = Instant::now();
-        let start = Instant::now();
         self.shared.options.disk.sync(&self.file, &self.path)?;
-        self.shared.counters.record_sync(start.elapsed());
+        self.sync_time = self.synced_at.elapsed();
+        self.shared.counters.record_sync(self.sync_time);
         Ok(())
     }
 
@@ -402,32 +441,30 @@ impl Writer {
     }
 }
 
-/// Waits for the next batch. Returns `None` when the log is closed and the queue is empty.
-fn wait_for_batch(shared: &Shared) -> Option<Batch> {
-    let mut inner = shared.inner.lock();
-    while !inner.urgent && !inner.closing {
-        shared.wake_thread.wait(&mut inner);
+/// The main loop of the writer thread, which ends when the log is closed.
+pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
+    loop {
+        let mut inner = shared.inner.lock();
+        while !inner.urgent && !inner.closing {
+            shared.wake_thread.wait(&mut inner);
+        }
+        drop(inner);
+
+        if !writer.lock().write_queued() {
+            return;
+        }
     }
-    take_batch(&mut inner)
 }
 
-/// Takes all queued operations without waiting. Returns `None` if there are none and the log is
-/// closed.
-pub(super) fn take_batch(inner: &mut Inner) -> Option<Batch> {
+/// Takes all queued operations. Returns `None` if there are none or a write has failed.
+fn take_batch(inner: &mut Inner) -> Option<Batch> {
     inner.urgent = false;
+    // The committed id gets a sync of its own only when the log is closed.
+    if inner.stopped.is_some() || (inner.queue.is_empty() && !inner.closing) {
+        return None;
+    }
     let ops = std::mem::take(&mut inner.queue);
     let pending_committed = inner.pending_committed.take();
-    if ops.is_empty() && pending_committed.is_none() {
-        return if inner.closing {
-            None
-        } else {
-            Some(Batch {
-                ops,
-                pending_committed,
-                len: 0,
-            })
-        };
-    }
 
     // The previous batch's size was already subtracted from `queued_bytes`, so the remainder is the
     // size of this batch.
@@ -466,7 +503,7 @@ fn stopped_error(kind: io::ErrorKind, reason: &str) -> io::Error {
 }
 
 /// Stops the log permanently, and fails all queued and future operations.
-pub(super) fn stop(shared: &Shared, error: io::Error) {
+fn stop(shared: &Shared, error: io::Error) {
     tracing::error!(%error, dir = %shared.dir.display(), "cannot write the log; stopping");
     let mut ops = {
         let mut inner = shared.inner.lock();

@@ -141,7 +141,7 @@ fn run_until_power_failure(
         let mut rng = StdRng::seed_from_u64(rng.random());
         *disk.before.lock() = Some(Box::new(move |n, files| {
             if n == at {
-                // Completion callbacks run on the same thread as this hook, so `reported` cannot
+                // Completion callbacks run under the same lock as this hook, so `reported` cannot
                 // change while the crash image is taken.
                 let done = reported.load(Ordering::SeqCst) as usize;
                 *cut.lock() = Some(CrashImage {
@@ -208,7 +208,12 @@ fn run_until_power_failure(
                 };
                 let entries: Vec<_> = (0..count).map(make).collect();
                 model.entries.extend(entries.iter().cloned());
-                log.append(entries, done).unwrap();
+                if rng.random() {
+                    log.append(entries, done).unwrap();
+                } else {
+                    log.append_quietly(entries, done).unwrap();
+                    log.write_queued();
+                }
                 last = Some(rx);
             }
         }
