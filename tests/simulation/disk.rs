@@ -2,7 +2,7 @@
 //!
 //! Synced data is never lost, unless corruption is injected. Unsynced data survives a process
 //! crash, but a power cut loses random sectors of it, including sectors that were written before
-//! the node's last restart.
+//! the node's last restart. This also models direct writes, which wait in the disk's own cache.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -154,6 +154,17 @@ fn final_path(path: &Path) -> PathBuf {
     }
 }
 
+/// The length of the earlier records that a write repeats in its first page. New records start at
+/// the first word that replaces zeros. Returns 0 if there are none, as in recovery's writes.
+fn repeated_len(file: &File, bytes: &[u8], offset: u64) -> usize {
+    let mut old_bytes = vec![0; bytes.len()];
+    let _ = file.read_exact_at(&mut old_bytes, offset);
+
+    let mut words = old_bytes.chunks(8).zip(bytes.chunks(8));
+    let first_new = words.position(|(old, new)| old != new && old == [0; 8]);
+    first_new.map_or(0, |word| word * 8)
+}
+
 /// The state of the power supply during one operation.
 #[derive(PartialEq)]
 enum Power {
@@ -203,9 +214,14 @@ impl Disk for SimDisk {
             });
         }
 
+        let repeated = repeated_len(file, bytes, offset);
+
         // A write that is interrupted by a power cut may still have reached the disk.
         file.write_all_at(bytes, offset)?;
-        inner.durable.write(&final_path(path), bytes, offset);
+        let start = offset + repeated as u64;
+        inner
+            .durable
+            .write(&final_path(path), &bytes[repeated..], start);
         match power {
             Power::On => Ok(()),
             _ => power_off_error(),

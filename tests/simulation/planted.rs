@@ -55,7 +55,7 @@ const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 /// The invariants that can be the first to show that a transaction is not atomic or not isolated.
 const TORN: &[&str] = &["whole", "serializable", "expiry"];
 
-const CASES: [Case; 50] = [
+const CASES: [Case; 51] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -63,6 +63,7 @@ const CASES: [Case; 50] = [
         &["election safety", "leader completeness"],
     ),
     case("stale-read-after-pause", &["linearizable", "fresh"]),
+    case("last-page-forgotten", &["exit"]),
     case("apply-twice", &["state equality"]),
     Case {
         failpoint: Some("refused-proposal"),

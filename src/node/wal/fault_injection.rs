@@ -27,3 +27,8 @@ pub(super) fn reply_before_sync() -> bool {
 pub(super) fn vote_not_synced() -> bool {
     is_enabled("vote-not-synced")
 }
+
+/// Whether to inject the bug that, after a restart, rewrites the last page without its records.
+pub(super) fn last_page_forgotten() -> bool {
+    is_enabled("last-page-forgotten")
+}

@@ -20,6 +20,7 @@
 
 #[doc(hidden)]
 pub mod compat;
+mod direct;
 pub mod disk;
 mod error;
 mod extents;
@@ -39,6 +40,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod writer;
+mod zeroing;
 
 pub use error::Error;
 pub use pontoon_common::disk_space::{DiskSpace, Space};
@@ -276,7 +278,7 @@ impl Log {
             Some(recovered) => recovered,
             None => {
                 let first_len = len.min(limits::LOG_FIRST_SEGMENT_LEN);
-                let (file, header) = segment::create(&*disk, &dir, 1, first_len, || false)
+                let (file, header) = segment::create(&*disk, &dir, 1, first_len, true, || false)
                     .map_err(|e| Error::io("create", &segment::path(&dir, 1), e))?;
                 recover::Recovered::new(file, header)
             }
@@ -325,6 +327,7 @@ impl Log {
             recovered.file,
             active,
             recovered.pos,
+            recovered.last_page,
             recovered.state,
         );
         let writer = Arc::new(Mutex::new(writer));

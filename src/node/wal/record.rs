@@ -2,7 +2,8 @@
 //!
 //! A disk writes a sector of [`SECTOR`] bytes atomically, and a new segment contains only zeros.
 //! After a power failure, each sector of the last write is therefore either complete or still
-//! zeros. The following rules let recovery tell whether the end of the log is torn or corrupt:
+//! zeros. A write repeats the earlier records of its first page unchanged, so they survive either
+//! way. The following rules let recovery tell whether the end of the log is torn or corrupt:
 //!
 //! - A record header never crosses a sector boundary, so it is either complete or zeros. Anything
 //!   else is corruption.

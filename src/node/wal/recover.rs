@@ -18,6 +18,7 @@ use super::index::{LogIndex, Slot};
 use super::record::{self, Found, HEAD, Head, Kind, SECTOR};
 use super::segment::{self, FIRST_RECORD, Header};
 use super::state::State;
+use super::writer::PAGE;
 use super::{Id, Segment};
 
 /// Why a record with a valid checksum does not fit the records before it.
@@ -46,6 +47,8 @@ pub(super) struct Recovered {
     pub file: File,
     /// The offset of the next record in the active segment.
     pub pos: u32,
+    /// The bytes from the last page boundary to `pos`.
+    pub last_page: Vec<u8>,
     /// A preallocated segment that is still unused.
     pub spare: Option<(File, Header)>,
     /// The number of bytes of a torn write that were erased at the end of the log, or 0.
@@ -67,6 +70,7 @@ impl Recovered {
             segments,
             file,
             pos: FIRST_RECORD,
+            last_page: Vec::new(),
             spare: None,
             truncated_bytes: 0,
         }
@@ -176,6 +180,7 @@ pub(super) fn recover(
         segments,
         file,
         pos,
+        last_page: data[(pos - pos % PAGE) as usize..pos as usize].to_vec(),
         spare,
         truncated_bytes,
     }))

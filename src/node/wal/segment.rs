@@ -1,7 +1,7 @@
 //! A segment file: its name, its header and its creation.
 //!
-//! A segment gets its final name only when it is complete: the header and the zeros are on disk
-//! before the rename. A segment is never rewritten or recycled.
+//! A segment gets its final name only when it is complete: its header and length are on disk, and
+//! the rest reads as zeros. A segment is never recycled.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -108,13 +108,15 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(seqs)
 }
 
-/// Creates segment `seq`, filled with zeros and synced. Calls `pause` after each [`SYNC_STEP`],
-/// which returns whether clients are waiting for the segment.
+/// Creates and syncs segment `seq`. Without `writes_zeros`, its space is only allocated, if the
+/// file system can do that. Calls `pause` after each [`SYNC_STEP`] of zeros, which returns whether
+/// clients are waiting for the segment.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
     seq: u32,
     len: u32,
+    writes_zeros: bool,
     pause: impl FnMut() -> bool,
 ) -> io::Result<(File, Header)> {
     let header = Header {
@@ -125,7 +127,7 @@ pub(super) fn create(
     let path = path(dir, seq);
     let temp_path = path.with_extension("log.new");
 
-    let filled = fill(disk, &temp_path, header, pause);
+    let filled = fill(disk, &temp_path, header, writes_zeros, pause);
     let file = match filled {
         Ok(file) => file,
         Err(e) => {
@@ -144,6 +146,7 @@ fn fill(
     disk: &dyn Disk,
     path: &Path,
     header: Header,
+    writes_zeros: bool,
     mut pause: impl FnMut() -> bool,
 ) -> io::Result<File> {
     let file = OpenOptions::new()
@@ -156,12 +159,10 @@ fn fill(
     disk.allocate(&file, path, len)?;
     let is_allocated = file.metadata()?.len() == len;
 
-    // Write zeros instead of only allocating. The first write to an allocated extent changes
-    // metadata, which would slow a sync that clients wait for.
     disk.write_at(&file, path, &header.encode(), 0)?;
     let mut at = u64::from(FIRST_RECORD);
     let mut synced = at;
-    while at < len {
+    while at < len && (writes_zeros || !is_allocated) {
         let n = (len - at).min(ZEROS.len() as u64);
         disk.write_at(&file, path, &ZEROS[..n as usize], at)?;
         at += n;
@@ -223,8 +224,15 @@ mod tests {
     #[test]
     fn a_new_segment_loads_and_any_flipped_header_bit_is_detected() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, header) =
-            create(&super::super::disk::Os, dir.path(), 3, LEN_MIN, || false).unwrap();
+        let (_, header) = create(
+            &super::super::disk::Os,
+            dir.path(),
+            3,
+            LEN_MIN,
+            true,
+            || false,
+        )
+        .unwrap();
         let (_, loaded, data) = load(dir.path(), 3).unwrap();
         assert_eq!(loaded, header);
         assert!(super::super::record::is_zero(
@@ -279,6 +287,7 @@ mod tests {
             dir.path(),
             3,
             4 * SYNC_STEP,
+            true,
             is_awaited,
         )
         .unwrap();

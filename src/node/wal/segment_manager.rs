@@ -46,6 +46,8 @@ struct State {
     spare_needs_dir_sync: bool,
     /// The number of the next segment to create.
     next_seq: u32,
+    /// Whether that segment is zeroed, or only allocated.
+    zeroes_next: bool,
     /// Segments to delete, oldest first.
     obsolete: VecDeque<u32>,
     /// The error of the last attempt to create a segment, if it failed.
@@ -88,6 +90,7 @@ impl SegmentManager {
             spare_needs_dir_sync: spare.is_some(),
             spare,
             next_seq,
+            zeroes_next: true,
             obsolete,
             error: None,
             taken_at: Instant::now(),
@@ -105,8 +108,8 @@ impl SegmentManager {
     }
 
     /// Hands the preallocated next segment to the writer. If the segment is not ready, increments
-    /// the `stalls` counter and waits for it.
-    pub(crate) fn take(&self, shared: &Shared) -> io::Result<(File, Header)> {
+    /// the `stalls` counter and waits for it. `zeroes_next` applies to the segment after it.
+    pub(crate) fn take(&self, shared: &Shared, zeroes_next: bool) -> io::Result<(File, Header)> {
         let mut state = self.state.lock();
         if state.spare.is_none() {
             shared.counters.stalls.fetch_add(1, Ordering::Relaxed);
@@ -131,6 +134,7 @@ impl SegmentManager {
                 shared.counters.half_used.store(false, Ordering::Relaxed);
                 shared.counters.quarter_used.store(false, Ordering::Relaxed);
                 state.writer_waiting = false;
+                state.zeroes_next = zeroes_next;
                 state.fill_time = state.taken_at.elapsed();
                 state.taken_at = Instant::now();
                 self.wake.notify_one();
@@ -271,6 +275,7 @@ pub(super) fn run(shared: &Shared) {
 fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<()> {
     let disk = &*shared.options.disk;
     let len = shared.options.segment_len;
+    let writes_zeros = shared.segment_manager.state.lock().zeroes_next;
     let create = || {
         // Some free space is reserved for the store to apply deletes. A new segment may use that
         // reserve only once the active segment is a quarter full.
@@ -285,7 +290,7 @@ fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<(
         }
 
         let mut checked_at = Instant::now();
-        segment::create(disk, &shared.dir, seq, len, || {
+        segment::create(disk, &shared.dir, seq, len, writes_zeros, || {
             if shared.options.pace.is_some() {
                 return false;
             }

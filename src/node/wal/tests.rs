@@ -19,6 +19,9 @@ struct TestDisk {
     /// Called before each write and sync of a segment, with the number of such calls so far.
     before: Mutex<Option<IoHook>>,
     calls: AtomicU64,
+    bytes_written: AtomicU64,
+    /// Makes direct writes fail, as on a disk with larger blocks.
+    refuses_direct: AtomicBool,
     /// Makes syncs fail, except those that create a segment.
     sync_fails: AtomicBool,
     /// Makes file allocation fail for lack of space.
@@ -75,7 +78,14 @@ impl TestDisk {
 impl Disk for TestDisk {
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.run_hook(path);
+        let is_direct = rustix::fs::fcntl_getfl(file)?.contains(rustix::fs::OFlags::DIRECT);
+        if is_direct && self.refuses_direct.load(Ordering::SeqCst) {
+            return Err(rustix::io::Errno::INVAL.into());
+        }
+
         Os.write_at(file, path, bytes, offset)?;
+        self.bytes_written
+            .fetch_add(bytes.len() as u64, Ordering::SeqCst);
         self.files
             .lock()
             .entry(final_path(path))
@@ -100,10 +110,14 @@ impl Disk for TestDisk {
 
     fn allocate(&self, file: &File, path: &Path, len: u64) -> io::Result<()> {
         if self.full.load(Ordering::SeqCst) {
-            Err(io::ErrorKind::StorageFull.into())
-        } else {
-            Os.allocate(file, path, len)
+            return Err(io::ErrorKind::StorageFull.into());
         }
+
+        // The length becomes durable with the next sync, like an empty write at the end.
+        let mut files = self.files.lock();
+        let image = files.entry(final_path(path)).or_default();
+        image.pending.push((len, Vec::new()));
+        Os.allocate(file, path, len)
     }
 
     fn free(&self, dir: &Path) -> io::Result<u64> {

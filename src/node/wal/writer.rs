@@ -1,11 +1,13 @@
 //! The log's write loop: takes all pending operations, writes them, syncs once, publishes the
 //! result to readers and calls the callbacks.
 
+use super::direct::PageWriter;
 use super::error::Error;
 use super::index::Slot;
 use super::record::{self, Head, Kind};
 use super::segment::{self, FIRST_RECORD, Header};
 use super::state::State;
+use super::zeroing::Zeroing;
 use super::{Done, Id, Inner, Op, Segment, Shared, fault_injection, space};
 use crate::limits;
 use bytes::Bytes;
@@ -35,7 +37,8 @@ const SIMULATED_QUICK_TIME: Duration = Duration::from_millis(2);
 /// Appends records to the active segment.
 pub(super) struct Writer {
     shared: Arc<Shared>,
-    file: File,
+    pages: PageWriter,
+    zeroing: Zeroing,
     path: PathBuf,
     header: Header,
     /// The highest index of any entry in the active segment.
@@ -44,13 +47,17 @@ pub(super) struct Writer {
     pos: u32,
     /// The offset at which the current batch starts in this segment.
     batch_start: Option<u32>,
-    /// Encoded records that are not written yet. They start at offset `buf_offset`.
+    /// The segment's bytes from `buf_offset`, which is a page boundary, to `pos`.
     buf: Vec<u8>,
     buf_offset: u32,
-    /// Whether anything has been written since the last sync.
-    dirty: bool,
+    /// The offset up to which the records are written.
+    written_pos: u32,
+    /// The bytes of records written since the last sync.
+    unsynced_bytes: u64,
+    /// The time spent writing them.
+    write_time: Duration,
     synced_at: Instant,
-    /// How long the last sync took.
+    /// How long the last sync took, including its writes.
     sync_time: Duration,
     /// When the last batch larger than a page was synced. Used to detect that the log is idle.
     busy_at: Instant,
@@ -79,20 +86,31 @@ impl Writer {
         file: File,
         active: Segment,
         pos: u32,
+        mut last_page: Vec<u8>,
         state: State,
     ) -> Writer {
         let path = segment::path(&shared.dir, active.header.seq);
+        if fault_injection::last_page_forgotten() {
+            last_page.fill(0);
+        }
+        // A simulated disk reads from the file at any alignment. The power cuts of the chaos tests
+        // discard only the page cache, so direct writes would hide a missing sync from them.
+        let tries_direct = shared.options.pace.is_none() && !fault_injection::reply_before_sync();
+
         Writer {
             shared,
-            file,
+            pages: PageWriter::new(file, tries_direct),
+            zeroing: Zeroing::default(),
             path,
             header: active.header,
             last_index: active.last_index,
             pos,
             batch_start: None,
-            buf: Vec::new(),
-            buf_offset: 0,
-            dirty: false,
+            buf: last_page,
+            buf_offset: pos - pos % PAGE,
+            written_pos: pos,
+            unsynced_bytes: 0,
+            write_time: Duration::ZERO,
             synced_at: Instant::now(),
             sync_time: Duration::ZERO,
             busy_at: Instant::now(),
@@ -283,11 +301,7 @@ impl Writer {
 
     fn encode(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> u32 {
         let at = record::header_offset(self.pos);
-        if self.buf.is_empty() {
-            self.buf_offset = at;
-        } else {
-            self.buf.resize((at - self.buf_offset) as usize, 0);
-        }
+        self.buf.resize((at - self.buf_offset) as usize, 0);
 
         let batch = *self.batch_start.get_or_insert(at);
         let head = Head {
@@ -306,7 +320,7 @@ impl Writer {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        if self.buf.is_empty() {
+        if self.written_pos == self.pos {
             return Ok(());
         }
 
@@ -314,19 +328,10 @@ impl Writer {
             self.pos <= self.header.len,
             "records end within their segment"
         );
-        // Before it changes part of a page that is not cached, the kernel reads that page from
-        // disk. The rest of the segment is zeros, so filling the last page with zeros changes
-        // nothing.
-        let len = self.buf.len() as u64;
-        let end = self.pos.next_multiple_of(PAGE).min(self.header.len);
-        self.buf.resize((end - self.buf_offset) as usize, 0);
-        let disk = &self.shared.options.disk;
-        disk.write_at(
-            &self.file,
-            &self.path,
-            &self.buf,
-            u64::from(self.buf_offset),
-        )?;
+        self.write_pages()?;
+        let len = u64::from(self.pos - self.written_pos);
+        self.written_pos = self.pos;
+        self.unsynced_bytes += len;
 
         let written = &self.shared.counters.bytes_written;
         written.fetch_add(len, Ordering::Relaxed);
@@ -339,10 +344,29 @@ impl Writer {
             self.unchecked_bytes = 0;
             space::check(&self.shared);
         }
+        Ok(())
+    }
 
-        self.buf.clear();
+    /// Writes the buffer as whole pages, and keeps the partial last one for the next write. Direct
+    /// I/O requires whole pages, and the page cache might have to read a partial one from disk.
+    fn write_pages(&mut self) -> io::Result<()> {
+        // The rest of the segment reads as zeros, so the padding changes nothing.
+        let len = self.buf.len();
+        let end = self.zeroing.pad(self.pos.next_multiple_of(PAGE));
+        let padded_len = end.min(self.header.len) - self.buf_offset;
+        self.buf.resize(padded_len as usize, 0);
+
+        let start = Instant::now();
+        let disk = &*self.shared.options.disk;
+        self.pages
+            .write(disk, &self.path, &self.buf, self.buf_offset)?;
+        self.write_time += start.elapsed();
+
+        let partial_len = self.pos % PAGE;
+        self.buf.truncate(len);
+        self.buf.drain(..len - partial_len as usize);
         self.buf.shrink_to(2 * limits::LOG_WRITE_LEN);
-        self.dirty = true;
+        self.buf_offset = self.pos - partial_len;
         Ok(())
     }
 
@@ -357,7 +381,7 @@ impl Writer {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        if !self.dirty {
+        if self.unsynced_bytes == 0 {
             return Ok(());
         }
         if fault_injection::reply_before_sync()
@@ -366,10 +390,16 @@ impl Writer {
             return Ok(());
         }
 
-        self.dirty = false;
+        let len = std::mem::take(&mut self.unsynced_bytes);
         self.synced_at = Instant::now();
-        self.shared.options.disk.sync(&self.file, &self.path)?;
-        self.sync_time = self.synced_at.elapsed();
+        self.shared
+            .options
+            .disk
+            .sync(self.pages.file(), &self.path)?;
+
+        // A direct write does part of the work of the sync.
+        self.sync_time = std::mem::take(&mut self.write_time) + self.synced_at.elapsed();
+        self.zeroing.record_sync(len, self.sync_time);
         self.shared.counters.record_sync(self.sync_time);
         Ok(())
     }
@@ -377,7 +407,7 @@ impl Writer {
     /// Stops the log if a record is not on disk. Continuing would acknowledge a write that a crash
     /// can lose, or leave a torn write in a segment that is not the last.
     fn assert_synced(&self) {
-        let is_synced = self.buf.is_empty() && !self.dirty;
+        let is_synced = self.written_pos == self.pos && self.unsynced_bytes == 0;
         assert!(
             is_synced || fault_injection::reply_before_sync(),
             "every record is synced"
@@ -386,7 +416,11 @@ impl Writer {
 
     fn switch_segment(&mut self) -> io::Result<()> {
         self.assert_synced();
-        let (file, header) = self.shared.segment_manager.take(&self.shared)?;
+        let zeroes_next = self.zeroing.switch_segment();
+        let (file, header) = self
+            .shared
+            .segment_manager
+            .take(&self.shared, zeroes_next)?;
 
         let mut inner = self.shared.inner.lock();
         if let Some(full) = inner.segments.back_mut() {
@@ -398,11 +432,14 @@ impl Writer {
         });
         drop(inner);
 
-        self.file = file;
+        self.pages.switch_to(file);
         self.path = segment::path(&self.shared.dir, header.seq);
         self.header = header;
         self.last_index = None;
         self.pos = FIRST_RECORD;
+        self.written_pos = FIRST_RECORD;
+        self.buf.clear();
+        self.buf_offset = FIRST_RECORD;
         self.batch_start = Some(FIRST_RECORD);
         Ok(())
     }

@@ -53,3 +53,34 @@ fn a_failed_sync_on_a_callers_thread_stops_the_log() {
     log.write_queued();
     assert_eq!(disk.calls.load(Ordering::SeqCst), calls);
 }
+
+#[test]
+fn a_reader_sees_each_entry_between_direct_and_cached_writes() {
+    for refuses_direct in [false, true] {
+        let (dir, disk) = setup();
+        disk.refuses_direct.store(refuses_direct, Ordering::SeqCst);
+        let mut options = options(&disk);
+        options.cache_len = 0;
+        let log = Log::open(dir.path(), options).unwrap();
+
+        let mut entries = Vec::new();
+        for (index, len) in (0..).zip([10, 300, 40_000, 10, 5000].repeat(3)) {
+            entries.push(entry(1, index, len));
+            append(&log, vec![entry(1, index, len)]);
+            assert!(all(&log) == entries, "entry {index}");
+        }
+    }
+}
+
+#[test]
+fn a_segment_without_written_zeros_survives_a_power_cut() {
+    let (dir, disk) = setup();
+    segment::create(&*disk, dir.path(), 1, segment::LEN_MIN, false, || false).unwrap();
+    let written = disk.bytes_written.load(Ordering::SeqCst);
+    assert_eq!(written, u64::from(segment::FIRST_RECORD));
+
+    let path = segment::path(dir.path(), 1);
+    std::fs::write(&path, &disk.files.lock()[&path].durable).unwrap();
+    let log = Log::open(dir.path(), options(&disk)).unwrap();
+    assert_eq!(log.last(), None);
+}
