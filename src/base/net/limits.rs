@@ -3,6 +3,9 @@
 /// Maximum number of bytes that a peer connection's TLS layer buffers before writing. A large
 /// replication batch then takes one write, and wakes the other node only once.
 pub const PEER_WRITE_LEN: usize = 256 * 1024;
+/// Maximum number of bytes that a node reads at once from a peer's gRPC connection or append link.
+/// The TLS layer alone reads 4 KiB at a time.
+pub const PEER_READ_LEN: usize = 64 * 1024;
 /// Maximum number of addresses and CIDR blocks in a service's allow-list. A longer list is
 /// rejected.
 pub const ALLOWED_MAX: usize = 256;

@@ -69,7 +69,7 @@ async fn accept(
         .alpn()
         .is_some_and(|names| names.eq([ALPN_SHARD]));
     if !is_shard {
-        return transport::admit(&credentials, credentials.accept_member(start).await?);
+        return transport::admit(&credentials, start).await;
     }
 
     let (stream, cluster_id) = credentials.accept_shard(start).await?;

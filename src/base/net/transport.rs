@@ -10,16 +10,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use pontoon_common::ids::NodeId;
 use pontoon_common::limits::PEER_SILENCE_SECONDS;
 
-use crate::limits::PEER_WRITE_LEN;
+use crate::limits::{PEER_READ_LEN, PEER_WRITE_LEN};
 use crate::socket::{Metered, tune};
 use crate::tls::Identity;
-use crate::tls::peer::{self, ALPN_GRPC, ALPN_RELAY, Credentials};
+use crate::tls::peer::{ALPN_GRPC, ALPN_RELAY, Credentials};
 
 /// The future type that this module's traits return.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -44,6 +45,12 @@ impl PeerStream for tokio_rustls::server::TlsStream<TcpStream> {
     }
 }
 
+impl PeerStream for tokio_rustls::server::TlsStream<BufReader<TcpStream>> {
+    fn rehome(&mut self) -> io::Result<()> {
+        rehome(self.get_mut().0.get_mut())
+    }
+}
+
 /// See [`PeerStream::rehome`].
 pub fn rehome(tcp: &mut TcpStream) -> io::Result<()> {
     let duplicate = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
@@ -57,7 +64,7 @@ pub type Stream = Box<dyn PeerStream>;
 /// The protocol of a connection between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
-    /// gRPC.
+    /// gRPC, or Raft's append link, which the first byte identifies.
     Grpc,
     /// A forwarded client session.
     Relay,
@@ -164,28 +171,47 @@ impl Listen for TlsListen {
 
             let handshake: Handshake = Box::pin(async move {
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
-                admit(&credentials, credentials.accept(tcp).await?)
+                let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
+                admit(&credentials, start).await
             });
             Ok((handshake, addr))
         })
     }
 }
 
-/// Prepares a connection from a member of the cluster for its protocol.
-pub(crate) fn admit(credentials: &Credentials, accepted: peer::Accepted) -> io::Result<Accepted> {
-    if accepted.identity == credentials.own() {
+/// Completes the handshake with a member of the cluster, and prepares the connection for its
+/// protocol.
+pub(crate) async fn admit(
+    credentials: &Credentials,
+    start: StartHandshake<TcpStream>,
+) -> io::Result<Accepted> {
+    // The server prefers gRPC, so a client that offers it gets it.
+    let offers_grpc = start
+        .client_hello()
+        .alpn()
+        .is_some_and(|mut names| names.any(|name| name == ALPN_GRPC));
+    let (stream, identity, is_relay) = if offers_grpc {
+        let socket = BufReader::with_capacity(PEER_READ_LEN, start.io);
+        let start = StartHandshake::from_parts(start.accepted, socket);
+        let (tls, identity, is_relay) = credentials.accept_member(start).await?;
+        (Box::new(tls) as Stream, identity, is_relay)
+    } else {
+        let (tls, identity, is_relay) = credentials.accept_member(start).await?;
+        (Box::new(Metered::new(tls)) as Stream, identity, is_relay)
+    };
+
+    if identity == credentials.own() {
         let message = "the peer presented this node's own certificate";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
-
-    let (stream, carries): (Stream, _) = if accepted.relay {
-        (Box::new(Metered::new(accepted.stream)), Protocol::Relay)
+    let carries = if is_relay {
+        Protocol::Relay
     } else {
-        (Box::new(accepted.stream), Protocol::Grpc)
+        Protocol::Grpc
     };
     Ok(Accepted {
         stream,
-        identity: accepted.identity,
+        identity,
         carries,
     })
 }

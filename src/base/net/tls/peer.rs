@@ -20,6 +20,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
@@ -101,7 +102,12 @@ impl Credentials {
     /// Performs the server side of the handshake. The caller must apply a timeout.
     pub async fn accept(&self, tcp: TcpStream) -> std::io::Result<Accepted> {
         let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
-        self.accept_member(start).await
+        let (stream, identity, relay) = self.accept_member(start).await?;
+        Ok(Accepted {
+            stream,
+            identity,
+            relay,
+        })
     }
 
     /// Completes the server side of a shard session's handshake. Returns the client's cluster.
@@ -139,11 +145,12 @@ impl Credentials {
         Self::connect_with(config, &any_node_name(cluster), tcp, ALPN_SHARD).await
     }
 
-    /// Completes the server side of the handshake with a member of this cluster.
-    pub(crate) async fn accept_member(
+    /// Completes the server side of the handshake with a member of this cluster. Returns the fields
+    /// of [`Accepted`].
+    pub(crate) async fn accept_member<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        start: StartHandshake<TcpStream>,
-    ) -> std::io::Result<Accepted> {
+        start: StartHandshake<S>,
+    ) -> std::io::Result<(tokio_rustls::server::TlsStream<S>, Identity, bool)> {
         let server = self.loaded.load().server.clone();
         let stream = start.into_stream(server).await?;
 
@@ -159,11 +166,7 @@ impl Credentials {
         };
 
         let identity = self.identity_of(session.peer_certificates())?;
-        Ok(Accepted {
-            stream,
-            identity,
-            relay,
-        })
+        Ok((stream, identity, relay))
     }
 
     /// Performs the client side of the handshake with node `target`. The caller must apply a
