@@ -11,6 +11,7 @@ use rand::Rng;
 
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::{Accepted, Protocol};
+use pontoon_raft::append_link::GREETING;
 use pontoon_raft::wire::Kind;
 
 use crate::net::{Net, Socket};
@@ -26,8 +27,8 @@ const SETUP_DELAY: Duration = Duration::from_millis(20);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a replay starts.
 const DELAY_US: std::ops::Range<u64> = 200..400_000;
-/// The length of HTTP/2's connection preface.
-const PREFACE_LEN: usize = 24;
+/// HTTP/2's connection preface.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_LEN: usize = 9;
 /// The type of HTTP/2's DATA frames.
 const DATA: u8 = 0;
@@ -66,7 +67,7 @@ impl Net {
         };
         let chunks = recording.chunks.iter().flat_map(|(_, chunk)| chunk);
         let bytes: Vec<u8> = chunks.copied().collect();
-        let frames = bytes.get(PREFACE_LEN..).unwrap_or_default();
+        let frames = bytes.strip_prefix(PREFACE).unwrap_or(&bytes);
         let [appends, votes] = count_messages(frames, [&[Kind::Append], &[Kind::Vote]]);
         let Some(listener) = self.listener(to).filter(|_| appends + votes > 0) else {
             return;
@@ -122,9 +123,31 @@ impl Net {
     }
 }
 
-/// Parses HTTP/2 frames into gRPC messages. Returns the number of messages whose kind is in
+/// Parses one direction of a connection. Returns the number of messages whose kind is in
 /// `kinds[0]`, and the number whose kind is in `kinds[1]`.
 fn count_messages(bytes: &[u8], kinds: [&[Kind]; 2]) -> [u64; 2] {
+    let found = match bytes {
+        [GREETING, messages @ ..] => kinds_on_link(messages),
+        frames => kinds_on_grpc(frames),
+    };
+    kinds.map(|wanted| {
+        let is_wanted = |kind: &&u8| wanted.iter().any(|k| **kind == *k as u8);
+        found.iter().filter(is_wanted).count() as u64
+    })
+}
+
+fn kinds_on_link(mut rest: &[u8]) -> Vec<u8> {
+    let mut kinds = Vec::new();
+    while let Some((len, after)) = rest.split_first_chunk::<4>()
+        && let Some((message, after)) = after.split_at_checked(u32::from_be_bytes(*len) as usize)
+    {
+        kinds.extend(message.get(1));
+        rest = after;
+    }
+    kinds
+}
+
+fn kinds_on_grpc(bytes: &[u8]) -> Vec<u8> {
     let mut streams: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
     let mut rest = bytes;
     while let Some((header, after)) = rest.split_first_chunk::<FRAME_HEADER_LEN>() {
@@ -139,7 +162,7 @@ fn count_messages(bytes: &[u8], kinds: [&[Kind]; 2]) -> [u64; 2] {
         rest = after;
     }
 
-    let mut counts = [0; 2];
+    let mut kinds = Vec::new();
     for stream in streams.values() {
         let mut rest = &stream[..];
         while let Some((header, after)) = rest.split_first_chunk::<5>() {
@@ -149,12 +172,9 @@ fn count_messages(bytes: &[u8], kinds: [&[Kind]; 2]) -> [u64; 2] {
             };
             // The message starts with a protobuf tag and a varint length, then version and kind.
             let end = message.iter().skip(1).position(|b| *b < 0x80).unwrap_or(0);
-            let kind = message.get(end + 3).copied();
-            for (count, wanted) in counts.iter_mut().zip(kinds) {
-                *count += u64::from(wanted.iter().any(|k| kind == Some(*k as u8)));
-            }
+            kinds.extend(message.get(end + 3));
             rest = after;
         }
     }
-    counts
+    kinds
 }

@@ -26,7 +26,7 @@ use pontoon_wal as wal;
 
 use crate::force_recover::{ACCEPT_ANY, bootstrap_checked};
 use crate::lease::Lease;
-use crate::listener::serve_with_hints;
+use crate::listener::{self, OptionalServices};
 use crate::log_retention::Archive;
 use crate::network::Factory;
 use crate::peer_service::VoteGate;
@@ -65,7 +65,7 @@ pub fn bootstrap_with_rules(
     )
 }
 
-/// Like [`serve_with_hints`], but without the services for access hints and for WAIT.
+/// Like [`listener::serve_with_hints`], but without append links, access hints and WAIT.
 pub async fn serve<P: Peer, A: Admin>(
     listener: Box<dyn Listen>,
     peer: P,
@@ -73,7 +73,8 @@ pub async fn serve<P: Peer, A: Admin>(
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    serve_with_hints(listener, peer, admin, None, None, relays, stop).await
+    let optional = OptionalServices::default();
+    listener::serve(listener, Arc::new(peer), admin, optional, relays, stop).await
 }
 
 /// Loads a checkpoint into memory as a node would, using the new directory `dir`. Returns its

@@ -13,6 +13,7 @@
 
 pub mod access_hints;
 pub mod admin;
+pub mod append_link;
 pub mod append_reply;
 pub mod background_runtime;
 mod backup_source;

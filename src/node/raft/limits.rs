@@ -17,8 +17,8 @@ pub const APPEND_LEN: usize = 1024 * 1024;
 /// The maximum number of concurrent TLS handshakes on the peer port. Further connections wait in
 /// the listen backlog.
 pub const PEER_HANDSHAKES_MAX: usize = 128;
-/// The maximum number of gRPC connections on the peer port. Further connections are closed after
-/// the handshake.
+/// The maximum number of gRPC connections and append links on the peer port. Further connections
+/// are closed after the handshake.
 pub const PEER_CONNECTIONS_MAX: usize = 256;
 /// The largest message between peers, in bytes: an entry of `ENTRY_LEN_MAX` and its envelope.
 pub const PEER_MESSAGE_LEN_MAX: usize = ENTRY_LEN_MAX + 8 * 1024 * 1024;

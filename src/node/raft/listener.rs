@@ -1,5 +1,5 @@
-//! The peer port, which serves other nodes, operators and gateways: mutual TLS, then either gRPC or
-//! a forwarded client session.
+//! The peer port, which serves other nodes, operators and gateways: mutual TLS, then gRPC, an
+//! append link or a forwarded client session.
 //!
 //! Invariants:
 //!
@@ -7,6 +7,7 @@
 //! - Only nodes may call the `Peer`, `AccessHints`, `Clocks` and `StandbyProgress` services. Only
 //!   operators may call the `Admin` service, except that gateways may read the node's status. The
 //!   certificate is checked before a request's body is read.
+//! - Only nodes may open an append link.
 //! - The numbers of handshakes, connections and forwarded sessions are limited.
 
 use std::convert::Infallible;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tonic::Status;
 use tonic::body::Body;
@@ -35,9 +36,12 @@ use pontoon_proto::peer_server::{Peer, PeerServer};
 use pontoon_proto::standby_progress_server::StandbyProgressServer;
 
 use crate::access_hints::HintService;
+use crate::append_link::{self, Messages};
 use crate::clock_sync::ClockService;
 use crate::limits;
+use crate::peer_service::{RaftHandle, Service};
 use crate::standby_progress::ProgressService;
+use crate::types::NodeId;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, as when the process is out of file descriptors.
@@ -77,32 +81,67 @@ impl Caller {
     }
 }
 
+/// Turns the requests on a node's append link into their replies.
+type LinkHandler = Arc<dyn Fn(NodeId, Messages) -> Result<Messages, Status> + Send + Sync>;
+
+/// What the peer port serves besides `Peer` and `Admin`.
+#[derive(Default)]
+pub(crate) struct OptionalServices {
+    hints: Option<HintService>,
+    progress: Option<ProgressService>,
+    links: Option<LinkHandler>,
+}
+
 /// Serves the peer port until `stop` becomes true or its sender is dropped, and then closes all
-/// gRPC connections. Forwarded sessions are sent to `relays`, whose receiver then owns them.
-pub async fn serve_with_hints<P: Peer, A: Admin>(
+/// gRPC connections and append links. Forwarded sessions are sent to `relays`, whose receiver then
+/// owns them.
+pub async fn serve_with_hints<R: RaftHandle, A: Admin>(
     listener: Box<dyn Listen>,
-    peer: P,
+    peer: Service<R>,
     admin: A,
     hints: Option<HintService>,
     progress: Option<ProgressService>,
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    let engine = hints.as_ref().map(|hints| hints.0.clone());
+    let peer = Arc::new(peer.with_link_offer());
+    let optional = OptionalServices {
+        hints,
+        progress,
+        links: Some(link_handler(peer.clone())),
+    };
+    serve(listener, peer, admin, optional, relays, stop).await
+}
+
+fn link_handler<R: RaftHandle>(peer: Arc<Service<R>>) -> LinkHandler {
+    Arc::new(move |sender, requests| peer.answer_appends(sender, requests))
+}
+
+/// Like [`serve_with_hints`], for any implementation of the `Peer` service.
+pub(crate) async fn serve<P: Peer, A: Admin>(
+    listener: Box<dyn Listen>,
+    peer: Arc<P>,
+    admin: A,
+    optional: OptionalServices,
+    relays: mpsc::Sender<Relayed>,
+    stop: watch::Receiver<bool>,
+) -> Result<(), tonic::transport::Error> {
+    let engine = optional.hints.as_ref().map(|hints| hints.0.clone());
     let router = Router {
-        peer: PeerServer::new(peer)
+        peer: PeerServer::from_arc(peer)
             .max_decoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_LEN_MAX),
         admin: AdminServer::new(admin),
-        hints: hints.map(AccessHintsServer::new),
+        hints: optional.hints.map(AccessHintsServer::new),
         clocks: engine.map(|engine| ClocksServer::new(ClockService(engine))),
-        progress: progress.map(StandbyProgressServer::new),
+        progress: optional.progress.map(StandbyProgressServer::new),
     };
 
     let (accepted, incoming) = mpsc::channel(1);
     let acceptor = Acceptor {
         grpc: accepted,
         grpc_slots: Arc::new(Semaphore::new(limits::PEER_CONNECTIONS_MAX)),
+        links: optional.links,
         relays,
         relay_slots: Arc::new(Semaphore::new(limits::RELAYS_MAX)),
         stop: stop.clone(),
@@ -138,6 +177,7 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 struct Acceptor {
     grpc: mpsc::Sender<Result<Connection, Infallible>>,
     grpc_slots: Arc<Semaphore>,
+    links: Option<LinkHandler>,
     relays: mpsc::Sender<Relayed>,
     relay_slots: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
@@ -221,19 +261,54 @@ impl Acceptor {
         let slot = slot.map_err(|_| refused("too many peer connections"))?;
         let connection = Connection {
             stream,
+            first_byte: None,
             caller: Caller { identity, addr },
             stop: Box::pin(stopped(self.stop.clone())),
             _slot: slot,
         };
-        let _ = self.grpc.send(Ok(connection)).await;
+        if let (Identity::Node(node), Some(links)) = (identity, self.links.clone()) {
+            tokio::spawn(serve_node(connection, node, links, self.grpc.clone()));
+        } else {
+            let _ = self.grpc.send(Ok(connection)).await;
+        }
         Ok(())
     }
 }
 
-/// A gRPC connection. Its reads fail once the listener stops, so that an endless stream does not
-/// keep a stopped node alive.
+/// Serves a connection from `node` as an append link if it starts like one, or passes it to `grpc`.
+async fn serve_node(
+    mut connection: Connection,
+    node: NodeId,
+    links: LinkHandler,
+    grpc: mpsc::Sender<Result<Connection, Infallible>>,
+) {
+    // This has no timeout, because a gRPC client whose request timed out during the handshake sends
+    // nothing until its next request.
+    let Ok(first_byte) = connection.read_u8().await else {
+        return;
+    };
+    if first_byte != append_link::GREETING {
+        connection.first_byte = Some(first_byte);
+        let _ = grpc.send(Ok(connection)).await;
+        return;
+    }
+
+    let (reader, writer) = tokio::io::split(connection);
+    let served = match links(node, append_link::read_messages(reader)) {
+        Ok(replies) => append_link::write_replies(writer, replies).await,
+        Err(refusal) => Err(std::io::Error::other(refusal)),
+    };
+    if let Err(error) = served {
+        tracing::debug!(node, %error, "append link closed");
+    }
+}
+
+/// A gRPC connection or an append link. Its reads fail once the listener stops, so that an endless
+/// stream does not keep a stopped node alive.
 struct Connection {
     stream: Stream,
+    /// The byte that was read to identify the protocol, until it is read again.
+    first_byte: Option<u8>,
     caller: Caller,
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
     _slot: OwnedSemaphorePermit,
@@ -253,6 +328,11 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
+        if let Some(byte) = self.first_byte.take_if(|_| buf.remaining() > 0) {
+            buf.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
+
         match Pin::new(&mut self.stream).poll_read(cx, buf) {
             Poll::Pending => match self.stop.as_mut().poll(cx) {
                 // A completed future must not be polled again. hyper closes the connection on the

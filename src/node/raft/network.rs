@@ -1,14 +1,14 @@
 //! Implements openraft's network: the requests that a node sends to its peers.
 //!
 //! Creating a client neither blocks nor connects, because RaftCore awaits it. Appends are pipelined
-//! over one gRPC stream with a limited number of bytes in flight, and their replies arrive in
-//! order.
+//! over one stream with a limited number of bytes in flight, and their replies arrive in order.
 //!
 //! Invariant: the leader's lease (`lease.rs`) is updated before a message is sent, never after.
 //! Before an append is sent, its send time is recorded and any membership entry in it is passed to
 //! the lease. Before a leadership transfer or a vote request is sent, the lease is revoked.
 
 mod append_stream;
+mod append_transport;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -33,7 +33,7 @@ use pontoon_common::background;
 use pontoon_common::disk_space::Space;
 use pontoon_proto::{Frame, peer_client::PeerClient};
 
-use self::append_stream::{ReplyReader, Session, request_frames};
+use self::append_stream::{Session, request_frames};
 use super::event_log::EventLog;
 use super::follower_delay::FollowerDelay;
 use super::lease::Lease;
@@ -52,8 +52,7 @@ type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type BoxStream<'a, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 
 /// The stream is reopened if a follower has not answered an append for this long. The limit is far
-/// above the latency of a slow disk, because reopening resends everything in flight. HTTP/2 pings
-/// detect a dead connection sooner.
+/// above the latency of a slow disk, because reopening resends everything in flight.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delays between attempts to reach a peer, in milliseconds; the last one repeats. They are
 /// short, because a refused connection is cheap and a restarted peer should catch up at once.
@@ -160,6 +159,7 @@ impl Factory {
         Client {
             shared: self.0.clone(),
             target,
+            addr: node.peer_addr.clone(),
             has_data: node.data,
             lane,
             grpc,
@@ -187,6 +187,7 @@ impl RaftNetworkFactory<Config> for Factory {
 pub struct Client {
     shared: Arc<Shared>,
     target: NodeId,
+    addr: String,
     /// False if the target is a witness, which receives only a snapshot's metadata.
     has_data: bool,
     lane: Lane,
@@ -325,14 +326,11 @@ impl RaftNetworkV2<Config> for Client {
             }
 
             let session = Arc::new(Session::new(self.shared.clone(), self.target));
-            let frames = request_frames(input, session.clone());
-            let reader = ReplyReader(session);
+            let requests = Box::pin(request_frames(input, session.clone()));
+            let (body, reader) = append_transport::start(session, self.addr.clone(), requests);
 
-            match with_timeout(APPEND_TIMEOUT, self.grpc.append(frames)).await {
-                Ok(replies) => {
-                    let promise_ms = self.shared.promise_of(self.target, replies.metadata());
-                    Ok(reader.replies(replies.into_inner(), promise_ms))
-                }
+            match with_timeout(APPEND_TIMEOUT, self.grpc.append(body)).await {
+                Ok(response) => Ok(reader.replies(response)),
                 Err(status) => {
                     tokio::time::sleep(STREAM_RETRY_DELAY).await;
                     Err(self.rpc_error(RPCTypes::AppendEntries, &status, APPEND_TIMEOUT))

@@ -37,6 +37,7 @@ use pontoon_proto::{
 };
 use pontoon_store::Backend;
 
+use super::append_link::{Messages, OFFER_KEY};
 use super::append_reply::AppendReply;
 use super::follower_delay::{FollowerDelay, READ_SUSPENSION};
 use super::group::Group;
@@ -190,6 +191,7 @@ pub struct Service<R> {
     archive: Option<Arc<Archive>>,
     backend: Option<Arc<dyn Backend>>,
     follower_delay: Arc<FollowerDelay>,
+    offers_links: bool,
 }
 
 impl Group {
@@ -245,6 +247,7 @@ impl<R: RaftHandle> Service<R> {
             archive: None,
             backend: None,
             follower_delay: Arc::default(),
+            offers_links: false,
         })
     }
 
@@ -296,6 +299,73 @@ impl<R: RaftHandle> Service<R> {
             tracing::warn!(%error, "snapshot rejected");
             Status::data_loss(error.to_string())
         })
+    }
+
+    /// Offers an append link to each leader. The listener must then serve those links.
+    pub(crate) fn with_link_offer(mut self) -> Self {
+        self.offers_links = true;
+        self
+    }
+
+    /// Checks a stream of appends from `sender`, passes them to Raft, and returns their replies.
+    pub(crate) fn answer_appends(
+        &self,
+        sender: NodeId,
+        frames: Messages,
+    ) -> Result<Messages, Status> {
+        self.gate.check_admitted()?;
+
+        // An error in the request stream is stored here, and sent after the replies to all earlier
+        // requests.
+        let stream_error: Arc<Mutex<Option<Status>>> = Arc::default();
+        let watchdog = self.watchdog.clone();
+        let state = (
+            frames,
+            (self.lease.clone(), self.disk.clone()),
+            stream_error.clone(),
+        );
+        let input = stream::unfold(
+            state,
+            move |(mut frames, shared, stream_error)| async move {
+                let (lease, disk) = &shared;
+                let frame = frames.next().await?;
+                let read = frame.and_then(|f| wire::decode_append(f.body).map_err(invalid_request));
+                let read = read.and_then(|r| check_sender(&r.vote, sender).map(|()| r));
+                match read.and_then(|r| check_disk_space(disk, &r).map(|()| r)) {
+                    Ok(request) => {
+                        lease.observe_term(request.vote.leader_id.term);
+                        Some((request, (frames, shared, stream_error)))
+                    }
+                    Err(status) => {
+                        *stream_error.lock() = Some(status);
+                        None
+                    }
+                }
+            },
+        );
+
+        let responses = self
+            .raft
+            .stream_append(Box::pin(input))
+            .inspect(move |response| {
+                let Some(watchdog) = &watchdog else {
+                    return;
+                };
+                match response {
+                    Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => watchdog.reset(),
+                    Ok(Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
+                }
+            })
+            .map(|response| match response {
+                Ok(response) => Ok(Frame {
+                    body: wire::encode_stream_reply(&response),
+                }),
+                Err(reason) => Err(raft_unavailable(reason)),
+            });
+
+        let end = stream::once(async move { stream_error.lock().take() });
+        let end = end.filter_map(|status| std::future::ready(status.map(Err)));
+        Ok(Box::pin(responses.chain(end)))
     }
 
     /// The progress of the snapshot that is being received, or `None` while there is none.
@@ -357,64 +427,12 @@ impl<R: RaftHandle> Peer for Service<R> {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let sender = sender(&request)?;
-        self.gate.check_admitted()?;
-        let frames = request.into_inner();
+        let responses = self.answer_appends(sender, Box::pin(request.into_inner()))?;
 
-        // An error in the request stream is stored here, and sent after the replies to all earlier
-        // requests.
-        let stream_error: Arc<Mutex<Option<Status>>> = Arc::default();
-        let watchdog = self.watchdog.clone();
-        let state = (
-            frames,
-            (self.lease.clone(), self.disk.clone()),
-            stream_error.clone(),
-        );
-        let input = stream::unfold(
-            state,
-            move |(mut frames, shared, stream_error)| async move {
-                let (lease, disk) = &shared;
-                let read = match frames.message().await {
-                    Ok(None) => return None,
-                    Ok(Some(frame)) => wire::decode_append(frame.body).map_err(invalid_request),
-                    Err(status) => Err(status),
-                };
-                let read = read.and_then(|r| check_sender(&r.vote, sender).map(|()| r));
-                match read.and_then(|r| check_disk_space(disk, &r).map(|()| r)) {
-                    Ok(request) => {
-                        lease.observe_term(request.vote.leader_id.term);
-                        Some((request, (frames, shared, stream_error)))
-                    }
-                    Err(status) => {
-                        *stream_error.lock() = Some(status);
-                        None
-                    }
-                }
-            },
-        );
-
-        let responses = self
-            .raft
-            .stream_append(Box::pin(input))
-            .inspect(move |response| {
-                let Some(watchdog) = &watchdog else {
-                    return;
-                };
-                match response {
-                    Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => watchdog.reset(),
-                    Ok(Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
-                }
-            })
-            .map(|response| match response {
-                Ok(response) => Ok(Frame {
-                    body: wire::encode_stream_reply(&response),
-                }),
-                Err(reason) => Err(raft_unavailable(reason)),
-            });
-
-        let end = stream::once(async move { stream_error.lock().take() });
-        let end = end.filter_map(|status| std::future::ready(status.map(Err)));
-        let responses: Self::AppendStream = Box::pin(responses.chain(end));
         let mut responses = Response::new(responses);
+        if self.offers_links {
+            responses.metadata_mut().insert(OFFER_KEY, 1_u64.into());
+        }
         let promise = self.lease.promise_ms();
         responses
             .metadata_mut()

@@ -22,7 +22,7 @@ use super::background_runtime::BackgroundRuntime;
 use super::listener::{CONNECTION_WINDOW, HTTP2_FRAME, STREAM_WINDOW};
 use super::throttle::Load;
 use super::types::NodeId;
-use crate::limits;
+use crate::{append_link, limits};
 
 /// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -97,6 +97,12 @@ impl Peers {
         self.dial
             .dial(target, addr.to_owned(), Protocol::Relay)
             .await
+    }
+
+    /// Opens an append link to `target` at `addr`. The caller must apply a timeout.
+    pub(crate) async fn open_append_link(&self, target: NodeId, addr: &str) -> io::Result<Stream> {
+        let connecting = self.dial.dial(target, addr.to_owned(), Protocol::Grpc);
+        append_link::greet(connecting.await?).await
     }
 
     fn open(&self, target: NodeId, addr: String, lane: Lane) -> Channel {

@@ -1,4 +1,4 @@
-//! Binary encoding of Raft's messages, carried in the gRPC `Frame.body`.
+//! Binary encoding of Raft's messages, carried in the gRPC `Frame.body` or on an append link.
 //!
 //! A message consists of a version byte, a kind byte, and little-endian fields as `codec.rs` writes
 //! them. Decoding never panics, allocates no memory on the basis of a declared length, rejects

@@ -1,4 +1,4 @@
-//! Pipelines appends to one follower over a gRPC stream, with flow control.
+//! Decides when each append to a follower is sent, and matches the replies with their requests.
 //!
 //! Invariants: replies arrive in the order of their requests. The number and the total size of the
 //! unanswered requests are limited.
@@ -9,22 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use openraft::network::RPCTypes;
-use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
 
 use pontoon_proto::Frame;
 
-use super::{APPEND_TIMEOUT, BoxStream, RpcError, Shared, invalid_reply, rpc_error};
+use super::{APPEND_TIMEOUT, Shared};
 use crate::throttle::{CatchUp, Throttle};
 use crate::types::{Config, Entry, NodeId};
 use crate::{limits, wire};
 
-/// How often a stream without replies is checked for [`APPEND_TIMEOUT`].
-const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum time that a commit notification is held back, so that it can be sent together with
 /// the next entries. It equals the longest time that the engine waits to fill a batch, plus one
 /// timer tick. A standby may apply the commit that much later.
@@ -40,8 +36,8 @@ const APPEND_KIB_MIN: usize = WINDOW_KIB / limits::APPEND_INFLIGHT;
 
 /// One stream of appends to one follower.
 pub(super) struct Session {
-    shared: Arc<Shared>,
-    target: NodeId,
+    pub shared: Arc<Shared>,
+    pub target: NodeId,
     /// The unanswered requests, oldest first.
     sent: Mutex<VecDeque<InFlight>>,
     window: Semaphore,
@@ -54,35 +50,6 @@ struct InFlight {
     permits: usize,
     /// The index of the request's last entry, which the follower syncs before it replies.
     last_index: Option<u64>,
-}
-
-/// Reads the replies of an append stream, and closes the stream's send window when dropped.
-/// Otherwise a request could wait for window space forever. If [`CoalescedRequests`] had already
-/// polled Raft for the next request, that poll would keep Raft from opening a new stream.
-pub(super) struct ReplyReader(pub Arc<Session>);
-
-impl ReplyReader {
-    /// Returns the stream of a follower's replies, which ends at the first failure. `promise_ms` is
-    /// how long the follower refuses to elect another leader after each append.
-    pub(super) fn replies(
-        self,
-        replies: Streaming<Frame>,
-        promise_ms: u64,
-    ) -> BoxStream<'static, Result<AppendResult<Config>, RpcError>> {
-        let initial = Some((replies, self));
-        Box::pin(stream::unfold(initial, move |state| async move {
-            let (mut replies, reader) = state?;
-            let reply = reader.0.next_reply(&mut replies, promise_ms).await?;
-            let more = matches!(reply, Ok(Ok(_)));
-            Some((reply, more.then_some((replies, reader))))
-        }))
-    }
-}
-
-impl Drop for ReplyReader {
-    fn drop(&mut self) {
-        self.0.window.close();
-    }
 }
 
 /// Splits and encodes Raft's requests, and yields each when the window has room. A follower that is
@@ -325,7 +292,7 @@ impl Session {
     }
 
     /// Records the reply to the oldest unanswered request.
-    fn record_reply(&self, reply: &StreamAppendResult<Config>, promise_ms: u64) {
+    pub(super) fn record_reply(&self, reply: &StreamAppendResult<Config>, promise_ms: u64) {
         let Some(sent) = self.sent.lock().pop_front() else {
             return;
         };
@@ -343,45 +310,22 @@ impl Session {
         }
     }
 
-    fn is_stalled(&self) -> bool {
+    pub(super) fn is_stalled(&self) -> bool {
         self.sent
             .lock()
             .front()
             .is_some_and(|sent| sent.at.elapsed() > APPEND_TIMEOUT)
     }
 
-    async fn next_reply(
-        &self,
-        replies: &mut Streaming<Frame>,
-        promise_ms: u64,
-    ) -> Option<Result<AppendResult<Config>, RpcError>> {
-        let status = loop {
-            match tokio::time::timeout(STALL_POLL_INTERVAL, replies.message()).await {
-                Err(_) if self.is_stalled() => {
-                    break Status::deadline_exceeded("replication to the follower timed out");
-                }
-                Err(_) => {}
-                Ok(Ok(Some(frame))) => match wire::decode_stream_reply(frame.body) {
-                    Ok(reply) => {
-                        self.record_reply(&reply, promise_ms);
-                        return Some(Ok(reply.map_err(AppendError::from)));
-                    }
-                    Err(error) => break invalid_reply(error),
-                },
-                Ok(Ok(None)) if self.sent.lock().is_empty() => return None,
-                Ok(Ok(None)) => break Status::unavailable("the follower closed the stream"),
-                Ok(Err(status)) => break status,
-            }
-        };
+    pub(super) fn all_answered(&self) -> bool {
+        self.sent.lock().is_empty()
+    }
 
-        let node_id = self.shared.node_id;
-        Some(Err(rpc_error(
-            node_id,
-            self.target,
-            RPCTypes::AppendEntries,
-            &status,
-            APPEND_TIMEOUT,
-        )))
+    /// Closes the send window. Otherwise a request could wait for window space forever. If
+    /// [`CoalescedRequests`] had already polled Raft for the next request, that poll would keep Raft
+    /// from opening a new stream.
+    pub(super) fn close(&self) {
+        self.window.close();
     }
 }
 

@@ -37,6 +37,7 @@ use crate::types::{Entry, Member, Membership, Payload, StoredMembership};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 mod gateways;
+mod links;
 mod snapshots;
 
 fn id(index: u64) -> LogId {
@@ -52,6 +53,10 @@ struct MockState {
     grant: bool,
     conflict_at: Option<u64>,
     heartbeat_delay: Duration,
+    /// The number of append streams so far. A link counts as a new one.
+    streams: u64,
+    /// The number of the stream that carried the last request, counting from 1.
+    last_used_stream: u64,
     /// The files of each snapshot installed, with their bytes.
     installed: Vec<Vec<(String, Vec<u8>)>>,
 }
@@ -86,11 +91,15 @@ impl RaftHandle for MockRaft {
         input: BoxStream<AppendEntriesRequest<Config>>,
     ) -> BoxStream<Result<StreamAppendResult<Config>, String>> {
         let this = self.clone();
+        self.0.lock().streams += 1;
+        let number = self.0.lock().streams;
+
         Box::pin(stream::unfold(Some(input), move |input| {
             let this = this.clone();
             async move {
                 let mut input = input?;
                 let answer = this.handle_append(&input.next().await?);
+                this.0.lock().last_used_stream = number;
                 let more = answer.is_ok();
                 Some((Ok(answer), more.then_some(input)))
             }
@@ -355,15 +364,10 @@ impl Fixture {
 
     /// Runs `service` as node 2 at `addr`, until the returned sender is dropped.
     async fn serve(&self, addr: &str, service: Service<MockRaft>) -> (Member, watch::Sender<bool>) {
-        let tcp = TcpListener::bind(addr).await.unwrap();
-        let member = Member {
-            peer_addr: tcp.local_addr().unwrap().to_string(),
-            ..self.member()
-        };
-        let credentials = Self::node(&self.dir, &self.authority, 2);
+        let (socket, member) = self.listen(addr).await;
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(listener::serve_with_hints(
-            Box::new(TlsListen { tcp, credentials }),
+            socket,
             service,
             MockAdmin,
             None,
@@ -372,6 +376,31 @@ impl Fixture {
             stopped,
         ));
         (member, stop)
+    }
+
+    /// Like [`Fixture::serve`], but as a release that has no append links.
+    async fn serve_without_links(&self, addr: &str) -> (Member, watch::Sender<bool>) {
+        let (socket, member) = self.listen(addr).await;
+        let (stop, stopped) = watch::channel(false);
+        tokio::spawn(listener::serve(
+            socket,
+            Arc::new(self.service()),
+            MockAdmin,
+            listener::OptionalServices::default(),
+            mpsc::channel(1).0,
+            stopped,
+        ));
+        (member, stop)
+    }
+
+    async fn listen(&self, addr: &str) -> (Box<TlsListen>, Member) {
+        let tcp = TcpListener::bind(addr).await.unwrap();
+        let member = Member {
+            peer_addr: tcp.local_addr().unwrap().to_string(),
+            ..self.member()
+        };
+        let credentials = Self::node(&self.dir, &self.authority, 2);
+        (Box::new(TlsListen { tcp, credentials }), member)
     }
 
     async fn client(&self) -> (Client, Arc<Lease>) {
@@ -527,7 +556,10 @@ async fn requests_do_not_wait_for_answers() {
 #[tokio::test]
 async fn dropping_the_replies_cancels_a_request_that_waits_for_the_window() {
     let fixture = Fixture::start().await;
-    let (mut client, _) = fixture.client().await;
+    // On a link, requests are taken only while the replies are read.
+    let (member, _stop) = fixture.serve_without_links("127.0.0.1:0").await;
+    let mut client = fixture.client_with_lease(&member, TIMEOUT).await;
+
     let (more, input) = mpsc::channel(1);
     let input = tokio_stream::wrappers::ReceiverStream::new(input);
     let answers = client.stream_append(input, option()).await.unwrap();
