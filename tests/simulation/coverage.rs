@@ -35,6 +35,8 @@ pub(crate) struct Coverage {
     pub corrupt_logs: u64,
     /// Number of bits that were flipped in a node's store.
     pub corrupt_stores: u64,
+    /// Number of socket writes with which a leader sent appends on an append link.
+    pub link_writes: u64,
     /// Number of duplicated Raft append requests that were answered.
     pub duplicate_appends: u64,
     /// Number of duplicated Raft vote requests that were answered.
@@ -74,8 +76,9 @@ pub(crate) struct Coverage {
 }
 
 /// The events that must each occur in 90 % of the seeds of a long run.
-pub(crate) const REQUIRED_COVERAGE: [&str; 12] = [
+pub(crate) const REQUIRED_COVERAGE: [&str; 13] = [
     "leaders",
+    "link-writes",
     "truncations",
     "snapshots",
     "undos",
@@ -91,7 +94,7 @@ pub(crate) const REQUIRED_COVERAGE: [&str; 12] = [
 
 impl Coverage {
     /// The counters by name.
-    pub(crate) fn list(&self) -> [(&'static str, u64); 41] {
+    pub(crate) fn list(&self) -> [(&'static str, u64); 42] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),
@@ -122,6 +125,7 @@ impl Coverage {
             ("replaced", self.replaced),
             ("rot", self.corrupt_logs),
             ("rot-stores", self.corrupt_stores),
+            ("link-writes", self.link_writes),
             ("appends-again", self.duplicate_appends),
             ("votes-again", self.duplicate_votes),
             ("acknowledged", self.acknowledged),

@@ -41,6 +41,13 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
+    /// Whether the connection has started as an append link.
+    pub(crate) fn is_append_link(&self) -> bool {
+        self.chunks
+            .first()
+            .is_some_and(|(_, chunk)| *chunk == [GREETING])
+    }
+
     /// Records a chunk. Returns false if the recording has become too large.
     pub(crate) fn record(&mut self, bytes: &[u8]) -> bool {
         self.len += bytes.len();

@@ -55,6 +55,8 @@ pub(crate) struct Inner {
     pipes: Vec<Weak<Mutex<Pipe>>>,
     /// The number of injected connection resets.
     pub broken: u64,
+    /// The number of recorded writes of requests on append links.
+    pub link_writes: u64,
 }
 
 /// One direction of a connection.
@@ -75,7 +77,7 @@ struct Pipe {
     reader: Option<Waker>,
     writer: Option<Waker>,
     /// Everything written to this pipe so far, for `duplicates.rs` to replay. It is `None` if the
-    /// pipe does not carry gRPC requests, or has carried too much data.
+    /// pipe does not carry a node's requests, or has carried too much data.
     recording: Option<Recording>,
 }
 
@@ -138,6 +140,7 @@ impl Net {
             pools: BTreeMap::new(),
             pipes: Vec::new(),
             broken: 0,
+            link_writes: 0,
         })))
     }
 
@@ -506,6 +509,9 @@ impl AsyncWrite for Socket {
         pipe.last_arrival = at;
         pipe.chunks.push_back((at, buf[..n].to_vec()));
         let recording = pipe.recording.take();
+        if recording.as_ref().is_some_and(Recording::is_append_link) {
+            self.net.0.lock().link_writes += 1;
+        }
         pipe.recording =
             recording.and_then(|mut recording| recording.record(&buf[..n]).then_some(recording));
         pipe.in_flight += n;

@@ -144,6 +144,7 @@ impl World {
             self.coverage.duplicate_appends,
             self.coverage.duplicate_votes,
         ] = self.net.replayed_counts();
+        self.coverage.link_writes = self.net.inner().link_writes;
         [self.coverage.transfers, self.coverage.changes] = faults.completed();
         for (lost, failed) in self.nodes.iter().map(|n| n.disk.losses()) {
             self.coverage.losses += lost;
