@@ -113,6 +113,11 @@ impl FollowerDelay {
         self.ended.notify_waiters();
     }
 
+    /// Whether followers must be kept current, for example because a reader waits for one.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.state.lock().suspended_until > Some(Instant::now())
+    }
+
     pub(crate) fn count_batch(&self, changes: u64) {
         let mut state = self.state.lock();
         state.batches += 1;

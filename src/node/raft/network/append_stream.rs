@@ -4,6 +4,7 @@
 //! unanswered requests are limited.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use pontoon_proto::Frame;
 
@@ -28,6 +29,12 @@ const COMMIT_WAIT: Duration = Duration::from_millis(4);
 /// The stream counts as busy if two requests with entries are less than this far apart; the gap is
 /// long enough for large batches. Commit notifications are held back only on a busy stream.
 const BUSY_ENTRY_GAP: Duration = Duration::from_millis(10);
+/// Replaces [`COMMIT_WAIT`] between requests of at least [`BULK_LEN`] bytes, which take longer to
+/// gather. A delayed follower (`follower_delay.rs`) lags by as much.
+const BULK_COMMIT_WAIT: Duration = Duration::from_millis(15);
+/// Replaces [`BUSY_ENTRY_GAP`] for those requests.
+const BULK_ENTRY_GAP: Duration = Duration::from_millis(30);
+const BULK_LEN: usize = 16 * 1024;
 /// The size of the send window: the maximum KiB of unacknowledged appends to one follower.
 const WINDOW_KIB: usize = limits::APPEND_INFLIGHT_BYTES / 1024;
 /// The minimum KiB of the send window that one append uses. This also limits the number of appends
@@ -112,10 +119,13 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> RequestSender<S> {
 
     /// Fills `parts` from Raft's next request. Returns `None` if there are no more requests.
     async fn split_next_request(&mut self) -> Option<()> {
+        let delay = &self.session.shared.follower_delay;
         if self.input.is_caught_up {
             // Raft puts the entries that are proposed during this delay into one request.
-            let delay = &self.session.shared.follower_delay;
             delay.hold(self.session.target).await;
+        }
+        if self.input.commit_wait > COMMIT_WAIT && delay.is_suspended() {
+            self.input.commit_wait = COMMIT_WAIT;
         }
         let request = self.input.next().await?;
 
@@ -140,7 +150,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> RequestSender<S> {
 }
 
 /// Yields Raft's append requests in order. Under load, it drops a request that only announces a
-/// commit if another request follows within [`COMMIT_WAIT`], unless a WAIT command needs it.
+/// commit if another request follows within [`commit_wait`], unless a WAIT command needs it.
 ///
 /// Raft notifies a follower of each commit at once. The clients that were waiting for that commit
 /// write again within milliseconds, so under load each batch would cost two round trips per
@@ -150,8 +160,11 @@ struct CoalescedRequests<S> {
     input: stream::Fuse<S>,
     /// When entries were last sent.
     entries_at: Option<Instant>,
-    /// Whether the last two requests with entries were within [`BUSY_ENTRY_GAP`] of each other.
-    busy: bool,
+    /// How long the next commit notification may be held back.
+    commit_wait: Duration,
+    /// Ends that wait. It is reused, because postponing a timer is nearly free, whereas starting
+    /// one wakes the runtime with a system call.
+    timer: Pin<Box<Sleep>>,
     /// Whether the last request reached the end of the log: it had entries, omitted no committed
     /// one, and was below the size limit.
     is_caught_up: bool,
@@ -166,7 +179,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> CoalescedRequests<S
         Self {
             input: input.fuse(),
             entries_at: None,
-            busy: false,
+            commit_wait: Duration::ZERO,
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             is_caught_up: false,
             awaited,
             announced: 0,
@@ -174,40 +188,54 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> CoalescedRequests<S
     }
 
     /// Returns Raft's next request, or `None` if the one that is held back must be sent first.
-    async fn next_before(&mut self, deadline: Instant) -> Option<AppendEntriesRequest<Config>> {
+    async fn next_in_time(&mut self) -> Option<AppendEntriesRequest<Config>> {
         let is_awaited = async {
             let awaited = self.awaited.wait_for(|index| *index > self.announced);
             awaited.await.is_ok()
         };
         tokio::select! {
             biased;
-            next = tokio::time::timeout_at(deadline, self.input.next()) => next.ok()?,
+            next = self.input.next() => next,
+            () = &mut self.timer => None,
             true = is_awaited => None,
         }
     }
 
     async fn next(&mut self) -> Option<AppendEntriesRequest<Config>> {
         let mut request = self.input.next().await?;
-        if request.entries.is_empty() && self.busy {
-            let deadline = Instant::now() + COMMIT_WAIT;
+        if request.entries.is_empty() && !self.commit_wait.is_zero() {
+            self.timer.as_mut().reset(Instant::now() + self.commit_wait);
             while request.entries.is_empty()
-                && let Some(next) = self.next_before(deadline).await
+                && let Some(next) = self.next_in_time().await
             {
                 request = next;
             }
         }
         self.announced = request.leader_commit.map_or(0, |id| id.index);
+
+        let len: usize = request.entries.iter().map(wire::entry_len).sum();
         if !request.entries.is_empty() {
             let now = Instant::now();
             let before = self.entries_at.replace(now);
-            self.busy = before.is_some_and(|before| now - before < BUSY_ENTRY_GAP);
+            self.commit_wait = before.map_or(Duration::ZERO, |at| commit_wait(len, now - at));
         }
 
         let last = request.entries.last().map(|entry| entry.log_id);
-        let len: usize = request.entries.iter().map(wire::entry_len).sum();
         self.is_caught_up =
             last.is_some() && last >= request.leader_commit && len < limits::APPEND_LEN;
         Some(request)
+    }
+}
+
+/// Returns how long a commit notification may wait for more entries, given that the last ones had
+/// `len` bytes and were sent `gap` after those before.
+fn commit_wait(len: usize, gap: Duration) -> Duration {
+    if len >= BULK_LEN && gap < BULK_ENTRY_GAP {
+        BULK_COMMIT_WAIT
+    } else if gap < BUSY_ENTRY_GAP {
+        COMMIT_WAIT
+    } else {
+        Duration::ZERO
     }
 }
 
@@ -322,8 +350,8 @@ impl Session {
     }
 
     /// Closes the send window. Otherwise a request could wait for window space forever. If
-    /// [`CoalescedRequests`] had already polled Raft for the next request, that poll would keep Raft
-    /// from opening a new stream.
+    /// [`CoalescedRequests`] had already polled Raft for the next request, that poll would keep
+    /// Raft from opening a new stream.
     pub(super) fn close(&self) {
         self.window.close();
     }
@@ -382,6 +410,14 @@ mod tests {
         }
     }
 
+    #[test]
+    fn only_frequent_large_entries_lengthen_the_wait_of_a_commit() {
+        assert_eq!(commit_wait(100, BUSY_ENTRY_GAP / 2), COMMIT_WAIT);
+        assert_eq!(commit_wait(100, BUSY_ENTRY_GAP), Duration::ZERO);
+        assert_eq!(commit_wait(BULK_LEN, BUSY_ENTRY_GAP), BULK_COMMIT_WAIT);
+        assert_eq!(commit_wait(BULK_LEN, BULK_ENTRY_GAP), Duration::ZERO);
+    }
+
     #[tokio::test]
     async fn under_load_a_commit_waits_for_the_next_entries() {
         for (busy, lens, sent) in [
@@ -395,14 +431,14 @@ mod tests {
             let requests: Vec<_> = lens.iter().map(|lens| request(lens)).collect();
             let input = stream::iter(requests).chain(stream::pending());
             let mut coalesced = CoalescedRequests::new(input, watch::channel(0).1);
-            coalesced.busy = busy;
+            coalesced.commit_wait = if busy { COMMIT_WAIT } else { Duration::ZERO };
             for count in sent {
                 assert_eq!(coalesced.next().await.unwrap().entries.len(), count);
             }
         }
 
         let mut ending = CoalescedRequests::new(stream::iter([request(&[])]), watch::channel(0).1);
-        ending.busy = true;
+        ending.commit_wait = COMMIT_WAIT;
         assert!(ending.next().await.is_some() && ending.next().await.is_none());
     }
 }
