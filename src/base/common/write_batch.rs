@@ -178,6 +178,7 @@ impl WriteBatch {
     }
 
     /// The change at an offset returned by [`Self::offsets`].
+    #[inline]
     pub fn at(&self, offset: usize) -> RowOp<'_> {
         self.read(offset).0
     }
@@ -199,6 +200,7 @@ impl WriteBatch {
         lines.fold(0, |seen, byte| seen ^ byte)
     }
 
+    #[inline]
     fn read(&self, offset: usize) -> (RowOp<'_>, usize) {
         let header = &self.bytes[offset..offset + HEADER_LEN];
         let length = |at: usize| {

@@ -20,9 +20,13 @@ const SMALL_BATCH_LEN: usize = 4096;
 /// The maximum size of a buffer into which small batches are copied, in bytes.
 const SHARED_BUFFER_LEN: usize = 1024 * 1024;
 
-/// The number of rows to prefetch ahead while draining. Rows that are adjacent in key order are
-/// scattered in memory.
-const PREFETCH_DISTANCE: usize = 8;
+/// The number of rows to prefetch together. Rows that are adjacent in key order are scattered in
+/// memory, and the processor can overlap their TLB misses only if the prefetches are consecutive.
+const PREFETCH_ROWS: usize = 16;
+/// How many bytes ahead a batch is prefetched while its rows are read in order.
+const READAHEAD_LEN: usize = 1024;
+/// The most slots that are sorted without yielding the CPU.
+const SORT_STEP_SLOTS: usize = 32 * 1024;
 
 /// The batches of row changes submitted since the last flush, in submission order.
 #[derive(Debug, Default)]
@@ -54,6 +58,8 @@ struct Slot {
 /// The number of bits of `Slot::location` that hold the offset. It exceeds 32, because copying a
 /// large value can make a batch larger than 4 GiB.
 const OFFSET_BITS: u32 = 40;
+/// The `Slot::location` of a change that a later change of the same row replaces.
+const SUPERSEDED: u64 = u64::MAX;
 
 impl Slot {
     /// Whether the prefix reaches the end of the key.
@@ -89,17 +95,43 @@ fn prefix(key: &[u8], from: usize) -> u64 {
     u64::from_be_bytes(prefix)
 }
 
-/// The length of the longest prefix that all keys share.
-fn common_prefix_len<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
-    let Some(first) = keys.next() else {
-        return 0;
-    };
-    keys.fold(first.len(), |len, key| {
-        if key.starts_with(&first[..len]) {
-            return len;
-        }
-        first.iter().zip(key).take_while(|(a, b)| a == b).count()
-    })
+/// The longest prefix that both keys share.
+fn common_prefix<'a>(first: &'a [u8], second: &[u8]) -> &'a [u8] {
+    if second.starts_with(first) {
+        return first;
+    }
+    &first[..first.iter().zip(second).take_while(|(a, b)| a == b).count()]
+}
+
+/// The key of a put or a delete.
+fn point_key(op: RowOp<'_>) -> Option<&[u8]> {
+    match op {
+        RowOp::Put { key, .. } | RowOp::Delete { key } => Some(key),
+        RowOp::DeleteRange { .. } => None,
+    }
+}
+
+/// Sorts slots by prefix, then by submission order.
+fn sort_by_prefix(slots: &mut [Slot]) {
+    // Combining both fields into one `u128` lets the sort compare slots without a branch.
+    let order = |slot: &Slot| u128::from(slot.prefix) << 64 | u128::from(slot.location);
+    if slots.len() <= SORT_STEP_SLOTS {
+        slots.sort_unstable_by_key(order);
+        return;
+    }
+
+    let (lower, _, upper) = slots.select_nth_unstable_by_key(slots.len() / 2, order);
+    for half in [lower, upper] {
+        background::maybe_yield();
+        sort_by_prefix(half);
+    }
+}
+
+/// Marks all but the last of one row's changes as superseded.
+fn keep_last(changes: &mut [Slot]) {
+    for slot in changes.iter_mut().rev().skip(1) {
+        slot.location = SUPERSEDED;
+    }
 }
 
 impl WriteBuffer {
@@ -142,6 +174,7 @@ impl WriteBuffer {
     pub fn drain<E>(&self, mut visit: impl FnMut(RowOp<'_>) -> Result<(), E>) -> Result<(), E> {
         let (mut points, mut ranges) = self.slots();
         self.sort(&mut points, PREFIX_PASSES);
+        points.retain(|slot| slot.location != SUPERSEDED);
         ranges.sort_unstable_by(|a, b| self.key(a).cmp(self.key(b)));
 
         // Merge overlapping ranges, such as those of repeated flushes of a database. RocksDB keeps
@@ -161,20 +194,15 @@ impl WriteBuffer {
         // The ranges that start at or before the current row, with the newest on top. Only the top
         // one matters, so a range that has ended is dropped when it reaches the top.
         let mut open_ranges: BinaryHeap<(u64, Slot)> = BinaryHeap::new();
-        let all = &points[..];
-        let mut points = all.iter().enumerate().peekable();
-        while let Some((at, slot)) = points.next() {
+        for (at, slot) in points.iter().enumerate() {
             background::step();
-            if let Some(later) = all.get(at + PREFETCH_DISTANCE) {
-                self.buffers[later.buffer()].prefetch(later.offset());
+            if at.is_multiple_of(PREFETCH_ROWS) {
+                for later in points.iter().skip(at + PREFETCH_ROWS).take(PREFETCH_ROWS) {
+                    self.prefetch(later);
+                }
             }
 
             let key = self.key(slot);
-            let next = points.peek();
-            if next.is_some_and(|(_, next)| next.prefix == slot.prefix && self.key(next) == key) {
-                continue;
-            }
-
             while let Some(range) = ranges.next_if(|range| self.key(range) <= key) {
                 open_ranges.push((range.sequence(), range));
             }
@@ -195,62 +223,100 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Sorts puts and deletes by key, then by submission order. The `prefix` of every slot must
-    /// have been taken at the same key offset. Slots with equal prefixes, which are common among a
-    /// collection's elements, are sorted again by later key bytes, because comparing whole keys
-    /// causes cache misses.
+    /// Sorts puts and deletes by key, and marks those that are [`SUPERSEDED`]. The `prefix` of
+    /// every slot must have been taken at the same key offset.
     fn sort(&self, points: &mut [Slot], passes_left: u32) {
-        // Combining both fields into one `u128` lets the sort compare slots without a branch.
-        points
-            .sort_unstable_by_key(|slot| u128::from(slot.prefix) << 64 | u128::from(slot.location));
+        sort_by_prefix(points);
 
-        for group in points.chunk_by_mut(|a, b| a.prefix == b.prefix) {
-            // If the prefix covers the whole key, the group holds changes of a single row, which
-            // are already in submission order.
-            if group.len() == 1 || group[0].covers_whole_key() {
-                continue;
-            }
-            if passes_left == 0 {
-                group.sort_unstable_by(|a, b| {
-                    let by_key = self.key(a).cmp(self.key(b));
-                    by_key.then_with(|| a.sequence().cmp(&b.sequence()))
-                });
-                continue;
-            }
+        let mut start: usize = 0;
+        let mut prefetched: usize = 0;
+        while let Some(&first) = points.get(start) {
+            background::step();
+            let equal = points[start..]
+                .iter()
+                .take_while(|slot| slot.prefix == first.prefix);
+            let end = start + equal.count();
 
-            let common = common_prefix_len(group.iter().map(|slot| self.key(slot)));
-            for slot in &mut *group {
-                slot.prefix = prefix(self.key(slot), common);
+            if end - start == 1 || first.covers_whole_key() {
+                keep_last(&mut points[start..end]);
+            } else {
+                let ahead = points.len().min(end + PREFETCH_ROWS);
+                for slot in &points[prefetched.max(end)..ahead] {
+                    self.prefetch(slot);
+                }
+                prefetched = ahead;
+                self.sort_group(&mut points[start..end], passes_left);
             }
-            self.sort(group, passes_left - 1);
+            start = end;
         }
+    }
+
+    /// Continues [`Self::sort`] for slots with equal prefixes, which are common among a
+    /// collection's elements. It uses later key bytes, because comparing whole keys causes cache
+    /// misses.
+    fn sort_group(&self, group: &mut [Slot], passes_left: u32) {
+        if passes_left == 0 {
+            group.sort_unstable_by_key(|slot| (self.key(slot), slot.sequence()));
+            group
+                .chunk_by_mut(|a, b| self.key(a) == self.key(b))
+                .for_each(keep_last);
+            return;
+        }
+
+        let mut common = self.key(&group[0]);
+        for slot in &*group {
+            background::step();
+            common = common_prefix(common, self.key(slot));
+        }
+        for slot in &mut *group {
+            background::step();
+            slot.prefix = prefix(self.key(slot), common.len());
+        }
+        self.sort(group, passes_left - 1);
     }
 
     /// Returns two unsorted lists of slots: one for the puts and deletes, and one for the range
     /// deletions.
     fn slots(&self) -> (Vec<Slot>, Vec<Slot>) {
-        let rows = self.buffers.iter().flat_map(WriteBatch::iter);
-        let common = common_prefix_len(rows.filter_map(|op| match op {
-            RowOp::Put { key, .. } | RowOp::Delete { key } => Some(key),
-            RowOp::DeleteRange { .. } => None,
-        }));
+        // Guess the keys' common prefix from a sample, which usually saves a pass over all rows.
+        let sample = self
+            .buffers
+            .iter()
+            .filter_map(|rows| rows.iter().find_map(point_key));
+        let mut common = sample.reduce(common_prefix).unwrap_or_default();
+        let guessed_len = common.len();
 
         let mut points = Vec::new();
         let mut ranges = Vec::new();
         for (buffer, rows) in self.buffers.iter().enumerate() {
             for (offset, op) in rows.offsets() {
                 background::step();
-                let (key, to) = match op {
-                    RowOp::Put { key, .. } | RowOp::Delete { key } => (key, &mut points),
-                    RowOp::DeleteRange { from, .. } => (from, &mut ranges),
-                };
-                to.push(Slot {
-                    prefix: prefix(key, common),
-                    location: (buffer as u64) << OFFSET_BITS | offset as u64,
-                });
+                rows.prefetch(rows.len().min(offset + READAHEAD_LEN));
+                let location = (buffer as u64) << OFFSET_BITS | offset as u64;
+                if let Some(key) = point_key(op) {
+                    common = common_prefix(common, key);
+                    let prefix = prefix(key, guessed_len);
+                    points.push(Slot { prefix, location });
+                } else {
+                    ranges.push(Slot {
+                        prefix: 0,
+                        location,
+                    });
+                }
+            }
+        }
+
+        if common.len() < guessed_len {
+            for slot in &mut points {
+                background::step();
+                slot.prefix = prefix(self.key(slot), common.len());
             }
         }
         (points, ranges)
+    }
+
+    fn prefetch(&self, slot: &Slot) {
+        self.buffers[slot.buffer()].prefetch(slot.offset());
     }
 
     fn at(&self, slot: &Slot) -> RowOp<'_> {
@@ -361,6 +427,22 @@ mod tests {
             }
             buffer.push(rows);
         }
+
+        let expected: Vec<_> = model.into_iter().collect();
+        assert_eq!(drain(&buffer).1, expected);
+    }
+
+    #[test]
+    fn a_buffer_that_is_sorted_in_steps_keeps_the_last_changes() {
+        let mut rows = WriteBatch::new();
+        let mut model = Points::new();
+        for number in 0..2 * SORT_STEP_SLOTS + 2 {
+            let key = (number * 7919 % 1001).to_string().into_bytes();
+            rows.put(&key, &number.to_le_bytes());
+            model.insert(key, Some(number.to_le_bytes().to_vec()));
+        }
+        let mut buffer = WriteBuffer::default();
+        buffer.push(rows);
 
         let expected: Vec<_> = model.into_iter().collect();
         assert_eq!(drain(&buffer).1, expected);
