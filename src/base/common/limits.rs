@@ -64,6 +64,9 @@ pub const LOG_CAP: u64 = 8 << 30;
 pub const LOG_BALLAST_LEN: u64 = 64 * 1024 * 1024;
 /// Once this many bytes of rows are buffered, the store writes them to disk as a sorted run.
 pub const STORE_WINDOW_BYTES: usize = 16 * 1024 * 1024;
+/// The store's write buffer can grow to this many times its configured size. A checkpoint, a
+/// shutdown and a request that needs the memory all wait until it is written.
+pub const STORE_WINDOW_FACTOR_MAX: usize = 8;
 /// Maximum bytes of rows that wait to be written to the store. Above this, the primary waits before
 /// it proposes more batches (`Store::is_backlog_full`).
 pub const STORE_BACKLOG_BYTES: usize = 48 * 1024 * 1024;

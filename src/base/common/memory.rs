@@ -13,6 +13,7 @@
 //! ([`Freeing`]).
 
 mod cgroup;
+pub mod loan;
 pub mod pressure;
 pub mod sockets;
 
@@ -185,10 +186,14 @@ impl Plan {
             self.ceiling().saturating_sub(MARGIN)
         };
 
-        bytes <= self.free_below(limit, own) || {
+        let fits = bytes <= self.free_below(limit, own) || {
             let _ = purge();
             bytes <= self.free_below(limit, own)
+        };
+        if !fits {
+            loan::recall();
         }
+        fits
     }
 }
 
@@ -354,10 +359,10 @@ impl Drop for StoreReservation {
     }
 }
 
-/// Whether the store has a large reservation, which it will release by itself when it finishes
-/// writing or merging.
+/// Whether the store has a large reservation or borrowed memory, which it will release by itself
+/// when it finishes writing or merging.
 pub fn store_is_busy() -> bool {
-    STORE_RESERVED.load(Relaxed) >= MARGIN / 2
+    STORE_RESERVED.load(Relaxed) >= MARGIN / 2 || loan::is_outstanding()
 }
 
 /// See [`Reservation::credit`].

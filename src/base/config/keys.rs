@@ -213,8 +213,10 @@ keys! {
     /// The size of the buffer that collects committed changes before they are written to the store
     /// as one sorted run, in bytes. A larger buffer coalesces more writes and costs twice its size
     /// in memory. Some nodes use up to a quarter less, so that they do not all flush at once.
+    /// While keys are overwritten, the buffer grows up to eightfold into unused `maxmemory`.
     store_window_bytes: u64, Number, limits::STORE_WINDOW_BYTES as u64, "";
-    /// Writes wait when this many bytes of changes have not yet reached the store.
+    /// Writes wait when this many bytes of changes have not yet reached the store, not counting the
+    /// growth of its buffers beyond store_window_bytes.
     store_backlog_bytes: u64, Number, limits::STORE_BACKLOG_BYTES as u64, "";
     /// The longest time before a change is written to the store, in milliseconds. This limits how
     /// much of the log is replayed at a restart.

@@ -26,7 +26,7 @@ use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
 use pontoon_keyspace::{Keys, Layout};
-use pontoon_store::{Position, Store};
+use pontoon_store::{DataSize, Position, Store};
 use pontoon_wal::Log;
 
 use super::log_storage::placeholders::Resolver;
@@ -352,6 +352,7 @@ impl StateMachine {
         if applied.complete {
             tiering::append_swept(&mut core, &mut applied.rows);
             let position = self.position(&core, index, term, applied.digest);
+            self.store.set_data_size(data_size(&core));
             self.store.submit(applied.rows, position);
         }
         if !was_serving && core.is_serving() {
@@ -551,6 +552,18 @@ impl RaftStateMachine<Config> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         self.load_installed()?;
         self.snapshots.current().await
+    }
+}
+
+/// The sizes that the store's write buffer follows. A tiered service lends it no memory, because a
+/// value cannot leave memory while its rows are buffered.
+fn data_size(core: &EngineState) -> DataSize {
+    if tiering::may_have_cold_keys(core) {
+        return DataSize::default();
+    }
+    DataSize {
+        bytes: core.memory(),
+        limit_bytes: core.settings.maxmemory,
     }
 }
 

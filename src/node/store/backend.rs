@@ -89,6 +89,9 @@ pub trait Directory: Send + Sync {
     fn worth_merging(&self, data: u64) -> bool;
     /// Compacts all sorted runs into one. Blocks until the compaction has finished.
     fn merge_all(&self);
+    /// Starts a compaction of all data without waiting for the usual number of runs, if the newer
+    /// runs outweigh the oldest, and `bytes_min` of rows were written since it last did so.
+    fn merge_early(&self, _bytes_min: u64) {}
     /// The bytes that the running compactions have written, or `None` if none is running.
     fn compaction_progress(&self) -> Option<u64> {
         None

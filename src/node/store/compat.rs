@@ -66,6 +66,7 @@ impl Store {
         let options = crate::Options {
             dir: options.dir,
             window_bytes: options.window_bytes,
+            window_bytes_max: options.window_bytes,
             backlog_bytes: options.backlog_bytes,
             flush_interval: options.flush_interval,
             base: backend::to_current(options.base),

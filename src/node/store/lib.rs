@@ -30,6 +30,7 @@ mod reserve;
 mod rocks;
 pub mod sst;
 mod tasks;
+mod window;
 mod write_buffer;
 mod writer;
 
@@ -53,6 +54,7 @@ pub use position::{DecodeError, Position};
 pub use reader::{Cursor, Reader};
 pub use reserve::Reserve;
 pub use rocks::{Rocks, RocksWithReserve};
+pub use window::DataSize;
 pub use write_buffer::WriteBuffer;
 
 use pontoon_common::background::SimulatedLatency;
@@ -72,7 +74,10 @@ pub struct Options {
     /// The size in bytes at which the write buffer is flushed. A larger buffer coalesces more
     /// changes, but two buffers may be in memory at once.
     pub window_bytes: usize,
-    /// The number of unwritten bytes above which [`Store::is_backlog_full`] returns true.
+    /// The size to which the write buffer may grow; see [`Store::set_data_size`].
+    pub window_bytes_max: usize,
+    /// The number of unwritten bytes above which [`Store::is_backlog_full`] returns true, not
+    /// counting the growth of the buffers.
     pub backlog_bytes: usize,
     /// The maximum time that a row waits to be written. If only the log position has changed, the
     /// write is delayed six times as long.
@@ -92,6 +97,7 @@ impl Options {
         Self {
             dir: dir.into(),
             window_bytes: limits::STORE_WINDOW_BYTES,
+            window_bytes_max: limits::STORE_WINDOW_FACTOR_MAX * limits::STORE_WINDOW_BYTES,
             backlog_bytes: limits::STORE_BACKLOG_BYTES,
             flush_interval: Duration::from_secs(10),
             base: Arc::new(Rocks),
@@ -159,6 +165,12 @@ impl Store {
     /// submitted as a whole with its last entry.
     pub fn submit(&self, rows: WriteBatch, position: Position) {
         self.shared.submit(rows, position);
+    }
+
+    /// Reports the size of the data, by which the write buffer grows and shrinks. Call this before
+    /// each [`Store::submit`].
+    pub fn set_data_size(&self, data: DataSize) {
+        self.shared.set_data_size(data);
     }
 
     /// The number of bytes submitted and not yet written.

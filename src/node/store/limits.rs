@@ -7,6 +7,8 @@ pub const STORE_OPEN_FILES_MAX: u64 = 256;
 /// The maximum number of sorted runs that await compaction. At the limit, the store waits before it
 /// writes another. Each running compaction can have as many again.
 pub const STORE_RUNS_MAX: u64 = 32;
+/// The number of bytes written to an SST file between two syncs.
+pub(crate) const SYNC_BYTES: u64 = 1024 * 1024;
 /// The size of RocksDB's cache of index and data blocks, in bytes.
 pub const STORE_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// The maximum number of files that a checkpoint reader keeps open, not counting the files that its

@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use zstd as _;
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
 
-use self::options::{Context, FILE_BYTES, SYNC_BYTES, options};
+use self::options::{AMPLIFICATION_PERCENT, COMPACTION_TRIGGER, Context, FILE_BYTES, options};
 use super::backend::{Backend, Directory, OnRow};
 use super::point_reads::{Tuning, end_of_prefix};
 use super::reserve::Reserve;
@@ -52,6 +52,9 @@ pub(crate) const LOAD_READAHEAD: usize = 512 * 1024;
 /// bytes.
 const INDEX_SIZE_DIVISOR: u64 = 256;
 
+/// RocksDB's option for the number of sorted runs that triggers a compaction.
+const TRIGGER_OPTION: &str = "level0_file_num_compaction_trigger";
+
 /// An open RocksDB directory.
 pub(crate) struct Db {
     db: Arc<DB>,
@@ -64,6 +67,10 @@ pub(crate) struct Db {
     context: Arc<Context>,
     /// Whether automatic compactions are paused.
     compactions_paused: AtomicBool,
+    /// Whether `merge_early` has lowered the trigger, which lasts until the next run is written.
+    is_trigger_lowered: AtomicBool,
+    /// The uncompressed bytes of the rows that were written since the trigger was last lowered.
+    written_bytes: AtomicU64,
 }
 
 impl Db {
@@ -170,6 +177,8 @@ impl Db {
             open_files: Mutex::default(),
             context,
             compactions_paused: AtomicBool::new(false),
+            is_trigger_lowered: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
         };
         Ok((db, position))
     }
@@ -217,11 +226,13 @@ impl Db {
         // wait behind that.
         let mut file = File::open(&self.scratch)
             .ok()
-            .map(|f| IncrementalSyncWriter::new(f, SYNC_BYTES));
+            .map(|f| IncrementalSyncWriter::new(f, limits::SYNC_BYTES));
 
+        let mut bytes = 0;
         run.put(POSITION_ROW, position.encode())?;
         buffer.drain(|op| match op {
             RowOp::Put { key, value } => {
+                bytes += (key.len() + value.len()) as u64;
                 // A sync error can be ignored here, because RocksDB also gets it on its own
                 // descriptor.
                 let synced = file.as_mut().map(|f| f.wrote(key.len() + value.len()));
@@ -236,6 +247,11 @@ impl Db {
         })?;
         run.finish()?;
         drop(run);
+
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if self.is_trigger_lowered.swap(false, Ordering::Relaxed) {
+            self.set_option(TRIGGER_OPTION, &COMPACTION_TRIGGER.to_string());
+        }
 
         let mut ingest = IngestExternalFileOptions::default();
         ingest.set_move_files(true);
@@ -328,6 +344,14 @@ impl Db {
         cache.set_capacity(self.context.cache_bytes);
 
         cuts.iter().map(|rest| prefixed(rest)).collect()
+    }
+
+    fn set_option(&self, name: &str, value: &str) {
+        // The setting takes effect even if a full disk prevents RocksDB from saving its OPTIONS
+        // file, which is only informational.
+        if let Err(error) = self.db.set_options(&[(name, value)]) {
+            tracing::debug!(%error, "cannot save the RocksDB options");
+        }
     }
 
     fn int_property(&self, property: &str) -> u64 {
@@ -512,13 +536,26 @@ impl Directory for Db {
 
     fn hold_merges(&self, held: bool) {
         if self.compactions_paused.swap(held, Ordering::Relaxed) != held {
-            let value = held.to_string();
-            // The setting takes effect even if a full disk prevents RocksDB from saving its OPTIONS
-            // file, which is only informational.
-            let options = [("disable_auto_compactions", value.as_str())];
-            if let Err(error) = self.db.set_options(&options) {
-                tracing::debug!(%error, "cannot save the RocksDB options");
-            }
+            self.set_option("disable_auto_compactions", &held.to_string());
+        }
+    }
+
+    /// Lowers RocksDB's trigger, because a manual compaction would block the writer.
+    fn merge_early(&self, bytes_min: u64) {
+        if self.written_bytes.load(Ordering::Relaxed) < bytes_min
+            || self.compactions_paused.load(Ordering::Relaxed)
+            || self.int_property("rocksdb.num-running-compactions") > 0
+        {
+            return;
+        }
+
+        // Until the first compaction, all runs can be in one level, and count as the oldest.
+        let oldest = self.oldest_run_bytes();
+        let newer = self.disk_bytes().saturating_sub(oldest);
+        if newer == 0 || newer * 100 >= oldest * AMPLIFICATION_PERCENT as u64 {
+            self.written_bytes.store(0, Ordering::Relaxed);
+            self.is_trigger_lowered.store(true, Ordering::Relaxed);
+            self.set_option(TRIGGER_OPTION, "2");
         }
     }
 
@@ -613,9 +650,42 @@ mod tests {
 
     use rocksdb::CompactionDecision;
 
-    use super::options::COMPACTION_TRIGGER;
     use super::*;
     use crate::WriteBatch;
+
+    #[test]
+    fn a_few_large_runs_are_merged_once_they_outweigh_the_oldest() {
+        let temp = tempfile::tempdir().unwrap();
+        Db::create(temp.path()).unwrap();
+        let (db, _) = Db::open(temp.path()).unwrap();
+        let mut rows = WriteBatch::new();
+        for number in 0..5000 {
+            rows.put(
+                format!("key:{number}").as_bytes(),
+                &rand::random::<[u8; 32]>(),
+            );
+        }
+        let mut buffer = WriteBuffer::default();
+        buffer.push(rows);
+        let merges_after_write = |bytes_min| {
+            db.write(&buffer, &Position::default(), &|| ()).unwrap();
+            let before = db.disk_bytes();
+            db.merge_early(bytes_min);
+            db.db.wait_for_compact(&Default::default()).unwrap();
+            db.disk_bytes() < before / 2
+        };
+
+        for _ in 0..3 {
+            assert!(!merges_after_write(u64::MAX), "too little was written");
+        }
+        assert!(merges_after_write(0));
+        assert!(
+            !merges_after_write(0),
+            "one run is no larger than the oldest"
+        );
+        assert!(!merges_after_write(u64::MAX), "the usual trigger applies");
+        assert!(merges_after_write(0));
+    }
 
     #[test]
     fn new_runs_are_merged_during_a_long_compaction() {

@@ -2,6 +2,7 @@
 
 mod exact;
 mod full;
+mod growth;
 mod tuned;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ fn options(dir: &Path) -> Options {
     Options {
         dir: dir.to_path_buf(),
         window_bytes: 32 * 1024,
+        window_bytes_max: 1024 * 1024,
         backlog_bytes: 256 * 1024,
         flush_interval: Duration::from_secs(3600),
         base: Arc::new(Rocks),

@@ -24,12 +24,18 @@ use super::backend::{Backend, Directory};
 use super::headroom::{self, Forecast};
 use super::large_rows::LargeRows;
 use super::point_reads::Tuning;
+use super::window::{DataSize, Window};
 use super::write_buffer::WriteBuffer;
 use super::{Error, FatalHook, Position, WriteBatch, current, heap};
 use crate::limits;
 
 /// How often the writer checks for failed background compactions.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the writer checks whether it must return borrowed memory.
+const LOAN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Runs from a larger window are compacted early once they hold this many times `window_bytes`.
+/// That is nearly what the usual number of runs holds, so a restart has no more rows to read.
+const EARLY_COMPACTION_WINDOWS: u64 = 16;
 /// How often a stalled writer checks whether compaction has caught up.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay before a write to a full disk is retried.
@@ -38,9 +44,9 @@ const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Without the pause, every sync of the log would wait behind a sync of the SST file until the file
 /// is complete.
 const WRITE_DELAY: Duration = Duration::from_millis(50);
-/// A write is throttled only while the backlog, including that write, is at most `flush_bytes +
-/// flush_bytes / DELAY_BACKLOG_DIVISOR`. Clients without pipelining rarely produce more. With a
-/// larger backlog, throttling would make clients wait.
+/// A write is throttled only while the backlog, including that write, exceeds its window by at most
+/// the window divided by this. Clients without pipelining rarely produce more. With a larger
+/// backlog, throttling would make clients wait.
 const DELAY_BACKLOG_DIVISOR: usize = 8;
 /// Near the cgroup's memory limit, the write buffer is flushed at `window_bytes` divided by this.
 const LOW_MEMORY_BUFFER_DIVISOR: usize = 8;
@@ -83,6 +89,7 @@ pub(crate) enum Request {
 #[derive(Default)]
 struct Queue {
     buffer: WriteBuffer,
+    window: Window,
     last: Option<Position>,
     /// When the oldest unwritten change was submitted.
     oldest_at: Option<Instant>,
@@ -133,7 +140,10 @@ impl Shared {
             window_bytes: options.window_bytes,
             interval: options.flush_interval,
             backlog_limit: options.backlog_bytes,
-            queue: Mutex::default(),
+            queue: Mutex::new(Queue {
+                window: Window::new(options.window_bytes, options.window_bytes_max),
+                ..Queue::default()
+            }),
             wake: Condvar::new(),
             wake_task: Notify::new(),
             backend: options.base.clone(),
@@ -153,6 +163,10 @@ impl Shared {
         }
     }
 
+    pub(crate) fn set_data_size(&self, data: DataSize) {
+        self.queue.lock().window.data = data;
+    }
+
     /// Queues the rows of one entry, or discards them if the store has stopped.
     pub(crate) fn submit(&self, rows: WriteBatch, position: Position) {
         let mut queue = self.queue.lock();
@@ -167,8 +181,13 @@ impl Shared {
             "entries are submitted in order"
         );
 
+        let bytes = rows.weight();
+        let backlog = self.backlog.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        queue
+            .window
+            .record_submit(bytes, backlog, (self.disk_room)());
+
         let before = queue.buffer.bytes();
-        self.backlog.fetch_add(rows.weight(), Ordering::Relaxed);
         queue.buffer.push(rows);
         queue.last = Some(position);
         let first = queue.oldest_at.is_none();
@@ -176,7 +195,7 @@ impl Shared {
             queue.oldest_at = Some(Instant::now());
         }
 
-        let full = queue.buffer.bytes() >= self.flush_bytes();
+        let full = self.is_buffer_full(&queue);
         // The flush interval is shorter once the buffer holds rows, so the first row must wake the
         // writer to recompute its deadline.
         let dirty = before == 0 && queue.buffer.bytes() > 0;
@@ -190,12 +209,19 @@ impl Shared {
     ///
     /// A flush and the compaction after it need several megabytes. Near the cgroup's limit they
     /// must start before the buffer has taken that memory, or the kernel would kill the node.
-    fn flush_bytes(&self) -> usize {
+    fn flush_bytes(&self, queue: &Queue) -> usize {
         if pressure::cgroup_headroom() < pressure::CRITICAL {
             self.window_bytes / LOW_MEMORY_BUFFER_DIVISOR
         } else {
-            self.window_bytes
+            self.window_bytes + queue.window.growth((self.disk_room)())
         }
+    }
+
+    fn is_buffer_full(&self, queue: &Queue) -> bool {
+        let bytes = queue.buffer.bytes();
+        // Clients that wait for room cannot fill a window that has grown meanwhile.
+        let is_stalled = bytes >= self.window_bytes && self.exceeds_backlog_limit(queue);
+        is_stalled || bytes >= self.flush_bytes(queue)
     }
 
     /// Queues a request, or answers it with the reason why the store has stopped.
@@ -226,7 +252,11 @@ impl Shared {
 
     /// Whether the backlog exceeds its limit, so that no more log entries should be proposed.
     pub(crate) fn is_backlog_full(&self) -> bool {
-        self.backlog() > self.backlog_limit
+        self.backlog() > self.backlog_limit && self.exceeds_backlog_limit(&self.queue.lock())
+    }
+
+    fn exceeds_backlog_limit(&self, queue: &Queue) -> bool {
+        self.backlog().saturating_sub(queue.window.borrowed()) > self.backlog_limit
     }
 
     /// Whether the disk is nearly full.
@@ -350,8 +380,7 @@ impl Shared {
             self.large_rows.lock().record_run(&*db, large, has_room);
         }
 
-        self.backlog.fetch_sub(bytes, Ordering::Relaxed);
-        self.room.notify_waiters();
+        self.reduce_backlog(bytes);
 
         let mut result = written;
         for request in requests {
@@ -362,6 +391,14 @@ impl Shared {
             }
         }
         result.map(|()| true)
+    }
+
+    fn reduce_backlog(&self, bytes: usize) {
+        let mut queue = self.queue.lock();
+        let backlog = self.backlog.fetch_sub(bytes, Ordering::Relaxed) - bytes;
+        queue.window.record_flush(backlog, (self.disk_room)());
+        drop(queue);
+        self.room.notify_waiters();
     }
 
     /// Writes all submitted changes on the calling thread, instead of waiting for the writer.
@@ -385,7 +422,7 @@ impl Shared {
 
     /// How long the writer may sleep unless it is woken, or `None` if it has work now.
     fn time_until_work(&self, queue: &Queue) -> Option<Duration> {
-        if !queue.requests.is_empty() || queue.buffer.bytes() >= self.flush_bytes() {
+        if !queue.requests.is_empty() || self.is_buffer_full(queue) {
             return None;
         }
         let Some(oldest_at) = queue.oldest_at else {
@@ -396,14 +433,22 @@ impl Shared {
             _ => self.interval,
         };
         let left = interval.saturating_sub(oldest_at.elapsed());
-        (!left.is_zero()).then(|| left.min(HEALTH_INTERVAL))
+        let poll_interval = match queue.window.borrowed() {
+            0 => HEALTH_INTERVAL,
+            _ => LOAN_POLL_INTERVAL,
+        };
+        (!left.is_zero()).then(|| left.min(poll_interval))
     }
 
     /// Waits for work, and does periodic maintenance meanwhile.
     fn wait(&self) -> Result<(), Error> {
         let mut queue = self.queue.lock();
+        let mut maintained_at = Instant::now();
         while let Some(timeout) = self.time_until_work(&queue) {
-            if self.wake.wait_for(&mut queue, timeout).timed_out() {
+            let timed_out = self.wake.wait_for(&mut queue, timeout).timed_out();
+            let is_due = queue.window.borrowed() == 0 || maintained_at.elapsed() >= HEALTH_INTERVAL;
+            if timed_out && is_due {
+                maintained_at = Instant::now();
                 parking_lot::MutexGuard::unlocked(&mut queue, || self.maintain())?;
             }
         }
@@ -465,11 +510,11 @@ impl Shared {
         (buffer, last, queue.requests.drain(..count).collect())
     }
 
-    /// Whether the current write may be slowed down: no request is waiting, the backlog is small,
+    /// Whether a write of `bytes` may be slowed down: no request is waiting, the backlog is small,
     /// and the disk is not nearly full. On a nearly full disk the write should finish quickly,
     /// because an incomplete SST file uses space and frees none.
-    fn may_throttle(&self, queue: &Queue) -> bool {
-        let flush_bytes = self.flush_bytes();
+    fn may_throttle(&self, queue: &Queue, bytes: usize) -> bool {
+        let flush_bytes = self.flush_bytes(queue).min(bytes.max(self.window_bytes));
         let slack = flush_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
             && self.backlog() <= flush_bytes.saturating_add(slack)
@@ -478,10 +523,10 @@ impl Shared {
 
     /// Sleeps for up to [`WRITE_DELAY`] to leave the disk to the log, as long as throttling is
     /// allowed.
-    fn throttle(&self) {
+    fn throttle(&self, bytes: usize) {
         let mut queue = self.queue.lock();
         let until = Instant::now() + WRITE_DELAY;
-        while self.may_throttle(&queue) {
+        while self.may_throttle(&queue, bytes) {
             if self.wake.wait_until(&mut queue, until).timed_out() {
                 return;
             }
@@ -510,13 +555,18 @@ impl Shared {
             db.health()?;
         }
 
-        let throttle = || {
+        let is_enlarged =
+            buffer.bytes() > self.window_bytes && self.queue.lock().window.borrowed() > 0;
+        let after_sync = || {
+            if is_enlarged {
+                self.record_progress();
+            }
             if !awaited {
-                self.throttle();
+                self.throttle(buffer.bytes());
             }
         };
         let mut logged = false;
-        while let Err(error) = db.write(buffer, &last, &throttle) {
+        while let Err(error) = db.write(buffer, &last, &after_sync) {
             // On a full disk the store is unchanged and the log still has the entries, so retry.
             if !matches!(error, Error::Full { .. }) || self.closing.load(Ordering::Relaxed) {
                 return Err(error);
@@ -532,7 +582,18 @@ impl Shared {
             std::thread::sleep(DISK_FULL_RETRY_DELAY);
         }
         self.durable.send_replace(Some(last));
+
+        if is_enlarged && !self.closing.load(Ordering::Relaxed) {
+            db.merge_early(EARLY_COMPACTION_WINDOWS * self.window_bytes as u64);
+        }
         Ok(())
+    }
+
+    fn record_progress(&self) {
+        let bytes = limits::SYNC_BYTES as usize;
+        let disk_room = (self.disk_room)();
+        self.queue.lock().window.record_progress(bytes, disk_room);
+        self.room.notify_waiters();
     }
 
     /// Handles a request and sends its reply. An error returned from here stops the store.
@@ -646,7 +707,7 @@ mod tests {
     fn writes_are_throttled_only_without_waiters_or_backlog() {
         let mut options = crate::Options::new("nowhere");
         options.window_bytes = 8000;
-        let may_throttle = |shared: &Shared| shared.may_throttle(&shared.queue.lock());
+        let may_throttle = |shared: &Shared| shared.may_throttle(&shared.queue.lock(), 8000);
         let shared = Shared::new(&options, Box::new(|_| ()));
         let mut rows = WriteBatch::new();
         rows.put(b"key", &[1; 8000]);

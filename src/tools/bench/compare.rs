@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use pontoon_common::limits::STORE_WINDOW_BYTES;
+use pontoon_common::limits::{STORE_WINDOW_BYTES, STORE_WINDOW_FACTOR_MAX};
 use pontoon_control::plan::Plan;
 use pontoon_term::table;
 use pontoon_term::{ExitStatus, print};
@@ -315,7 +315,7 @@ async fn measure_row(
         .filter_map(|r| r.backlog);
     if backlogs
         .clone()
-        .any(|(a, b)| b > a + STORE_WINDOW_BYTES as u64)
+        .any(|(a, b)| b > a + (STORE_WINDOW_FACTOR_MAX * STORE_WINDOW_BYTES) as u64)
     {
         problems.push("the store's backlog grew by more than one write buffer".to_string());
     }

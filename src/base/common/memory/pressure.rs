@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::cgroup::Cgroup;
-use super::{CGROUP_CEILING, MARGIN, MIB, STEP, plan, sockets};
+use super::{CGROUP_CEILING, MARGIN, MIB, STEP, loan, plan, sockets};
 
 /// When fewer bytes than this are left below the process's memory limit, connections pause and the
 /// server's memory guard frees memory.
@@ -186,6 +186,7 @@ pub async fn make_room(bytes: usize) {
         return;
     }
 
+    loan::recall();
     DEMAND.store(bytes, Relaxed);
     let attempt = async {
         // Repeat until the memory guard has read `DEMAND`. A `Round` that was already running

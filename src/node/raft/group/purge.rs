@@ -95,13 +95,14 @@ impl Group {
                 .map_or(snapshot, |id| id.index);
         }
 
-        let upto = self.archive.purge_upto(&RetentionBounds {
-            durable: snapshot.min(bounds.durable),
-            ..bounds
-        });
+        // The snapshot has flushed the write buffer, which can hold several segments' changes.
+        let durable = snapshot.min(self.store.durable_index());
+        let upto = self
+            .archive
+            .purge_upto(&RetentionBounds { durable, ..bounds });
         // The log has the only copy of later entries on this node.
         assert!(
-            upto <= snapshot.min(bounds.durable),
+            upto <= durable,
             "only entries that are in a snapshot and in the store are purged"
         );
         if upto > 0 {

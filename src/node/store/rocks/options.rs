@@ -28,7 +28,7 @@ const SST_FORMAT_VERSION: i32 = 7;
 pub(super) const COMPACTION_TRIGGER: i32 = 20;
 /// All sorted runs are compacted into one when the total size of the newer runs reaches this
 /// percentage of the oldest run's size.
-const AMPLIFICATION_PERCENT: i32 = 150;
+pub(super) const AMPLIFICATION_PERCENT: i32 = 150;
 /// A compacted run is split into files of this many bytes.
 pub(super) const FILE_BYTES: u64 = 32 * 1024 * 1024;
 /// The size of a data block, in bytes. Large blocks suit rows that are only ever scanned.
@@ -36,8 +36,6 @@ const BLOCK_BYTES: usize = 16 * 1024;
 /// LZ4's acceleration factor, which sets how fast it skips data without matches. At the default of
 /// 1, incompressible values cost a fifth of the store's CPU time.
 const LZ4_ACCELERATION: i32 = 12;
-/// The number of bytes written to an SST file between two syncs.
-pub(super) const SYNC_BYTES: u64 = 1024 * 1024;
 /// The readahead for each run during a compaction, in bytes.
 const COMPACTION_READAHEAD: usize = 128 * 1024;
 
@@ -158,7 +156,7 @@ pub(super) fn options(context: Arc<Context>) -> rocksdb::Options {
     // Every checkpoint copies the manifest, which would otherwise grow without limit.
     options.set_max_manifest_file_size(4 * 1024 * 1024);
     // Sync incrementally, so that a compaction does not leave many dirty pages to its final sync.
-    options.set_bytes_per_sync(SYNC_BYTES);
+    options.set_bytes_per_sync(limits::SYNC_BYTES);
     options.set_writable_file_max_buffer_size(256 * 1024);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
