@@ -42,9 +42,16 @@ def test_an_upgrade_from_the_latest_release_loses_nothing(plan, tmp_path):
         write_under(second, "old")
         write_under(first, "new")
 
-        for node in (third, second):
-            restart_with(service, node["id"], BIN)
-            writer.wait_for_writes(20)
+        # The two survivors of this crash run different releases, and need each other's vote.
+        restart_with(service, third["id"], BIN)
+        service.switch_over(first)
+        writer.wait_for_writes(20)
+        service.kill_primary()
+        writer.wait_for_writes(20)
+        service.wait_healthy()
+
+        restart_with(service, second["id"], BIN)
+        writer.wait_for_writes(20)
         writer.stop()
 
         # The last node has loaded what the old release stored.
