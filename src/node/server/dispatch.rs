@@ -2,11 +2,11 @@
 //! `execute` runs the requests that pass.
 //!
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
-//! Everything that a shard session sends is an internal request, so such a session runs no command.
 
 mod accounting;
 mod context;
 mod execute;
+mod internal;
 mod locks;
 mod parts;
 mod prerequisites;
@@ -29,6 +29,7 @@ pub(crate) use accounting::FURTHER_PART;
 pub use context::{Exec, Handler};
 pub use execute::{count_unblocked, execute, wall_us};
 pub(crate) use execute::{record, record_failure};
+pub(crate) use internal::Internal;
 pub(crate) use repeat::LastCommand;
 pub(crate) use replies::exec_abort;
 pub use replies::{refuse, suppress_reply};
@@ -41,7 +42,6 @@ use pontoon_common::limits::QUEUED_BYTES_MAX;
 use pontoon_common::memory::{self, pressure};
 use pontoon_engine::budget;
 use pontoon_engine::command::acl::Denied;
-use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
@@ -175,6 +175,7 @@ fn effective_flags(
 }
 
 /// Applies every check to a request, and then queues or executes it.
+#[inline]
 fn check_and_execute(
     last: &mut LastCommand,
     server: &Server,
@@ -183,24 +184,16 @@ fn check_and_execute(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
-    let repeated = last.take_if_repeated(args);
-    if let Some(step) = steps::Step::of(session, args) {
-        return step.run(server, core, session, args, out);
-    }
-
-    let is_internal = shards::is_request(session, args);
-    let known = if is_internal {
-        // Internal requests borrow the declaration of DEBUG.
-        Some(table::by_full_name(b"debug").expect("the command is declared"))
+    let repeated = last.repeated_by(core, args);
+    let spec = if let Some(spec) = repeated {
+        spec
+    } else if let Some(internal) = Internal::of(session, args) {
+        return internal.serve(server, core, session, args, out);
     } else {
-        repeated
-    };
-    let spec = match known.map_or_else(|| table::resolve(args), Ok) {
-        Ok(spec) => spec,
-        Err(_) if shards::participant::is_request(session, args) => {
-            return parts::serve(server, core, session, args, out);
+        match table::resolve(args) {
+            Ok(spec) => spec,
+            Err(unknown) => return replies::refuse_unknown(server, session, out, unknown, args),
         }
-        Err(unknown) => return replies::refuse_unknown(server, session, out, unknown, args),
     };
 
     let mut request = Request {
@@ -212,22 +205,26 @@ fn check_and_execute(
         proto: out.proto(),
     };
     let verdict = match repeated {
-        _ if is_internal => request.check_internal(),
-        Some(_) => request.check::<true>(),
-        None => request.check::<false>(),
+        Some(_) => last.check_again(&mut request),
+        None => request.check(),
     };
 
     match verdict {
         Ok(Action::Execute) => {
-            last.remember(&request);
+            if repeated.is_none() && request.core.is_primary() {
+                last.remember(&request);
+            }
             execute(server, core, session, spec, args, out)
         }
         Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
-        Err(Stop::Refuse(error)) if is_internal => refuse(server, session, None, out, &error),
-        Err(Stop::Refuse(error)) => refuse(server, session, Some(spec), out, &error),
+        Err(Stop::Refuse(error)) => {
+            last.forget();
+            refuse(server, session, Some(spec), out, &error)
+        }
         Err(Stop::Retry(result)) => {
-            if matches!(result, DispatchResult::NeedsOtherShards) {
-                last.keep(repeated);
+            // Routing a request changes nothing that the checks depend on.
+            if !matches!(result, DispatchResult::NeedsOtherShards) {
+                last.forget();
             }
             result
         }
@@ -279,21 +276,15 @@ fn postpone(cause: Delay, until: Option<Instant>) -> Result<(), Stop> {
 impl Request<'_> {
     /// Runs the checks. Their order decides which error a client sees, so it follows Redis's.
     ///
-    /// If the request `REPEATS` the previous command (see `repeat`), the checks that depend on
-    /// neither the arguments nor the data are skipped.
-    #[inline]
-    fn check<const REPEATS: bool>(&mut self) -> Result<Action, Stop> {
+    /// A check that depends on the arguments or the data belongs in `repeat` too.
+    fn check(&mut self) -> Result<Action, Stop> {
         let Request {
             server, spec, args, ..
         } = *self;
         self.check_arity()?;
-        if !REPEATS {
-            self.check_command_allowed()?;
-        }
+        self.check_command_allowed()?;
 
-        let queues = !REPEATS
-            && self.session.multi.is_some()
-            && !spec.has_property(Properties::NEVER_QUEUED);
+        let queues = self.session.multi.is_some() && !spec.has_property(Properties::NEVER_QUEUED);
         // The client's node has already admitted the command. EXEC checks what has changed since.
         if queues && self.session.client.is_routed() && self.core.is_primary() {
             self.check_slot_is_served()?;
@@ -308,38 +299,33 @@ impl Request<'_> {
 
         // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
         // rules.
-        let is_primary = REPEATS || self.core.is_primary();
+        let is_primary = self.core.is_primary();
         if is_primary {
             self.check_acl()?;
         } else {
             self.check_loaded()?;
         }
-        self.check_slot_is_served()?;
+        if self.has_slot_rules() {
+            self.check_slot_is_served()?;
+        }
         if !is_primary {
             self.route_at_standby()?;
             self.check_acl()?;
         }
 
-        let flags = if REPEATS {
-            spec.flags
-        } else {
-            effective_flags(server, self.core, self.session, spec, args)
-        };
-        self.check_admission::<REPEATS>(flags, queues)?;
-        if !REPEATS && let Some(shards) = server.live.shards() {
+        let flags = effective_flags(server, self.core, self.session, spec, args);
+        self.check_admission(flags, queues)?;
+        if let Some(shards) = server.live.shards() {
             self.check_other_shards(shards, queues)?;
         }
         if queues {
             return Ok(Action::Queue(flags));
         }
 
-        if !REPEATS {
-            let sleep_end =
-                commands::debug::start_or_continue_sleep(server, self.session, spec, args);
-            postpone(Delay::DebugSleep, sleep_end)?;
-            self.await_indexes(flags)?;
-            self.await_redirect_target()?;
-        }
+        let sleep_end = commands::debug::start_or_continue_sleep(server, self.session, spec, args);
+        postpone(Delay::DebugSleep, sleep_end)?;
+        self.await_indexes(flags)?;
+        self.await_redirect_target()?;
         self.await_cold_values(flags)?;
         self.await_locks()?;
         Ok(Action::Execute)
@@ -353,7 +339,7 @@ impl Request<'_> {
         } = *self;
 
         // Clients detect a runaway script with PING. Their data on other shards stays available.
-        if is(args[0], "ping")
+        if spec.has_property(Properties::HEALTH_CHECK)
             && !queues
             && shards::gather::sees_service(server, self.core, self.session)
         {
@@ -368,42 +354,16 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Checks a request of another shard or of a controller, which `shards::requests` answers. It
-    /// is not a command, so no client, script or ACL rule can name it.
-    #[cold]
-    fn check_internal(&mut self) -> Result<Action, Stop> {
-        let flags = shards::flags_of(self.session, self.args, self.spec.flags)?;
-        if self.session.multi.is_some() {
-            return Err(NOT_IN_MULTI.into());
-        }
-
-        if !shards::ignores_pause(self.session, self.args) {
-            self.check_admission::<false>(flags, false)?;
-        }
-        self.await_cold_values(flags)?;
-        Ok(Action::Execute)
-    }
-
     /// Checks that the state of the node and of the connection admits a request with these flags.
     #[inline]
-    fn check_admission<const REPEATS: bool>(
-        &mut self,
-        flags: Flags,
-        queues: bool,
-    ) -> Result<(), Stop> {
-        if !REPEATS {
-            postpone(Delay::DebugSleep, self.server.live.sleep_deadline())?;
-        }
-        if !REPEATS || !flags.intersects(Flags::READONLY) {
-            self.check_memory(flags, queues)?;
-        }
-        if !REPEATS {
-            self.check_writable(flags)?;
-            self.check_subscriber()?;
-            self.check_stream_client(flags)?;
-            // This check is last, so that a rejected command does not wait for the pause to end.
-            postpone(Delay::ClientPause, paused_until(self.core, flags))?;
-        }
+    fn check_admission(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
+        postpone(Delay::DebugSleep, self.server.live.sleep_deadline())?;
+        self.check_memory(flags, queues)?;
+        self.check_writable(flags)?;
+        self.check_subscriber()?;
+        self.check_stream_client(flags)?;
+        // This check is last, so that a rejected command does not wait for the pause to end.
+        postpone(Delay::ClientPause, paused_until(self.core, flags))?;
         Ok(())
     }
 

@@ -237,6 +237,8 @@ bits! {
         NEEDS_SLOT_MAP "",
         /// Any shard can answer it for a cluster client that has meant to reach shard 0.
         ANY_SHARD "",
+        /// Clients send it to test the whole service, so it reports a runaway script on any shard.
+        HEALTH_CHECK "",
         /// Only reads the search index in its first argument, and can take long. It can run on a
         /// shared catalog, without the engine's lock.
         QUERY "",

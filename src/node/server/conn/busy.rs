@@ -11,10 +11,9 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Conn;
-use crate::dispatch::steps::Step;
+use crate::dispatch::Internal;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
-use crate::shards::participant;
 use pontoon_engine::ext::EngineExt;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
@@ -96,8 +95,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if !args.is_empty() {
                 let session = &mut self.session;
                 let out = &mut self.replies.out;
-                if Step::of(session, &args).is_some()
-                    || participant::is_request(session, &args)
+                let internal = Internal::of(session, &args);
+                if matches!(internal, Some(Internal::Step(_) | Internal::Part))
                     || !busy::answer(&self.server, &mut core, session, &args, out)
                 {
                     break;

@@ -159,7 +159,7 @@ impl Request<'_> {
                 Flags::WRITE,
             ))?;
         }
-        self.check_admission::<false>(flags, false)?;
+        self.check_admission(flags, false)?;
         self.await_cold_values(flags)
     }
 

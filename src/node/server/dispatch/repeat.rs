@@ -5,32 +5,45 @@
 //! a plain data command. Such a command changes neither the session, nor the users, the settings or
 //! the node's role. A check that does not depend on the arguments or the data would pass again.
 
-use pontoon_engine::command::table::Spec;
+use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{self, Args};
-use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::indexes;
+use pontoon_engine::{EngineState, indexes};
 
-use super::Request;
+use super::{Action, Request, Stop};
 
 /// The command of the previous request, if that passed all checks and may be repeated.
 #[derive(Default)]
-pub(crate) struct LastCommand(Option<&'static Spec>);
+pub(crate) struct LastCommand {
+    spec: Option<&'static Spec>,
+    has_slot_rules: bool,
+}
 
 impl LastCommand {
-    /// Forgets the command, and returns it if `args` names it again.
+    /// Returns the command if `args` names it again, and otherwise forgets it.
     #[inline]
-    pub(super) fn take_if_repeated(&mut self, args: Args<'_>) -> Option<&'static Spec> {
-        let is_named = |spec: &&Spec| spec.full_name.as_bytes().eq_ignore_ascii_case(args[0]);
-        self.0.take().filter(is_named)
+    pub(super) fn repeated_by(
+        &mut self,
+        core: &EngineState,
+        args: Args<'_>,
+    ) -> Option<&'static Spec> {
+        let is_named = self
+            .spec?
+            .full_name
+            .as_bytes()
+            .eq_ignore_ascii_case(args[0]);
+        // The previous request may have left documents to index, for which a write must wait.
+        if !is_named || indexes::has_large_backlog(core) {
+            self.forget();
+        }
+        self.spec
     }
 
-    /// Puts back the command that [`Self::take_if_repeated`] has returned, if the request is for
-    /// another shard. Routing it changes nothing that the checks depend on.
-    pub(super) fn keep(&mut self, repeated: Option<&'static Spec>) {
-        self.0 = repeated;
+    #[inline]
+    pub(super) fn forget(&mut self) {
+        self.spec = None;
     }
 
-    /// Remembers the command of a request that is about to be executed.
+    /// Remembers the command of a request that the primary is about to execute.
     #[inline]
     pub(super) fn remember(&mut self, request: &Request<'_>) {
         let spec = request.spec;
@@ -38,10 +51,26 @@ impl LastCommand {
             && spec.container.is_none()
             && spec.subcommands().is_empty();
         // The memory check also collects the invalidations of a client with CLIENT TRACKING.
-        let is_simple = request.core.is_primary()
-            && !request.session.tracking.on
-            && !indexes::has_large_backlog(request.core);
-        self.0 = (is_plain && is_simple).then_some(spec);
+        self.spec = (is_plain && !request.session.tracking.on).then_some(spec);
+        self.has_slot_rules = request.has_slot_rules();
+    }
+
+    /// Runs those steps of [`Request::check`] that depend on the arguments or the data.
+    #[inline]
+    pub(super) fn check_again(&self, request: &mut Request<'_>) -> Result<Action, Stop> {
+        request.check_arity()?;
+        request.check_acl()?;
+        if self.has_slot_rules {
+            request.check_slot_is_served()?;
+        }
+
+        let flags = request.spec.flags;
+        if !flags.intersects(Flags::READONLY) {
+            request.check_memory(flags, false)?;
+        }
+        request.await_cold_values(flags)?;
+        request.await_locks()?;
+        Ok(Action::Execute)
     }
 }
 

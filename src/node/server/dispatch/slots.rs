@@ -183,6 +183,15 @@ pub(crate) fn changes_session(spec: &Spec) -> bool {
 }
 
 impl Request<'_> {
+    /// Whether [`Self::check_slot_is_served`] has anything to do for this session.
+    #[inline]
+    pub(super) fn has_slot_rules(&self) -> bool {
+        shards::has_slots(self.server, self.core)
+            || self.server.live.shards().is_some()
+            || survey::running(self.server).is_some()
+            || self.session.client.is_guest.load(Relaxed)
+    }
+
     /// Stops a request whose keys are in several slots, in a slot of another shard, or in one that
     /// is being handed over.
     #[inline]

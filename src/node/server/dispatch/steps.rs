@@ -117,7 +117,7 @@ impl Step {
             args,
             proto: out.proto(),
         };
-        let Action::Execute = request.check::<false>()? else {
+        let Action::Execute = request.check()? else {
             return Err(CommandError::SYNTAX.into());
         };
         if self == Step::Try {

@@ -56,7 +56,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         flags: FAST,
         categories: CONNECTION,
-        properties: LOCAL | WHILE_SUBSCRIBED | REPEATABLE | ANY_SHARD,
+        properties: LOCAL | WHILE_SUBSCRIBED | REPEATABLE | ANY_SHARD | HEALTH_CHECK,
         tips: [ALL_SHARDS, ALL_SUCCEEDED],
     },
     command! {
