@@ -117,7 +117,7 @@ impl<'a> KeyRef<'a> {
     }
 
     /// The value, if it is a string.
-    #[inline]
+    #[inline(always)]
     pub fn string(&self) -> Option<View<'a>> {
         match self {
             KeyRef::Entry(entry) => entry.value().as_str().map(Str::as_bytes),
@@ -332,7 +332,7 @@ impl Keys for Keyspace {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>) {
         let Some(table) = self.compact.tables_mut().get_mut(db as usize) else {
             let hash = self.seed.hash(key);
@@ -393,7 +393,7 @@ impl Keys for Keyspace {
         self.compact.drop_unpacked();
     }
 
-    #[inline]
+    #[inline(always)]
     fn set_access(&mut self, db: u32, position: Position, access: u32) {
         match position {
             Position::Compact(handle) => self.compact.table_mut(db).set_access(handle, access),

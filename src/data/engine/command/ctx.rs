@@ -455,13 +455,13 @@ impl Ctx<'_> {
 
     /// Like [`Ctx::entry`], but cheaper: a small key stored in packed form is read in place
     /// instead of being decoded into an `Entry`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
         let position = self.locate_for_read(key)?;
         Some(self.ks.key_at(self.db, position))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find_write(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
         let position = self.locate(key)?;
         Some(self.ks.key_at(self.db, position))
@@ -657,7 +657,7 @@ impl Ctx<'_> {
 }
 
 /// Whether a key, or any of its hash fields, has reached its expiry time.
-#[inline]
+#[inline(always)]
 fn has_due(key: KeyRef<'_>, now: u64) -> bool {
     (1..=now).contains(&key.expire_at()) || key.earliest_field_expiry().is_some_and(|at| at <= now)
 }

@@ -149,7 +149,7 @@ impl<'a> Record<'a> {
     }
 
     /// Reads the record at the start of `bytes`.
-    #[inline]
+    #[inline(always)]
     pub fn read(bytes: &'a [u8], expire_at: u64) -> Self {
         let (key_len, at) = read_len(bytes, FIXED_LEN);
         let (payload_len, at) = read_len(bytes, at);

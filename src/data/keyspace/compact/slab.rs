@@ -201,7 +201,7 @@ impl Slab {
     }
 
     /// Replaces the key in slot `index` with `item`, which must have this slab's [`Class`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn overwrite(&mut self, index: usize, item: Item<'_>) {
         debug_assert_eq!(Class::of(item.view()), self.class);
         if self.class.expires {

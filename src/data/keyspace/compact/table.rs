@@ -135,7 +135,7 @@ impl CompactTable {
     }
 
     /// Returns the hash of `key`, and the key's location if the key exists.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {
         if let Some((hash, handle)) = self.find_recent(key) {
             return (hash, Some(handle));
@@ -145,10 +145,10 @@ impl CompactTable {
     }
 
     /// Returns the cached hash and slot of `key`, if it is the most recently used key.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find_recent(&self, key: &[u8]) -> Option<(u64, Handle)> {
-        self.recent
-            .filter(|(_, handle)| name(&self.slabs, *handle) == key)
+        let (hash, handle) = self.recent?;
+        (name(&self.slabs, handle) == key).then_some((hash, handle))
     }
 
     #[inline]
@@ -220,7 +220,7 @@ impl CompactTable {
 
     /// Overwrites a packed string in place. The new record must use exactly as much memory as the
     /// old one, because `usage` is not updated.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn overwrite(&mut self, handle: Handle, string: Record<'_>) {
         debug_assert_eq!(self.at(handle).name(), string.key);
         self.slabs[handle.slab()].overwrite(handle.index(), Item::Record(string));

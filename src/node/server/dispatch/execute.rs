@@ -50,7 +50,8 @@ pub fn execute(
     let record = core.begin_record();
     let meter = call.is_nested.then(|| Meter::start(core));
 
-    let mut outcome = call.run_within_budget(core, session, out);
+    let mut outcome = HandlerOutcome::new(0, Ok(()));
+    call.run_within_budget(core, session, out, &mut outcome);
     let exceeded = call.exceeded_limits(out, &outcome);
     if let Some(retry) = call.roll_back_for_retry(core, session, out, &exceeded, outcome.abort) {
         return retry;
@@ -170,12 +171,11 @@ impl<'a> Call<'a> {
         core: &mut EngineState,
         session: &mut Session,
         out: &mut ReplyBuffer,
-    ) -> HandlerOutcome {
+        outcome: &mut HandlerOutcome,
+    ) {
         let exempt = budget::exempt(self.spec);
-        let run = |core: &mut EngineState| {
-            call_handler(self.server, core, session, self.spec, self.args, out)
-        };
-        let (mut outcome, is_refused) = transactions::run_command(core, self.is_nested, run);
+        let run = |core: &mut EngineState| self.run_handler(core, session, out, outcome);
+        let ((), is_refused) = transactions::run_command(core, self.is_nested, run);
         outcome.needs_newer_cluster = is_refused;
         if Locks::of(&core.ks).has_conflict() {
             outcome.abort = Some(Abort::Locked);
@@ -184,7 +184,87 @@ impl<'a> Call<'a> {
         if exempt.is_some() && memory::crosses_step(self.reply_at, out.len()) {
             session.client.footprint.spare();
         }
-        outcome
+    }
+
+    /// Calls the command's handler, in the engine or in this crate.
+    #[inline]
+    fn run_handler(
+        &self,
+        core: &mut EngineState,
+        session: &mut Session,
+        out: &mut ReplyBuffer,
+        outcome: &mut HandlerOutcome,
+    ) {
+        let Call {
+            server, spec, args, ..
+        } = *self;
+
+        if let Some(error) = slots::check_cluster_mode(server, core, session, spec, args) {
+            outcome.result = Err(error);
+            return;
+        }
+        if self.is_nested && !locks::note_command(core, spec, args) {
+            outcome.abort = Some(Abort::Locked);
+            return;
+        }
+        // A nested command cannot be postponed, so it reads its cold values now.
+        if self.is_nested
+            && let Err(error) = tiering::load_values(core, session.db, spec, args)
+        {
+            *outcome = HandlerOutcome::aborted(Abort::OutOfMemory, Err(error));
+            return;
+        }
+
+        match command::handler_of(spec) {
+            Some(handler) => self.run_data_handler(handler, core, session, out, outcome),
+            None => *outcome = call_server_handler(server, core, session, spec, args, out),
+        }
+    }
+
+    /// Fills in `outcome` rather than returning one. Copying fields that were just written would
+    /// stall the processor until the reply and the value have reached its cache.
+    #[inline]
+    fn run_data_handler(
+        &self,
+        handler: command::Handler,
+        core: &mut EngineState,
+        session: &Session,
+        out: &mut ReplyBuffer,
+        outcome: &mut HandlerOutcome,
+    ) {
+        let Call { spec, args, .. } = *self;
+        let mut ctx = core.ctx(session.db);
+        identify(&mut ctx, session);
+        if let Err(error) = handler(&mut ctx, args, out) {
+            outcome.result = Err(error);
+        }
+        outcome.wait = ctx.wait;
+
+        if let Some(block) = ctx.block {
+            if !self.is_nested && !memory::fits_scratch(indexed_bytes(args)) {
+                outcome.result = Err(CommandError::NO_MEMORY);
+                return;
+            }
+            outcome.pending = Some(Box::new(Pending::Keys(block)));
+        }
+        if outcome.result.is_ok()
+            && let Err(error) = indexes::update_within_budget(core)
+        {
+            outcome.result = Err(error);
+        }
+        if session.tracking.on {
+            track_reads(core, session, spec, args);
+        }
+
+        // Redis saves after FLUSHALL if `save` is configured, so reset
+        // `rdb_changes_since_last_save` in the same case.
+        let shown = &core.settings.shown;
+        if spec.full_name == "flushall"
+            && outcome.result.is_ok()
+            && shown.get("save").is_some_and(|save| !save.is_empty())
+        {
+            core.record_save();
+        }
     }
 
     #[inline]
@@ -360,8 +440,7 @@ struct HandlerOutcome {
     /// One of the mutations was refused, because it needs a newer cluster version.
     needs_newer_cluster: bool,
     abort: Option<Abort>,
-    /// Set if the command must wait before it can reply. It is boxed because it is large and rare,
-    /// and this struct is moved for every command.
+    /// Set if the command must wait before it can reply. It is boxed because it is large and rare.
     pending: Option<Box<Pending>>,
 }
 
@@ -395,8 +474,9 @@ impl HandlerOutcome {
     }
 }
 
-/// Calls the command's handler, in the engine or in this crate.
-fn call_handler(
+/// Calls the handler of a search, connection or server command.
+#[inline(never)]
+fn call_server_handler(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
@@ -404,54 +484,6 @@ fn call_handler(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> HandlerOutcome {
-    if let Some(error) = slots::check_cluster_mode(server, core, session, spec, args) {
-        return HandlerOutcome::new(0, Err(error));
-    }
-
-    if session.execution.is_nested && !locks::note_command(core, spec, args) {
-        return HandlerOutcome::aborted(Abort::Locked, Ok(()));
-    }
-
-    // A nested command cannot be postponed, so it reads its cold values now.
-    if session.execution.is_nested
-        && let Err(error) = tiering::load_values(core, session.db, spec, args)
-    {
-        return HandlerOutcome::aborted(Abort::OutOfMemory, Err(error));
-    }
-
-    if let Some(handler) = command::handler_of(spec) {
-        let mut ctx = core.ctx(session.db);
-        identify(&mut ctx, session);
-        let result = handler(&mut ctx, args, out);
-
-        let wait = ctx.wait;
-        let pending = ctx.block.map(|block| Box::new(Pending::Keys(block)));
-        if pending.is_some()
-            && !session.execution.is_nested
-            && !memory::fits_scratch(indexed_bytes(args))
-        {
-            return HandlerOutcome::new(wait, Err(CommandError::NO_MEMORY));
-        }
-        let result = result.and_then(|()| indexes::update_within_budget(core));
-        if session.tracking.on {
-            track_reads(core, session, spec, args);
-        }
-
-        // Redis saves after FLUSHALL if `save` is configured, so reset
-        // `rdb_changes_since_last_save` in the same case.
-        let shown = &core.settings.shown;
-        if spec.full_name == "flushall"
-            && result.is_ok()
-            && shown.get("save").is_some_and(|save| !save.is_empty())
-        {
-            core.record_save();
-        }
-        return HandlerOutcome {
-            pending,
-            ..HandlerOutcome::new(wait, result)
-        };
-    }
-
     if indexes::handles(spec) {
         let pending = match search::execute(server, core, session, spec, args, out) {
             search::Outcome::Done { wait, result } => return HandlerOutcome::new(wait, result),

@@ -68,6 +68,7 @@ impl<'a> SetRequest<'a> {
         }
     }
 
+    #[inline(always)]
     fn parse(args: Args<'a>) -> Result<Self, CommandError> {
         let mut set = SetRequest::new("set", args[1], args[2]);
         let mut cursor = Cursor::from(args, 3);
