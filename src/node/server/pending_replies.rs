@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, BytesMut};
 
 use pontoon_common::memory::STEP;
+use pontoon_common::prefetch::prefetch;
 use pontoon_engine::Outcome;
 use pontoon_resp::{Proto, ReplyBuffer};
 
@@ -20,6 +21,8 @@ const CAPACITY_MIN: usize = 1024;
 const CAPACITY_MAX: usize = 16 * 1024;
 /// The initial capacity for replies that become ready one by one, because some are routed.
 const ROUTED_CAPACITY: usize = 2048;
+/// The bytes of the buffer that are prefetched for each reply.
+const PREFETCH_LEN: usize = 128;
 
 /// Consecutive replies that wait for the commit of the same batch. `era` is needed to identify the
 /// batch, because batch numbers restart whenever `Engine::era` increases.
@@ -247,6 +250,13 @@ impl PendingReplies {
         for span in &mut self.spans {
             span.may_leave_early = false;
         }
+    }
+
+    /// Prefetches the room for `count` replies. The other connections have displaced this buffer
+    /// from the cache, and each command would otherwise wait for it under the engine's lock.
+    pub(crate) fn prefetch_room(&mut self, count: usize) {
+        let room = self.out.buffer_mut().spare_capacity_mut();
+        prefetch(&room[..room.len().min(count * PREFETCH_LEN)]);
     }
 
     /// Starts a new span for the replies that the caller is about to write under the engine lock.

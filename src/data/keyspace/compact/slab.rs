@@ -165,11 +165,12 @@ impl Slab {
         }
     }
 
+    /// Prefetches a slot, except for the bytes of a packed record, which it passes to `defer`.
     #[inline]
-    pub(crate) fn prefetch(&self, index: usize) {
+    pub(crate) fn prefetch<'a>(&'a self, index: usize, defer: impl FnOnce(&'a [u8])) {
         match &self.slots {
             Slots::Records(pages) => {
-                prefetch(&pages.slot(index)[..pages.slot_len.min(PREFETCH_LEN_MAX)]);
+                defer(&pages.slot(index)[..pages.slot_len.min(PREFETCH_LEN_MAX)]);
             }
             Slots::Entries(entries) => prefetch(entries.at(index)),
         }

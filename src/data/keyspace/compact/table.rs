@@ -8,9 +8,13 @@
 use std::ops::ControlFlow;
 
 use rand::RngCore;
+use smallvec::SmallVec;
+
+use pontoon_common::prefetch::prefetch;
 
 use super::record::Record;
 use super::slab::{Class, Item, Slab};
+use crate::hints::GROUP_LEN;
 use crate::keys::KeyRef;
 use crate::tiering::{Sizes, Summary, Tier};
 use crate::types::Seed;
@@ -176,11 +180,21 @@ impl CompactTable {
 
     /// Prefetches the keys with these hashes, and reports the likely slot of each.
     pub(crate) fn prefetch(&self, hashes: &[u64], mut report: impl FnMut(Option<Handle>)) {
+        let mut records = SmallVec::<[&[u8]; GROUP_LEN]>::new();
         for place in &self.index.guess_each(hashes) {
             let handle = place.map(|place| *self.index.at(place));
             report(handle);
             let Some(handle) = handle else { continue };
-            self.slabs[handle.slab()].prefetch(handle.index());
+            self.slabs[handle.slab()].prefetch(handle.index(), |record| records.push(record));
+        }
+
+        // The first line of each record waits for a page-table walk, and the processor overlaps
+        // those walks only in a short loop.
+        for record in &records {
+            prefetch(&record[0]);
+        }
+        for record in &records {
+            prefetch(*record);
         }
     }
 

@@ -86,6 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return true;
         }
 
+        self.replies.prefetch_room(requests.count());
         let Some(mut core) = server.engine.try_lock() else {
             self.postpone_requests(&requests);
             return self.execute_busy(cx);

@@ -68,6 +68,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// Fails if the request violates the protocol; see [`Parser::next`].
+    #[inline]
     pub(super) fn step(
         &mut self,
         parser: &mut Parser,
@@ -185,6 +186,7 @@ impl Pipeline {
     }
 
     /// Prefetches the keys of all requests. `buffer` starts with the first request.
+    #[inline(never)]
     fn prefetch_keys(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
         let keys = self.requests.iter().filter_map(|request| {
             let (bytes, rest) = buffer.split_at(request.len);
@@ -192,6 +194,11 @@ impl Pipeline {
             Some(&bytes[request.key?.range()])
         });
         self.hints.prefetch(keyspace, db, keys);
+    }
+
+    /// Returns the number of parsed requests.
+    pub(super) fn count(&self) -> usize {
+        self.requests.len()
     }
 
     /// Returns the length of the current request, in bytes.
