@@ -159,6 +159,11 @@ impl PendingReplies {
         self.spans.front().is_some_and(|span| span.is_routed)
     }
 
+    /// Whether the next reply that the client must get waits for a commit.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.ready.is_empty() && self.spans.front().is_some_and(|span| span.batch != 0)
+    }
+
     /// Whether any reply still waits for a commit or another shard, even a suppressed one.
     pub(crate) fn has_held(&self) -> bool {
         !self.spans.is_empty()

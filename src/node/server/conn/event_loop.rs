@@ -290,7 +290,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return Continue(std::mem::take(&mut self.has_backlog));
         }
 
-        let writes_to_socket = !self.session.client.is_routed()
+        let writes_to_socket = !self.replies.awaits_commit()
+            && !self.session.client.is_routed()
             && !self.router.as_deref().is_some_and(Router::has_pending);
         if self.need.is_some() || !writes_to_socket && self.input.is_empty() {
             return Continue(true);
