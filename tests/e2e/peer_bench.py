@@ -19,7 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from typing import Any, NamedTuple
 from unittest import mock
 
@@ -63,6 +63,9 @@ class Sample(NamedTuple):
     requests: int
     # What the primary, and then each standby, has used for those requests.
     usage: list[Counter[str]]
+    # These are per request.
+    generator_cpu: float
+    disk_bytes: float
 
 
 @contextlib.contextmanager
@@ -74,12 +77,24 @@ def spawned(*words: Any) -> Iterator[subprocess.Popen[bytes]]:
             process.kill()
 
 
+def cpu_microseconds(pid: int) -> float:
+    # This is the clock of clock_getcpuclockid(3), which Python lacks. /proc counts only in ticks.
+    return time.clock_gettime(~pid << 3 | 2) * 1e6
+
+
+def disk_bytes() -> int:
+    """What all processes have written to the servers' disk, or 0 if that is no block device."""
+    device = Path(tempfile.gettempdir()).stat().st_dev
+    stat = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+    return int(stat.read_text().split()[6]) * 512 if stat.exists() else 0
+
+
 def usage_of(pid: int) -> Counter[str]:
     process = Path(f"/proc/{pid}")
-    # This is the clock of clock_getcpuclockid(3), which Python lacks. /proc counts only in ticks.
-    usage = Counter({"CPU µs": time.clock_gettime(~pid << 3 | 2) * 1e6})
+    usage = Counter({"CPU µs": cpu_microseconds(pid)})
     usage["on client threads"] = client_cpu(pid)
-    usage["bytes written"] = int(re.findall(r"write_bytes: (\d+)", (process / "io").read_text())[0])
+    # The kernel charges a whole folio for a small change, so this can exceed `disk_bytes` by far.
+    usage["bytes dirtied"] = int(re.findall(r"write_bytes: (\d+)", (process / "io").read_text())[0])
     for status in process.glob("task/*/status"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             sleeps, preemptions = re.findall(r"ctxt_switches:\s+(\d+)", status.read_text())
@@ -123,7 +138,8 @@ class Server:
         wait_for(f"{self.name} to be idle", is_idle)
 
     @contextlib.contextmanager
-    def loaded(self, row: Row) -> Iterator[None]:
+    def loaded(self, row: Row) -> Iterator[int]:
+        """Yields the process id of the load generator, once the load is steady."""
         flags = ["-c", row.connections, "-P", row.pipeline, "-n", 10**9, "--", *row.command]
         warm = self.requests() + WARM_UP_ROUNDS * row.connections * row.pipeline
         with contextlib.ExitStack() as stack:
@@ -133,19 +149,23 @@ class Server:
                 )
             process = stack.enter_context(spawned(*self.generator, *flags))
             wait_for("the load", lambda: process.poll() is not None or self.requests() > warm)
-            yield
+            yield process.pid
             assert process.poll() is None, "the load generator has failed"
         self.settle()
 
     def samples(self, row: Row) -> Iterator[Sample]:
         settled = self.requests(), self.usage()
         while True:
-            with self.loaded(row):
+            requests, written = self.requests(), disk_bytes()
+            with self.loaded(row) as generator:
                 first = self.requests(), self.usage()
+                cpu = cpu_microseconds(generator)
                 started = time.monotonic()
                 time.sleep(OPTIONS.seconds or row.seconds)
                 last = self.requests(), self.usage()
                 rate = (last[0] - first[0]) / (time.monotonic() - started)
+                cpu = (cpu_microseconds(generator) - cpu) / (last[0] - first[0])
+            written = (disk_bytes() - written) / (self.requests() - requests)
 
             # A store defers much of its work, so heavy writes are also charged for what happens
             # between their turns. For a light load, that would mostly be the cost of idling.
@@ -153,7 +173,7 @@ class Server:
                 first = settled
                 last = settled = self.requests(), self.usage()
             usage = [now - then for now, then in zip(last[1], first[1], strict=True)]
-            yield Sample(rate, last[0] - first[0], usage)
+            yield Sample(rate, last[0] - first[0], usage, cpu, written)
 
     def system_calls(self, row: Row, pid: int) -> float:
         """Counts a process's calls per request. That slows it down, so it takes a separate run."""
@@ -223,6 +243,10 @@ def measure(row: Row, own: list[Server], peers: list[Server]) -> None:
 
     for server, samples in results.items():
         print(f"  {server.name}: {median(sample.rate for sample in samples):,.0f} per second")
+        cpu = mean(sample.generator_cpu for sample in samples)
+        written = mean(sample.disk_bytes for sample in samples) / len(server.pids)
+        print(f"    per request: {cpu:.3g} load generator µs, {written:.0f} disk bytes per node")
+
         roles = list(enumerate(["primary", "standby"][: len(server.pids)]))
         for node, role in roles:
             names = sum((sample.usage[node] for sample in samples), Counter())
