@@ -18,11 +18,14 @@ const CHUNK_LEN: usize = 64 << 10;
 const LEVEL: i32 = 1;
 /// The plain bytes in one zstd frame.
 const FRAME_LEN: u64 = 1 << 20;
-/// After a frame that has shrunk by less than this part, the next one is longer and barely
+/// After a frame that has shrunk by less than this part, the next one is longer and not
 /// compressed. Random data would otherwise cost a fifth of a backup's CPU time.
 const SAVING_MIN_DIVISOR: u64 = 16;
-const FAST_LEVEL: i32 = -1000;
-const FAST_FRAME_LEN: u64 = 15 * FRAME_LEN;
+const RAW_FRAME_LEN: u64 = 15 * FRAME_LEN;
+/// The start of such a frame (RFC 8878): the magic number, no flags, and a window of 128 KiB.
+const RAW_FRAME_HEADER: [u8; 6] = [0x28, 0xb5, 0x2f, 0xfd, 0, 0x38];
+/// Its end: an empty block that is marked as the last.
+const RAW_FRAME_END: [u8; 3] = [1, 0, 0];
 
 /// Each object has its own key, so the nonce is just the chunk's number and whether it is the last.
 fn nonce(count: u32, is_last: bool) -> [u8; 12] {
@@ -34,6 +37,16 @@ fn nonce(count: u32, is_last: bool) -> [u8; 12] {
 
 /// Compresses and encrypts `plain` into `out`. The result decrypts only under the same `name`.
 pub fn seal(key: &DataKey, name: &str, plain: impl Read, out: impl Write) -> io::Result<()> {
+    seal_buffered(key, name, BufReader::with_capacity(CHUNK_LEN, plain), out)
+}
+
+/// Like [`seal`], without copying `plain` to another buffer.
+pub(crate) fn seal_buffered(
+    key: &DataKey,
+    name: &str,
+    mut plain: impl BufRead,
+    out: impl Write,
+) -> io::Result<()> {
     let salt: [u8; 32] = rand::random();
     let mut sealer = Sealer {
         cipher: Cipher::new(&key.derive(&salt)),
@@ -46,13 +59,12 @@ pub fn seal(key: &DataKey, name: &str, plain: impl Read, out: impl Write) -> io:
     sealer.out.write_all(MAGIC)?;
     sealer.out.write_all(&salt)?;
 
-    let mut plain = BufReader::with_capacity(CHUNK_LEN, plain);
     loop {
         let before = sealer.len();
-        let plain_len = write_frame(plain.by_ref().take(FRAME_LEN), LEVEL, &mut sealer)?;
+        let plain_len = write_frame(plain.by_ref().take(FRAME_LEN), &mut sealer)?;
         let has_shrunk = sealer.len() - before < plain_len - plain_len / SAVING_MIN_DIVISOR;
         if !has_shrunk && !plain.fill_buf()?.is_empty() {
-            write_frame(plain.by_ref().take(FAST_FRAME_LEN), FAST_LEVEL, &mut sealer)?;
+            write_raw_frame(plain.by_ref().take(RAW_FRAME_LEN), &mut sealer)?;
         }
         if plain.fill_buf()?.is_empty() {
             break;
@@ -63,8 +75,8 @@ pub fn seal(key: &DataKey, name: &str, plain: impl Read, out: impl Write) -> io:
 }
 
 /// Compresses all of `plain` as one frame, and returns its plain length.
-fn write_frame(mut plain: impl BufRead, level: i32, out: impl Write) -> io::Result<u64> {
-    let mut zstd = zstd::Encoder::new(out, level)?;
+fn write_frame(mut plain: impl BufRead, out: impl Write) -> io::Result<u64> {
+    let mut zstd = zstd::Encoder::new(out, LEVEL)?;
     let mut len = 0;
     while let buffer @ [_, ..] = plain.fill_buf()? {
         let count = buffer.len();
@@ -74,6 +86,20 @@ fn write_frame(mut plain: impl BufRead, level: i32, out: impl Write) -> io::Resu
     }
     zstd.finish()?;
     Ok(len)
+}
+
+/// Writes all of `plain` as one frame of uncompressed blocks. Even at its fastest level, zstd would
+/// copy each byte three times.
+fn write_raw_frame(mut plain: impl BufRead, mut out: impl Write) -> io::Result<()> {
+    out.write_all(&RAW_FRAME_HEADER)?;
+    while let buffer @ [_, ..] = plain.fill_buf()? {
+        let len = buffer.len().min(CHUNK_LEN);
+        // The three lowest bits of a block's header are zero if it is raw and not the last.
+        out.write_all(&(len << 3).to_le_bytes()[..3])?;
+        out.write_all(&buffer[..len])?;
+        plain.consume(len);
+    }
+    out.write_all(&RAW_FRAME_END)
 }
 
 struct Sealer<'a, W> {
@@ -220,6 +246,16 @@ mod tests {
                 opened(&key, "p", &sealed(&key, "p", &plain)).unwrap(),
                 plain
             );
+        }
+    }
+
+    #[test]
+    fn an_object_can_end_with_a_raw_frame() {
+        let key = DataKey::fresh();
+        let bytes = random_bytes(FRAME_LEN as usize).repeat(2);
+        for raw_len in [1, CHUNK_LEN, 5 * CHUNK_LEN + 7] {
+            let plain = &bytes[..FRAME_LEN as usize + raw_len];
+            assert!(opened(&key, "p", &sealed(&key, "p", plain)).unwrap() == plain);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a pipe holds a fixed number of buffers, so a slow reader slows the writer down.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use pontoon_common::background;
 
 /// The size of the buffers that a [`Writer`] sends.
-const BUFFER_LEN: usize = 256 << 10;
+pub(crate) const BUFFER_LEN: usize = 256 << 10;
 
 /// The end to which a task sends buffers. Dropping it ends the stream.
 pub(crate) struct Sender(mpsc::Sender<Bytes>);
@@ -44,6 +44,11 @@ impl Sender {
         self.0.send(buffer).await.map_err(broken)
     }
 
+    /// Like [`Self::send`], for a thread.
+    pub(crate) fn blocking_send(&self, buffer: Bytes) -> io::Result<()> {
+        self.0.blocking_send(buffer).map_err(broken)
+    }
+
     pub(crate) fn blocking(self) -> Writer {
         Writer {
             out: self,
@@ -62,13 +67,23 @@ impl Reader {
     }
 }
 
-impl Read for Reader {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+impl BufRead for Reader {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.rest.is_empty() {
             background::maybe_yield();
             self.rest = self.next_buffer().unwrap_or_default();
         }
-        let len = out.len().min(self.rest.len());
+        Ok(&self.rest[..])
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.rest.advance(len);
+    }
+}
+
+impl Read for Reader {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let len = out.len().min(self.fill_buf()?.len());
         self.rest.copy_to_slice(&mut out[..len]);
         Ok(len)
     }
@@ -88,7 +103,7 @@ impl Write for Writer {
     fn flush(&mut self) -> io::Result<()> {
         match std::mem::take(&mut self.buffer) {
             buffer if buffer.is_empty() => Ok(()),
-            buffer => self.out.0.blocking_send(buffer.into()).map_err(broken),
+            buffer => self.out.blocking_send(buffer.into()),
         }
     }
 }
