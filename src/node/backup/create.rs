@@ -105,7 +105,7 @@ pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifes
         return Err(invalid_checkpoint("it belongs to another service"));
     }
 
-    let mut writer = PartWriter::start(repository, header.index, "base", len_max)?;
+    let mut writer = PartWriter::start(repository, header.index, "base", len_max).await?;
     writer.data = data;
     if let Err(error) = copy_files(repository, &mut chunks, &mut writer).await {
         writer.discard().await;
@@ -381,12 +381,9 @@ async fn archive_from(
 
         let writer = match &mut writer {
             Some(writer) => writer,
-            none => none.insert(PartWriter::start(
-                repository,
-                last.index + 1,
-                "log",
-                len_max,
-            )?),
+            none => {
+                none.insert(PartWriter::start(repository, last.index + 1, "log", len_max).await?)
+            }
         };
         writer.send(buffer).await?;
     }

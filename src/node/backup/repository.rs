@@ -466,14 +466,20 @@ impl Repository {
     }
 
     /// Adds a completed [`Repository::draft`] to the archive: the file, its copy, and its manifest.
+    /// Without a completed `copy`, the file is read back to copy it.
     pub(super) async fn add(
         &self,
         draft: PendingUpload,
+        copy: Option<PendingUpload>,
         part: Part,
         data: Option<DataSize>,
     ) -> Result<Manifest, Error> {
         self.complete(draft, Side::Original, &part.name).await?;
-        match split_damage(self.copy_part(&part, Side::Original).await) {
+        let copied = match copy {
+            Some(copy) => self.complete(copy, Side::Copy, &part.name).await,
+            None => self.copy_part(&part, Side::Original).await,
+        };
+        match split_damage(copied) {
             Ok(read_back) => read_back?,
             Err(error) => postpone_copy(&part.name, &error),
         }

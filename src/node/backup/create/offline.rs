@@ -48,7 +48,8 @@ pub async fn base(
     repository.check_space(total)?;
 
     let last = checkpoint.last;
-    let mut writer = PartWriter::start(repository, last.index, "base", sealed_len_max(total))?;
+    let mut writer =
+        PartWriter::start(repository, last.index, "base", sealed_len_max(total)).await?;
     for (name, len) in files {
         let file = File::open(checkpoint.dir.join(&name))?;
         let mut buffer = Vec::new();
@@ -114,7 +115,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
 
     let mut next = after.index + 1;
     let len_max = sealed_len_max(log.bytes_after(after.index));
-    let mut writer = PartWriter::start(repository, next, "log", len_max)?;
+    let mut writer = PartWriter::start(repository, next, "log", len_max).await?;
     let mut first = last;
     let mut time_ms = end_time(&chain);
 

@@ -1,10 +1,11 @@
-//! Writes one backup file: one thread compresses, encrypts and stores it, and another hashes it.
+//! Writes one backup file. One thread compresses and encrypts it. Others hash it and store it and
+//! its second copy, all at the same time.
 //!
-//! Invariant: both threads have a low priority, but not the lowest, at which clients that occupy
-//! every core would starve them.
+//! Invariants: the threads have a low priority, but not the lowest, at which clients that occupy
+//! every core would starve them. A failure of the second copy does not fail the backup.
 
 use std::io::{self, Write};
-use std::thread::{self, JoinHandle};
+use std::thread;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -18,82 +19,145 @@ use crate::repository::PendingUpload;
 use crate::repository::copies::Side;
 use crate::{Error, Repository, object, pipe};
 
-/// Maximum number of buffers that wait for each thread. A buffer holds one snapshot chunk or one
+/// Maximum number of buffers that wait for encryption. A buffer holds one snapshot chunk or one
 /// message of log entries.
 const QUEUE_LEN: usize = 8;
+/// The same for encrypted buffers, which the threads share. Hashing continues during a short sync.
+const SEALED_QUEUE_LEN: usize = 16;
 /// The bytes that are hashed between two chances to yield the CPU.
 const HASH_STEP_LEN: usize = 32 << 10;
 
 pub(super) struct PartWriter {
     out: pipe::Sender,
-    done: oneshot::Receiver<io::Result<(u64, String)>>,
+    done: oneshot::Receiver<io::Result<Sealed>>,
     draft: PendingUpload,
+    copy: Option<PendingUpload>,
     name: String,
     /// What the manifest records about the service's data.
     pub data: Option<DataSize>,
 }
 
-/// Writes to the store and to the thread that hashes.
+/// A file that has been written to its draft.
+struct Sealed {
+    len: u64,
+    hash: String,
+    /// Whether the draft of its second copy is complete too.
+    is_copied: bool,
+}
+
+/// Sends the same buffers to the threads that store and hash them.
 struct Tee {
-    store: Box<dyn Write + Send>,
-    hash: pipe::Writer,
+    buffer: Vec<u8>,
+    original: pipe::Sender,
+    copy: pipe::Sender,
+    hash: pipe::Sender,
 }
 
 impl Write for Tee {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         background::maybe_yield();
-        self.store.write_all(bytes)?;
-        self.hash.write_all(bytes)?;
-        Ok(bytes.len())
+        if self.buffer.len() == pipe::BUFFER_LEN {
+            self.flush()?;
+        }
+
+        // Buffers are filled exactly, so that the files are written in whole pages.
+        let room = pipe::BUFFER_LEN - self.buffer.len();
+        let taken = bytes.len().min(room);
+        self.buffer.reserve_exact(room);
+        self.buffer.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.store.flush()?;
-        self.hash.flush()
+        let buffer = Bytes::from(std::mem::take(&mut self.buffer));
+        self.hash.blocking_send(buffer.clone())?;
+        // There may be no second copy, and its thread reports a failure itself.
+        let _ = self.copy.blocking_send(buffer.clone());
+        self.original.blocking_send(buffer)
     }
 }
 
-/// Starts a thread that returns the length and the hash of what it reads.
-fn start_hashing(mut stored: pipe::Reader) -> io::Result<JoinHandle<(u64, String)>> {
-    thread::Builder::new().name("hash".into()).spawn(move || {
-        let mut hasher = Hasher::new();
-        let mut len = 0;
-        while let Some(buffer) = stored.next_buffer() {
-            len += buffer.len() as u64;
-            for step in buffer.chunks(HASH_STEP_LEN) {
-                background::maybe_yield();
-                hasher.update(step);
-            }
-        }
-        (len, hasher.finish())
-    })
+/// Starts a thread that passes a new pipe to `read`.
+fn start_reader<T: Send + 'static>(
+    name: &str,
+    read: impl FnOnce(pipe::Reader) -> T + Send + 'static,
+) -> io::Result<(pipe::Sender, thread::JoinHandle<T>)> {
+    let (out, sealed) = pipe::new(SEALED_QUEUE_LEN);
+    let builder = thread::Builder::new().name(name.into());
+    Ok((out, builder.spawn(move || read(sealed))?))
 }
 
-/// Writes the object `name`, and returns its length and hash.
-fn seal(
+fn join<T>(reader: thread::JoinHandle<T>) -> io::Result<T> {
+    reader
+        .join()
+        .map_err(|_| io::Error::other("a thread of the backup panicked"))
+}
+
+fn length_and_hash(mut sealed: pipe::Reader) -> (u64, String) {
+    let mut hasher = Hasher::new();
+    let mut len = 0;
+    while let Some(buffer) = sealed.next_buffer() {
+        len += buffer.len() as u64;
+        for step in buffer.chunks(HASH_STEP_LEN) {
+            background::maybe_yield();
+            hasher.update(step);
+        }
+    }
+    (len, hasher.finish())
+}
+
+fn store_all(mut sealed: pipe::Reader, mut out: impl Write) -> io::Result<()> {
+    while let Some(buffer) = sealed.next_buffer() {
+        background::maybe_yield();
+        out.write_all(&buffer)?;
+    }
+    out.flush()
+}
+
+/// Writes the object `name` to `original` and `copy`.
+fn seal<W: Write + Send + 'static>(
     key: &DataKey,
     name: &str,
     plain: pipe::Reader,
-    store: Box<dyn Write + Send>,
-) -> io::Result<(u64, String)> {
-    let (hash, stored) = pipe::new(QUEUE_LEN);
-    let hashing = start_hashing(stored)?;
-    let hash = hash.blocking();
-    object::seal(key, name, plain, Tee { store, hash })?;
-    hashing
-        .join()
-        .map_err(|_| io::Error::other("cannot hash the backup file"))
+    original: W,
+    copy: Option<W>,
+) -> io::Result<Sealed> {
+    let (hash, hashing) = start_reader("hash", length_and_hash)?;
+    let (original, storing) = start_reader("original", move |sealed| store_all(sealed, original))?;
+    let (copy, copying) = start_reader("copy", move |sealed| {
+        copy.is_some_and(|out| store_all(sealed, out).is_ok())
+    })?;
+
+    let tee = Tee {
+        buffer: Vec::new(),
+        original,
+        copy,
+        hash,
+    };
+    let encrypted = object::seal_buffered(key, name, plain, tee);
+
+    // If the store has failed, the encryption has seen only a broken pipe.
+    join(storing)?.and(encrypted)?;
+    let (len, hash) = join(hashing)?;
+    Ok(Sealed {
+        len,
+        hash,
+        is_copied: join(copying)?,
+    })
 }
 
 impl PartWriter {
     /// Starts a backup file that begins at the log index `index`.
-    pub(super) fn start(
+    pub(super) async fn start(
         repository: &Repository,
         index: u64,
         kind: &str,
         len_max: u64,
     ) -> Result<PartWriter, Error> {
         let name = repository.part_name(index, kind);
+        let copy = repository.draft_of_copy(&name, len_max).await;
+        let copy_store = copy.as_ref().and_then(|copy| copy.writer().ok());
+
         let failed = |e| Error::Io(name.clone(), e);
         let draft = repository
             .draft(Side::Original, &name, len_max)
@@ -108,7 +172,7 @@ impl PartWriter {
         // after lowering it.
         let spawned = thread::Builder::new().name("seal".into()).spawn(move || {
             background::lower_priority(background::NICENESS);
-            let _ = result_sender.send(seal(&key, &object_name, plain, store));
+            let _ = result_sender.send(seal(&key, &object_name, plain, store, copy_store));
         });
         spawned.map_err(failed)?;
 
@@ -116,6 +180,7 @@ impl PartWriter {
             out,
             done,
             draft,
+            copy,
             name,
             data: None,
         })
@@ -143,9 +208,10 @@ impl PartWriter {
         drop(self.out);
         let done = self.done.await.map_err(io::Error::other);
         match done.and_then(|d| d) {
-            Ok((len, hash)) => {
-                let part = describe(self.name, len, hash);
-                repository.add(self.draft, part, self.data).await
+            Ok(sealed) => {
+                let part = describe(self.name, sealed.len, sealed.hash);
+                let copy = self.copy.filter(|_| sealed.is_copied);
+                repository.add(self.draft, copy, part, self.data).await
             }
             Err(error) => {
                 self.draft.discard().await;
@@ -162,5 +228,42 @@ impl PartWriter {
             let _ = (&mut self.done).await;
         }
         self.draft.discard().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use super::*;
+    use crate::manifest;
+
+    /// Seals more bytes than the queues hold.
+    fn seal_to(original: File, copy: Option<File>) -> io::Result<Sealed> {
+        let random: Vec<u8> = (0..1 << 20).map(|_| rand::random()).collect();
+        let (out, plain) = pipe::new(1);
+        out.blocking_send(random.repeat(5).into()).unwrap();
+        drop(out);
+        seal(&DataKey::fresh(), "p", plain, original, copy)
+    }
+
+    #[test]
+    fn both_copies_match_the_hash_and_only_the_original_must_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let writable = |name: &str| File::create(dir.path().join(name)).unwrap();
+        let read_only = |name: &str| File::open(dir.path().join(name)).unwrap();
+        let holds = |name: &str, sealed: &Sealed| {
+            let stored = std::fs::read(dir.path().join(name)).unwrap();
+            stored.len() as u64 == sealed.len && manifest::hash(&stored) == sealed.hash
+        };
+
+        let sealed = seal_to(writable("a"), Some(writable("b"))).unwrap();
+        assert!(sealed.is_copied && holds("a", &sealed) && holds("b", &sealed));
+
+        let sealed = seal_to(writable("a"), Some(read_only("b"))).unwrap();
+        assert!(!sealed.is_copied && holds("a", &sealed));
+
+        let failed = seal_to(read_only("a"), None);
+        assert!(failed.is_err_and(|error| error.raw_os_error().is_some()));
     }
 }

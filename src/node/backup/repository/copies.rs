@@ -1,7 +1,7 @@
 //! An archive stores each object twice: under its name, and byte for byte under `copy/`. An object
 //! is *degraded* while only one of the two is intact.
 //!
-//! Invariants: a read fails for damage only if neither is intact. The original is written first and
+//! Invariants: a read fails for damage only if neither is intact. The original appears first and is
 //! deleted last. A backup file is copied only if it matches its manifest.
 
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use pontoon_common::background;
 
-use super::Repository;
+use super::{PendingUpload, Repository};
 use crate::manifest::{self, Hasher, Manifest, Part};
 use crate::{Error, findings, object, pipe};
 
@@ -143,6 +143,16 @@ impl Repository {
             self.delete_named(&side.of(name)).await?;
         }
         Ok(())
+    }
+
+    /// Starts the second copy of a new backup file, if it can be written along with the original.
+    /// That needs ample space in a directory; a second upload would double the memory for chunks.
+    pub(crate) async fn draft_of_copy(&self, name: &str, len_max: u64) -> Option<PendingUpload> {
+        self.directory()?;
+        let reserve = self.reserve().await.max(len_max);
+        let needed = len_max.saturating_mul(2).saturating_add(reserve);
+        self.check_space(needed).ok()?;
+        self.draft(Side::Copy, name, len_max).ok()
     }
 
     /// Replaces the other side of a backup file with the side `from`.

@@ -25,6 +25,7 @@ async fn add_base(repository: &Repository) -> String {
     let added = repository
         .add(
             repository.draft(Side::Original, &base.name, 0).unwrap(),
+            None,
             base,
             None,
         )
@@ -301,7 +302,7 @@ async fn a_point_is_too_large_only_if_the_files_around_it_are() {
             limit: limit_mib << 20,
         };
         let draft = repository.draft(Side::Original, &part.name, 0).unwrap();
-        repository.add(draft, part, Some(data)).await.unwrap();
+        repository.add(draft, None, part, Some(data)).await.unwrap();
     }
 
     let check = |index| crate::data_size::check(&repository, &repository, Target::Index(index));
@@ -325,6 +326,7 @@ async fn copies_leave_room_for_the_full_backup_of_another_archive() {
     std::fs::write(other.join(repository.part_name(7, "base")), [0; 500]).unwrap();
 
     assert_eq!(repository.reserve().await, 500);
+    assert!(repository.draft_of_copy("part/x", 1 << 60).await.is_none());
 }
 
 #[tokio::test]
