@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
 use pontoon_common::transfer::SNAPSHOT_HEADER_PREFIX;
-use pontoon_net::tls::peer::{ALPN_GRPC, Credentials};
+use pontoon_net::tls::peer::{ALPN_GRPC, BufferedStream, Credentials, connect_buffered};
 use pontoon_proto::admin_client::AdminClient;
 
 use crate::limits;
@@ -20,6 +19,9 @@ use crate::limits;
 /// Maximum number of log entries by which a node may lag and still count as caught up, such as for
 /// promoting a learner. That many entries are replicated within moments.
 pub const LAG_MAX: u64 = 1000;
+
+/// The largest HTTP/2 frame. With the default of 16 KiB, a backup would take a write for each.
+const HTTP2_FRAME_LEN: u32 = 512 << 10;
 
 /// The client of a node's Admin service.
 pub type Client = AdminClient<Channel>;
@@ -49,7 +51,7 @@ pub async fn connect(
 }
 
 /// Creates a gRPC client on a connection from [`open_stream`].
-pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<Client, Error> {
+pub(super) async fn client(stream: BufferedStream, addr: &str) -> Result<Client, Error> {
     // The connector returns the existing stream once, so tonic cannot reconnect. After the stream
     // closes, requests fail.
     let mut stream = Some(TokioIo::new(stream));
@@ -61,6 +63,7 @@ pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<C
     });
 
     let channel = Endpoint::from_static("http://node.pontoon")
+        .max_frame_size(HTTP2_FRAME_LEN)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true)
@@ -80,7 +83,7 @@ pub(super) async fn open_stream(
     id: Option<u64>,
     alpn: &'static [u8],
     timeout: Duration,
-) -> Result<TlsStream<TcpStream>, Error> {
+) -> Result<BufferedStream, Error> {
     let fail = |reason: String| Error {
         addr: addr.to_string(),
         reason,
@@ -89,13 +92,7 @@ pub(super) async fn open_stream(
     tokio::time::timeout(timeout, async {
         let tcp = TcpStream::connect(addr).await?;
         tcp.set_nodelay(true)?;
-        match id {
-            Some(id) => credentials.connect(id, tcp, alpn).await,
-            None => credentials
-                .connect_any(tcp, alpn)
-                .await
-                .map(|(stream, _)| stream),
-        }
+        connect_buffered(credentials, id, tcp, alpn).await
     })
     .await
     .map_err(|_| fail(format!("timed out after {} ms", timeout.as_millis())))?

@@ -8,11 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
-
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
-use pontoon_net::tls::peer::{ALPN_RELAY, Credentials};
+use pontoon_net::tls::peer::{ALPN_RELAY, BufferedStream, Credentials};
 use pontoon_resp::Value;
 use pontoon_resp_client::{AsyncClient, Error as ClientError};
 
@@ -23,7 +20,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection that runs Redis commands on one node with admin rights.
 pub struct AdminSession {
-    client: AsyncClient<TlsStream<TcpStream>>,
+    client: AsyncClient<BufferedStream>,
 }
 
 impl AdminSession {

@@ -20,7 +20,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
@@ -67,6 +67,25 @@ pub struct Accepted {
     pub identity: Identity,
     /// Whether the protocol is `ALPN_RELAY`. Otherwise it is `ALPN_GRPC`.
     pub relay: bool,
+}
+
+/// A client's connection to a peer port, with a read buffer below TLS.
+pub type BufferedStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
+
+/// Like [`Credentials::connect`], or [`Credentials::connect_any`] without a `target`, for a client
+/// that may receive as much as a backup.
+pub async fn connect_buffered(
+    credentials: &Credentials,
+    target: Option<u64>,
+    tcp: TcpStream,
+    alpn: &'static [u8],
+) -> std::io::Result<BufferedStream> {
+    let socket = BufReader::with_capacity(crate::limits::PEER_READ_LEN, tcp);
+    let Some(target) = target else {
+        return Ok(credentials.connect_to_any(socket, alpn).await?.0);
+    };
+    let name = Identity::Node(target).dns_name(&credentials.cluster);
+    credentials.connect_as(&name, socket, alpn).await
 }
 
 impl Credentials {
@@ -188,6 +207,14 @@ impl Credentials {
         tcp: TcpStream,
         alpn: &'static [u8],
     ) -> std::io::Result<(tokio_rustls::client::TlsStream<TcpStream>, u64)> {
+        self.connect_to_any(tcp, alpn).await
+    }
+
+    async fn connect_to_any<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        tcp: S,
+        alpn: &'static [u8],
+    ) -> std::io::Result<(tokio_rustls::client::TlsStream<S>, u64)> {
         let stream = self
             .connect_as(&any_node_name(&self.cluster), tcp, alpn)
             .await?;
@@ -199,22 +226,22 @@ impl Credentials {
         }
     }
 
-    async fn connect_as(
+    async fn connect_as<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         name: &str,
-        tcp: TcpStream,
+        tcp: S,
         alpn: &'static [u8],
-    ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    ) -> std::io::Result<tokio_rustls::client::TlsStream<S>> {
         let config = rustls::ClientConfig::clone(&self.loaded.load().client);
         Self::connect_with(config, name, tcp, alpn).await
     }
 
-    async fn connect_with(
+    async fn connect_with<S: AsyncRead + AsyncWrite + Unpin>(
         mut config: rustls::ClientConfig,
         name: &str,
-        tcp: TcpStream,
+        tcp: S,
         alpn: &'static [u8],
-    ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    ) -> std::io::Result<tokio_rustls::client::TlsStream<S>> {
         let name =
             ServerName::try_from(name.to_owned()).map_err(|e| permission_denied(e.to_string()))?;
         config.alpn_protocols = vec![alpn.to_vec()];
