@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 
 use crate::{Backend, Error, Position, Store, sst};
 
+/// The bytes that are read from a file at a time.
+const READ_LEN: u64 = 128 << 10;
+
 /// Verifies every block of the checkpoint in `dir`, which was created at `position`. Blocks.
 ///
 /// # Errors
@@ -29,7 +32,8 @@ pub fn verify(backend: &dyn Backend, dir: &Path, position: &Position) -> Result<
     }
 }
 
-struct Directory<'a>(&'a Path);
+/// The files of a checkpoint in the file system.
+pub(crate) struct Directory<'a>(pub &'a Path);
 
 impl sst::Files for Directory<'_> {
     fn size(&self, name: &str) -> Option<u64> {
@@ -41,7 +45,9 @@ impl sst::Files for Directory<'_> {
             path: self.0.join(name),
             offset: range.start,
         };
-        Box::new(io::BufReader::new(reader.take(range.end - range.start)))
+        let len = range.end - range.start;
+        let capacity = len.min(READ_LEN) as usize;
+        Box::new(io::BufReader::with_capacity(capacity, reader.take(len)))
     }
 }
 

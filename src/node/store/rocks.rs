@@ -31,7 +31,7 @@ use super::backend::{Backend, Directory, OnRow};
 use super::point_reads::{Tuning, end_of_prefix};
 use super::reserve::Reserve;
 use super::write_buffer::WriteBuffer;
-use super::{Error, Position, RowOp, current, partition};
+use super::{Error, Position, RowOp, current, integrity, partition, sst};
 use crate::limits;
 
 /// The version of the rows' layout in RocksDB.
@@ -192,9 +192,14 @@ impl Db {
     }
 
     /// Verifies every checksum of every file in `dir`, including those of overwritten and deleted
-    /// rows.
+    /// rows. A row that was wrong before its checksum was computed is left to the data's digest.
     pub(crate) fn verify(dir: &Path) -> Result<Position, Error> {
         let (db, position) = Self::open_complete(dir)?;
+        if sst::is_intact(&integrity::Directory(dir)) {
+            return db.open_tables().map(|()| position);
+        }
+
+        // RocksDB decides and names the fault. It has to merge all rows for that, which is slow.
         let mut read_options = db.scan_options();
         // The option is deprecated as an optimization, but is needed here to read the deleted rows.
         #[allow(deprecated)]
@@ -208,6 +213,26 @@ impl Db {
         }
         rows.status().map_err(|e| Error::rocks(dir, &e))?;
         Ok(position)
+    }
+
+    /// Makes RocksDB open every table file, which shows whether it is the one in the manifest.
+    fn open_tables(&self) -> Result<(), Error> {
+        let failed = |error: rocksdb::Error| Error::rocks(&self.dir, &error);
+        let files = self.db.live_files().map_err(failed)?;
+
+        for first in files.into_iter().filter_map(|file| file.start_key) {
+            background::maybe_yield();
+            let mut read_options = self.scan_options();
+            read_options.set_readahead_size(0);
+            read_options.set_iterate_upper_bound([&first[..], &[0]].concat());
+            #[allow(deprecated)]
+            read_options.set_ignore_range_deletions(true);
+
+            let mut rows = self.db.raw_iterator_opt(read_options);
+            rows.seek(&first);
+            rows.status().map_err(failed)?;
+        }
+        Ok(())
     }
 
     fn write_rows(

@@ -76,6 +76,20 @@ impl<'a> Checkpoint<'a> {
     }
 }
 
+/// Whether every block of every table file has the right checksum. `false` proves no corruption,
+/// because this reader does not support all that RocksDB does.
+pub(crate) fn is_intact(files: &dyn Files) -> bool {
+    let Ok(checkpoint) = Checkpoint::open(files) else {
+        return false;
+    };
+    let mut tables = checkpoint.runs.iter().flatten();
+    tables.all(|file| {
+        table::Table::open(files, file)
+            .and_then(table::Table::verify)
+            .is_ok()
+    })
+}
+
 /// Describes the first block that holds no rows, such as a filter, and has a wrong checksum. Other
 /// errors prove no corruption, because this reader does not support all that RocksDB does.
 pub(crate) fn corrupt_metadata(files: &dyn Files) -> Option<String> {

@@ -8,6 +8,8 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
+use pontoon_common::background;
+
 use super::Files;
 use super::encoding::{DELETE, InternalKey, PUT, array, bytes, corrupt, fixed32, slice, varint};
 use super::manifest::TableFile;
@@ -266,6 +268,17 @@ impl<'a> Table<'a> {
             }
             other => Err(self.corrupt(&format!("unsupported index type {other}"))),
         }
+    }
+
+    /// Verifies the checksums of all blocks that [`Table::open`] has not read. No row is decoded.
+    pub(super) fn verify(mut self) -> io::Result<()> {
+        for mut index in self.read_index()? {
+            while index.advance(true)? {
+                background::maybe_yield();
+                self.read_stored(index.target)?;
+            }
+        }
+        self.into_deleted_ranges().map(drop)
     }
 
     pub(super) fn into_entries(mut self) -> io::Result<Entries<'a>> {

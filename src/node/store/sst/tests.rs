@@ -88,6 +88,7 @@ fn compare_with_rocksdb(dir: &Path, rng: &mut SmallRng) {
     }
 
     let files = InMemory::of(dir);
+    assert!(is_intact(&files));
     assert!(!expected.is_empty());
     assert!(files.list(&[], None).unwrap() == expected, "{dir:?}");
 
@@ -180,12 +181,14 @@ fn every_changed_byte_and_missing_file_is_an_error() {
     for name in names {
         let intact = files.0.remove(&name).unwrap();
         assert!(files.list(&[], None).is_err(), "without {name}");
+        assert!(!is_intact(&files), "without {name}");
 
         for at in 0..intact.len() {
             let mut changed = intact.clone();
             changed[at] ^= 1;
             files.0.insert(name.clone(), changed);
             assert!(files.list(&[], None).is_err(), "byte {at} of {name}");
+            assert!(!is_intact(&files), "byte {at} of {name}");
         }
         files.0.insert(name, intact);
     }
