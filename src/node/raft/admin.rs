@@ -35,6 +35,9 @@ const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a requested snapshot may take, and how often it is checked for.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// If this many bytes of the log follow the snapshot, a new node waits this long for a newer one.
+const REPLAY_LEN_MAX: u64 = 16 << 20;
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a membership change that waits for its commit checks that there is still a majority.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -152,6 +155,24 @@ impl Service {
         Ok(())
     }
 
+    /// Replaces an old snapshot before a new node receives it, because replaying the log costs both
+    /// nodes much more than loading the same data. After a failure, the old snapshot is sent.
+    async fn refresh_snapshot(&self) {
+        let raft = &self.0.raft;
+        let Some(old) = raft.metrics().borrow_watched().snapshot else {
+            return;
+        };
+        if self.0.is_witness() || self.0.log.bytes_after(old.index) < REPLAY_LEN_MAX {
+            return;
+        }
+
+        if raft.trigger().snapshot().await.is_ok() {
+            let is_newer = |metrics: &RaftMetrics<Config>| metrics.snapshot > Some(old);
+            let wait = raft.wait(Some(REFRESH_TIMEOUT));
+            let _ = wait.metrics(is_newer, "a snapshot").await;
+        }
+    }
+
     async fn add(&self, request: &AddRequest) -> Result<u64, Status> {
         if request.id == 0 || request.peer_addr.is_empty() {
             return Err(Status::invalid_argument(
@@ -171,6 +192,10 @@ impl Service {
             announced: request.announced.clone(),
             data: !request.witness,
         };
+
+        if node.data {
+            self.refresh_snapshot().await;
+        }
 
         let _joining = self.0.joining.lock().await;
         let extent = fetch_extent(&self.0.peers, request.id, &request.peer_addr).await;

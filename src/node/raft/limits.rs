@@ -33,7 +33,7 @@ pub const COMMITS_WAITING_MAX: u64 = 16 * 1024;
 /// second. Despite the name, the rate may then rise above it.
 pub const SNAPSHOT_RATE_MAX: f64 = 64.0 * 1024.0 * 1024.0;
 /// The initial rate of a snapshot while clients write, in bytes per second.
-pub const SNAPSHOT_RATE_BUSY: f64 = 32.0 * 1024.0 * 1024.0;
+pub const SNAPSHOT_RATE_BUSY: f64 = 16.0 * 1024.0 * 1024.0;
 /// The lowest transfer rate, in bytes per second. A snapshot falls back to it if it slows down
 /// replication, and a full backup uses it while clients write.
 pub const SNAPSHOT_RATE_MIN: f64 = 8.0 * 1024.0 * 1024.0;
@@ -50,6 +50,6 @@ pub const CATCH_UP_LEN: usize = 64 * 1024;
 /// The bytes of a snapshot file after which the receiver starts writing them to the disk.
 pub const SNAPSHOT_SYNC_LEN: u64 = pontoon_common::bulk_writer::WRITEBACK_LEN;
 /// The maximum bytes of a snapshot file in one message.
-pub const SNAPSHOT_CHUNK_LEN: usize = 128 * 1024;
+pub const SNAPSHOT_CHUNK_LEN: usize = 256 * 1024;
 /// The maximum number of snapshot messages that the sender queues between the disk and the network.
-pub const SNAPSHOT_QUEUE: usize = 8;
+pub const SNAPSHOT_QUEUE: usize = 4;

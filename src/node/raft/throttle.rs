@@ -22,6 +22,9 @@ const SLOWDOWN_FACTOR: f64 = 1.5;
 /// A margin in seconds that is added to the [`SLOWDOWN_FACTOR`] threshold, so that tiny differences
 /// in reply time are ignored.
 const SLOWDOWN_MIN_SECONDS: f64 = 0.000_5;
+/// The factor by which the rate falls if only the slowest replies have slowed down. It is mild,
+/// because a single reply can be late for other reasons.
+const TAIL_FACTOR: f64 = 0.8;
 /// The factor by which a transfer's rate rises at each update, unless replication has slowed down.
 const RECOVERY_FACTOR: f64 = 1.25;
 /// Replaces `RECOVERY_FACTOR` while no client writes.
@@ -32,6 +35,9 @@ const PROBE_FACTOR: f64 = 1.05;
 /// The minimum number of new log entries between two samples (about 100 ms apart) that indicates
 /// that clients are writing. An idle leader logs only two entries per second.
 const BUSY_ENTRIES: u64 = 2;
+/// After steady writes, this many samples without writes indicate that clients have stopped. Fewer
+/// may be a stall that the transfer has caused, and must not speed it up.
+const QUIET_SAMPLES: u32 = 10;
 /// The minimum number of committed entries that a follower must lack to count as far behind. A
 /// smaller lag is normal for the slower of two followers.
 const CATCH_UP_LAG_MIN: u64 = 64;
@@ -51,18 +57,42 @@ struct LoadStats {
     /// The moving average of the reply time over thousands of replies, in seconds. It is sampled
     /// only while no transfer runs.
     usual_latency: f64,
+    /// The longest reply time since the latest sample, and in the interval before it, in seconds.
+    slowest: f64,
+    recent_slowest: f64,
+    /// The moving average of `recent_slowest` while clients write and no transfer runs.
+    usual_slowest: Option<f64>,
     last_reply_at: Option<Instant>,
     /// The number of transfers in progress.
     transfers: u32,
     /// The last log index at the latest sample.
     last_index: u64,
-    /// Whether clients wrote between the last two samples.
-    is_busy: bool,
+    /// Rises with each sample that shows writes, up to [`QUIET_SAMPLES`], and falls with any other.
+    busy_samples: u32,
     /// The arguments of the latest [`Load::record_bytes_written`] call: the total bytes written to
     /// the log, and the time.
     written: Option<(u64, Instant)>,
     /// The log's growth rate between the last two updates of `written`, in bytes per second.
     log_rate: f64,
+}
+
+impl LoadStats {
+    fn is_busy(&self) -> bool {
+        self.busy_samples > 0
+    }
+
+    /// The factor by which the followers' recent replies allow a transfer's rate to change.
+    fn rate_factor(&self) -> f64 {
+        let is_slower =
+            |recent: f64, usual: f64| recent > usual * SLOWDOWN_FACTOR + SLOWDOWN_MIN_SECONDS;
+        if is_slower(self.recent_latency, self.usual_latency) {
+            return 0.5;
+        }
+        match self.usual_slowest {
+            Some(usual) if is_slower(self.recent_slowest, usual) => TAIL_FACTOR,
+            _ => RECOVERY_FACTOR,
+        }
+    }
 }
 
 impl Load {
@@ -74,6 +104,7 @@ impl Load {
             stats.recent_latency = took;
             stats.usual_latency = took;
         }
+        stats.slowest = stats.slowest.max(took);
         stats.recent_latency += (took - stats.recent_latency) / 16.0;
         if stats.transfers == 0 {
             stats.usual_latency += (took - stats.usual_latency) / 4096.0;
@@ -92,8 +123,21 @@ impl Load {
     /// Samples the last index of this node's log. Call it about ten times per second.
     pub fn note_log(&self, last_index: u64) {
         let mut stats = self.0.lock();
-        stats.is_busy = last_index.saturating_sub(stats.last_index) >= BUSY_ENTRIES;
+        let has_writes = last_index.saturating_sub(stats.last_index) >= BUSY_ENTRIES;
         stats.last_index = last_index;
+        stats.busy_samples = if has_writes {
+            QUIET_SAMPLES.min(stats.busy_samples + 1)
+        } else {
+            stats.busy_samples.saturating_sub(1)
+        };
+
+        let slowest = std::mem::take(&mut stats.slowest);
+        stats.recent_slowest = slowest;
+        if has_writes && slowest > 0.0 && stats.transfers == 0 {
+            // Cap the sample, so that one stall does not hide a later slowdown.
+            let usual = stats.usual_slowest.get_or_insert(slowest);
+            *usual += (slowest.min(*usual * 3.0) - *usual) / 16.0;
+        }
     }
 }
 
@@ -138,7 +182,7 @@ impl Throttle {
         let was_busy = {
             let mut stats = load.0.lock();
             stats.transfers += 1;
-            stats.is_busy
+            stats.is_busy()
         };
 
         Throttle {
@@ -175,21 +219,26 @@ impl Throttle {
         // slowing the transfer.
         let achieved = self.sent as f64 / now.duration_since(self.updated_at).as_secs_f64();
         let stats = self.load.0.lock();
-        let was_busy = std::mem::replace(&mut self.was_busy, stats.is_busy);
-        if !stats.is_busy {
-            return (achieved * IDLE_FACTOR).max(limits::SNAPSHOT_RATE_MAX);
+        let was_busy = std::mem::replace(&mut self.was_busy, stats.is_busy());
+        if !stats.is_busy() {
+            // The rate never falls, or it would have to rise again after each wait for a disk.
+            return (achieved * IDLE_FACTOR)
+                .max(self.rate)
+                .max(limits::SNAPSHOT_RATE_MAX);
         }
 
         let is_recent = |at| now.duration_since(at) < 2 * RATE_UPDATE_INTERVAL;
         let has_feedback = stats.last_reply_at.is_some_and(is_recent);
-        let are_slow = has_feedback
-            && stats.recent_latency > stats.usual_latency * SLOWDOWN_FACTOR + SLOWDOWN_MIN_SECONDS;
 
         let mut max_rate = self.busy_rate;
         if self.is_urgent && has_feedback && was_busy {
             max_rate = max_rate.max(achieved * PROBE_FACTOR);
         }
-        let factor = if are_slow { 0.5 } else { RECOVERY_FACTOR };
+        let factor = if has_feedback {
+            stats.rate_factor()
+        } else {
+            RECOVERY_FACTOR
+        };
         let rate = (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, max_rate);
 
         if self.is_urgent {
@@ -278,13 +327,41 @@ mod tests {
         let load = busy_load();
         let throttle = || Throttle::for_snapshot(load.clone());
         let busy = transfer_seconds(throttle(), 320, (20, 2));
-        assert!((3.0..4.5).contains(&busy), "{busy} s, rising from 32 MiB/s");
+        assert!((4.5..6.0).contains(&busy), "{busy} s, rising from 16 MiB/s");
         let slow = transfer_seconds(throttle(), 64, (20, 9));
         assert!((6.5..8.5).contains(&slow), "{slow} s at 8 MiB/s");
         let after = transfer_seconds(throttle(), 320, (20, 2));
-        assert!(after < 4.5, "the rate did not recover: {after} s");
+        assert!(after < 6.0, "the rate did not recover: {after} s");
         let idle = transfer_seconds(throttle(), 640, (0, 0));
         assert!((0.5..1.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
+    }
+
+    #[test]
+    fn rare_slow_replies_slow_a_snapshot_down() {
+        let load = busy_load();
+        let mut throttle = Throttle::for_snapshot(load.clone());
+        let mut now = throttle.due;
+
+        for sample in 2..10 {
+            load.record_reply(now, now + 20 * MS);
+            (0..50).for_each(|_| load.record_reply(now, now + 2 * MS));
+            load.note_log(100 * sample);
+            now += RATE_UPDATE_INTERVAL;
+            throttle.pause(MIB, now);
+        }
+        assert!(throttle.rate <= limits::SNAPSHOT_RATE_MIN);
+    }
+
+    #[test]
+    fn a_stall_of_the_log_is_not_taken_for_an_idle_service() {
+        let load = busy_load();
+        (2..=20).for_each(|sample| load.note_log(100 * sample));
+
+        for _ in 0..QUIET_SAMPLES {
+            assert!(load.0.lock().is_busy());
+            load.note_log(2000);
+        }
+        assert!(!load.0.lock().is_busy());
     }
 
     #[test]
