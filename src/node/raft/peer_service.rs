@@ -49,6 +49,7 @@ use super::state_machine::StateMachine;
 use super::types::{Config, LogId, NodeId, SnapshotMeta, Vote};
 use super::wire;
 use super::witness::Watchdog;
+use crate::limits::SNAPSHOT_QUEUE;
 
 pub use self::vote_gate::VoteGate;
 
@@ -633,7 +634,7 @@ impl Drop for ProgressGuard<'_> {
 /// Writes an incoming snapshot to `path` on blocking threads. If the sender disconnects, the
 /// partial snapshot is deleted.
 async fn receive(
-    mut chunks: Streaming<SnapshotChunk>,
+    chunks: Streaming<SnapshotChunk>,
     path: PathBuf,
     progress: Arc<Progress>,
     disk: &DiskSpace,
@@ -645,20 +646,28 @@ async fn receive(
     let join_error = |e: tokio::task::JoinError| Status::internal(e.to_string());
     let mut written = create.await.map_err(join_error)?;
 
+    // The chunks that have arrived during a write share one hand-off to the blocking thread.
+    let mut groups = chunks.ready_chunks(SNAPSHOT_QUEUE);
     while written.is_ok()
-        && let Some(chunk) = chunks.message().await?
+        && let Some(group) = groups.next().await
     {
         // On a full disk, abort even a nearly complete transfer, because the log needs the
         // remaining space.
         if disk.get() == Space::Full {
             return Err(disk_full());
         }
-        let part = chunk
-            .part
-            .ok_or_else(|| Status::invalid_argument("empty snapshot chunk"))?;
+
+        let mut parts = Vec::new();
+        for chunk in group {
+            let empty = || Status::invalid_argument("empty snapshot chunk");
+            parts.push(chunk?.part.ok_or_else(empty)?);
+        }
         let take = background::blocking(move || {
             let mut receiver = written?;
-            receiver.receive(part).map(|()| receiver)
+            let received = parts
+                .into_iter()
+                .try_for_each(|part| receiver.receive(part));
+            received.map(|()| receiver)
         });
         written = take.await.map_err(join_error)?;
     }

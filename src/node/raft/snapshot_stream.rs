@@ -349,8 +349,11 @@ impl Sender {
 
 impl OutgoingFile {
     fn read(&mut self, progress: &Progress) -> Result<Bytes, Error> {
-        let mut chunk = vec![0; self.left.min(limits::SNAPSHOT_CHUNK_LEN as u64) as usize];
-        let got = self.file.read(&mut chunk).map_err(io_error(&self.path))?;
+        // Unlike `read`, `read_to_end` needs no zeroed buffer.
+        let len = self.left.min(limits::SNAPSHOT_CHUNK_LEN as u64);
+        let mut chunk = Vec::with_capacity(len as usize);
+        let got = (&self.file).take(len).read_to_end(&mut chunk);
+        let got = got.map_err(io_error(&self.path))?;
         if got == 0 {
             return Err(Error::Length {
                 name: self.name.clone(),
@@ -359,7 +362,6 @@ impl OutgoingFile {
             });
         }
 
-        chunk.truncate(got);
         self.hasher.update(&chunk);
         self.left -= got as u64;
         progress.bytes.fetch_add(got as u64, Ordering::Relaxed);

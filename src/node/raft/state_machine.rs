@@ -236,8 +236,7 @@ impl StateMachine {
     fn load_installed(&mut self) -> io::Result<()> {
         if self.needs_load {
             let position = self.store.durable();
-            // Leave half of the cores to any other nodes on this machine.
-            let threads = self.load_threads.div_ceil(2);
+            let threads = self.load_threads;
             background::in_place(|| self.load(position, threads)).map_err(io::Error::other)?;
             // Clear the flag only on success, so that nothing is applied after a failed load.
             self.needs_load = false;
