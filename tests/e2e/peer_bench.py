@@ -7,6 +7,9 @@
 PONTOON_BIN is only the server. The load comes from valkey-benchmark, over TLS, with 16-byte keys
 and 100-byte values. The peers sync their log before they reply, and never rewrite it. All servers
 take turns, and a ratio is the median of the turns' ratios, with the lowest and the highest.
+
+For pipelined GET, valkey-benchmark needs about as much CPU as a server, and so limits the rate.
+A store merges fewer writes in short turns; `--seconds 10` shows its cost under a steady load.
 """
 
 import argparse
