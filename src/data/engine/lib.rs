@@ -39,6 +39,7 @@ pub mod lock_times;
 pub mod pause;
 mod pipeline;
 pub mod propagate;
+pub mod proposers;
 pub mod shard;
 pub mod state;
 pub mod sweeper;
@@ -97,6 +98,8 @@ pub struct Engine {
     /// Wakes the task that proposes batches to Raft, when a batch is ready, or is being delayed for
     /// more writes and needs a timeout.
     pub propose: Notify,
+    /// These are woken instead of `propose`, if there are any.
+    local_proposers: proposers::LocalProposers,
     /// Whether, when the lock was last released, a batch was ready to propose or was being delayed
     /// for more writes.
     proposable: AtomicBool,
@@ -180,6 +183,7 @@ impl Engine {
             clock: state.clock.clone(),
             state: Mutex::new(state),
             propose: Notify::new(),
+            local_proposers: Default::default(),
             proposable: AtomicBool::new(false),
             pause: Pause::default(),
             settling: Pause::default(),
@@ -510,7 +514,7 @@ impl Drop for Guard<'_> {
             drop(guard);
         }
         if wakes_proposer {
-            self.engine.propose.notify_one();
+            proposers::wake(self.engine);
         }
         for waker in wakers {
             waker.wake();

@@ -4,33 +4,34 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use openraft::rt::WatchReceiver as _;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use pontoon_net::transport::Stream;
+use pontoon_raft::direct::ClientThread;
 use pontoon_raft::group::Group;
 use pontoon_raft::standby_progress;
 use pontoon_server::forward::Dial;
-use pontoon_server::listener::Pool;
+use pontoon_server::listener::{Pool, PoolThread, run_on_each_thread};
 use pontoon_server::{ClusterView, Peer, RaftStats, Server, wait};
 
 /// The server's reference to the Raft group. It is empty until Raft has started.
 pub(crate) type GroupSlot = Arc<OnceLock<Arc<Group>>>;
 
-/// Runs the proposer, which submits executed batches to Raft. It runs on a client thread while this
-/// node is the only member of the cluster, and in this task otherwise.
-pub(crate) async fn run_proposer(group: Arc<Group>, pool: Pool) {
-    loop {
-        let (done, finished) = oneshot::channel();
-        let proposer = group.clone().propose(true);
-        pool.run(async move {
-            proposer.await;
-            let _ = done.send(());
-        });
-        if finished.await.is_err() {
-            // The client threads have exited, so the node is stopping.
-            return;
-        }
-        group.clone().propose(false).await;
+/// Starts the proposers, which commit executed batches. Those on the client threads work while this
+/// node is the only member of the cluster, and the one on the calling runtime otherwise.
+pub(crate) fn spawn_proposers(group: &Arc<Group>, pool: &Pool) {
+    run_on_each_thread(pool, |thread| {
+        let thread = Box::new(ProposerThread(thread));
+        Box::pin(group.clone().propose_while_alone(thread))
+    });
+    tokio::spawn(group.clone().propose_while_replicated());
+}
+
+struct ProposerThread(PoolThread);
+
+impl ClientThread for ProposerThread {
+    fn try_block(&self, is_lone_write: bool, write: &mut dyn FnMut()) {
+        self.0.try_block(is_lone_write, write);
     }
 }
 
@@ -102,8 +103,7 @@ pub(crate) fn progress_of_standbys(group: &Group) -> Vec<wait::Progress> {
 /// The statistics of Raft, the log and the store, which the server reports.
 pub(crate) fn raft_stats(group: &Group) -> RaftStats {
     let stats = group.log.stats();
-    // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.
-    let metrics = group.raft.metrics().borrow_watched().clone();
+    let metrics = group.current_metrics();
 
     let followers = metrics
         .replication

@@ -98,16 +98,17 @@ async fn start(
     let peers = Peers::new(env.dial(config)?)?;
     let group = cluster::start_raft(config, &engine, storage, peers, env.clock()).await?;
     let _ = group_slot.set(group.clone());
-    if let Some(pool) = &pool {
-        tokio::spawn(bridge::run_proposer(group.clone(), pool.clone()));
-    }
-    let peer_port = PeerPort::open(env.listen(config).await?, &group, &server, pool)?;
+    let peer_port = PeerPort::open(env.listen(config).await?, &group, &server, pool.clone())?;
 
     // Start the background tasks, and report that the node is ready.
     tokio::spawn(bridge::publish_cluster_view(group.clone(), cluster_view));
     tokio::spawn(bridge::serve_wait_commands(group.clone(), server.clone()));
     server::spawn_tasks(config, &server);
     env.serving(&group, &server);
+    // The environment may have disabled direct commits, which must precede the first.
+    if let Some(pool) = &pool {
+        bridge::spawn_proposers(&group, pool);
+    }
     tracing::info!(
         id = config.node_id,
         clients = %config.client_addr,

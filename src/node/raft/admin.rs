@@ -211,6 +211,7 @@ impl Service {
             .await
             .map_err(refused)?;
 
+        let _suspension = self.0.direct.suspend().await;
         let response = self
             .while_majority(self.0.raft.add_learner(request.id, node, false))
             .await?
@@ -240,7 +241,9 @@ impl Service {
     async fn change(&self, change: ChangeMembers<NodeId, Member>) -> Result<u64, Status> {
         let group = self.0.clone();
         let changing = tokio::spawn(async move {
+            let suspension = group.direct.suspend().await;
             let response = group.raft.change_membership(change, false).await;
+            drop(suspension);
             if response.is_err() {
                 // The change may have failed after entering the joint configuration. If so, this
                 // leader must retry the step that leaves it.

@@ -28,6 +28,7 @@ use pontoon_store::Store;
 use pontoon_wal::Log;
 
 use super::cluster_version::{VersionPoll, can_raise_version};
+use super::direct::DirectCommits;
 use super::follower_delay;
 use super::lease::Lease;
 use super::log_retention::Archive;
@@ -64,6 +65,7 @@ pub struct Options {
 pub struct Group {
     pub id: NodeId,
     pub cluster_id: String,
+    /// A request that appends an entry needs a suspension of direct commits; see `direct.rs`.
     pub raft: Raft<Config, StateMachine>,
     pub engine: Arc<Engine>,
     pub store: Arc<Store>,
@@ -78,6 +80,10 @@ pub struct Group {
     pub watchdog: Option<Arc<Watchdog>>,
     pub(super) factory: Factory,
     pub(super) reads: Reads,
+    pub(super) direct: DirectCommits,
+    /// Held from taking a batch until it is submitted, so that several proposers keep the order. It
+    /// holds the era and the number of the last batch.
+    proposing: tokio::sync::Mutex<(u64, u64)>,
     pub(super) runtime: tokio::runtime::Handle,
     /// Makes `follow_raft_role` check again whether it should open an epoch.
     pub(super) reopen: Notify,
@@ -186,7 +192,8 @@ impl Group {
 
         let restarted = log.vote().is_some();
         let empty = !restarted && log.last().is_none();
-        let storage = LogStorage::with_placeholders(log.clone());
+        let direct = state_machine.direct.clone();
+        let storage = LogStorage::with_placeholders(log.clone(), direct.clone());
         state_machine.resolver = Some(Resolver::new(storage.clone()));
         let factory = Factory::new(options.id, options.witness, peers.clone(), lease.clone());
         let raft = Raft::new(options.id, config, factory.clone(), storage, state_machine).await?;
@@ -242,6 +249,8 @@ impl Group {
             watchdog,
             factory,
             reads: Reads::default(),
+            direct: DirectCommits::new(direct),
+            proposing: Default::default(),
             runtime: tokio::runtime::Handle::current(),
             reopen: Notify::new(),
             admitted: Notify::new(),
@@ -265,6 +274,7 @@ impl Group {
 
         tokio::spawn(group.clone().enable_elections(alone, was_leader));
         tokio::spawn(group.clone().follow_raft_role());
+        tokio::spawn(group.clone().report_direct_commits());
         tokio::spawn(group.clone().tick());
         tokio::spawn(group.clone().sweep_keys());
         tokio::spawn(group.clone().expire_fields());
@@ -418,7 +428,9 @@ impl Group {
                     let is_joint = is_inherited_joint_config(&membership, term);
                     let poll = poll.take();
                     tokio::spawn(async move {
+                        let suspension = group.direct.suspend().await;
                         let opened = group.raft.client_write(Payload(payload)).await;
+                        drop(suspension);
                         // Applying the entry has raised the cluster version, so release the poll's
                         // lock that keeps new members from joining.
                         drop(poll);
@@ -472,6 +484,7 @@ impl Group {
         while let Some(voters) = target_voters() {
             tracing::info!(?voters, "completing an interrupted membership change");
             let change = ChangeMembers::ReplaceAllVoters(voters);
+            let _suspension = self.direct.suspend().await;
             match self.raft.change_membership(change, false).await {
                 Ok(_) => return,
                 Err(RaftError::Fatal(_)) => return,
@@ -549,6 +562,9 @@ impl Group {
         // This channel closes when Raft's task exits. Unlike the full metrics, it rarely changes.
         let mut role_metrics = self.role_metrics();
         while role_metrics.changed().await.is_ok() {}
+        if let Some(reason) = self.direct.failure.get() {
+            return reason.clone();
+        }
         match &self.raft.metrics().borrow_watched().running_state {
             Err(e) => e.to_string(),
             Ok(()) => "the Raft task exited".into(),
@@ -611,6 +627,8 @@ impl Group {
     pub async fn stop(&self) {
         self.engine.abort_script();
         self.engine.locked().await.end_epoch();
+        self.direct.disable();
+        let _suspension = self.direct.suspend().await;
         let _ = self.raft.shutdown().await;
         self.log.close();
         let store = self.store.clone();

@@ -112,6 +112,7 @@ impl Group {
                 TransferError::UncommittedWrites
             });
         }
+        let _suspension = self.direct.suspend().await;
         self.wait_for_catch_up(to).await?;
 
         self.lease.revoke();

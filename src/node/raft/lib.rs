@@ -7,6 +7,7 @@
 //!
 //! - `group` connects the parts and runs their tasks.
 //! - `log_storage`, `network` and `state_machine` implement openraft's traits.
+//! - `direct` commits the batches of a single node.
 //! - `lease` and `read_index` make reads linearizable.
 //! - `peer_service` serves other nodes, and `admin` serves operators.
 //! - `event_log` logs elections, role changes and unreachable peers.
@@ -24,6 +25,7 @@ mod codec;
 mod cold_values;
 #[doc(hidden)]
 pub mod compat;
+pub mod direct;
 mod early_election;
 mod event_log;
 mod extent;

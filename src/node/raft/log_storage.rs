@@ -9,6 +9,7 @@ pub(crate) mod placeholders;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
@@ -18,6 +19,7 @@ use pontoon_common::background;
 use pontoon_wal::{self as wal, Log};
 
 use super::codec;
+use super::direct::Progress;
 use super::types::{Config, Entry, LogId, Vote};
 use crate::limits;
 
@@ -27,6 +29,8 @@ pub struct LogStorage {
     log: Log,
     /// Whether the entries to apply are returned as [`placeholders`].
     has_placeholders: bool,
+    /// The entries that are in the log before Raft appends them.
+    direct: Arc<Progress>,
 }
 
 impl LogStorage {
@@ -35,14 +39,16 @@ impl LogStorage {
         LogStorage {
             log,
             has_placeholders: false,
+            direct: Arc::default(),
         }
     }
 
     /// Like [`Self::new`], for a state machine that has a [`placeholders::Resolver`].
-    pub(crate) fn with_placeholders(log: Log) -> LogStorage {
+    pub(crate) fn with_placeholders(log: Log, direct: Arc<Progress>) -> LogStorage {
         LogStorage {
             log,
             has_placeholders: true,
+            direct,
         }
     }
 
@@ -163,6 +169,15 @@ impl EntryCursor {
             return Ok(Vec::new());
         }
 
+        // Direct commits are already applied, so they need not be read.
+        let direct = (self.next..self.end).map_while(|index| self.storage.direct.id_of(index));
+        let entries: Vec<Entry> = direct.map(placeholders::at).collect();
+        if !entries.is_empty() {
+            self.started = true;
+            self.next += entries.len() as u64;
+            return Ok(entries);
+        }
+
         let entries = self
             .storage
             .read(self.next..self.end, limits::APPEND_LEN)
@@ -225,12 +240,30 @@ impl RaftLogStorage<Config> for LogStorage {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter();
-        let entries = entries.map(|e| codec::log_entry(&e)).collect();
+        let mut new_entries = Vec::new();
+        let mut is_report = false;
+        for entry in entries {
+            match self.direct.id_of(entry.log_id.index) {
+                None => new_entries.push(codec::log_entry(&entry)),
+                Some(id) if id == entry.log_id && placeholders::is_placeholder(&entry) => {
+                    is_report = true;
+                }
+                Some(id) => {
+                    let why = format!("entry {} would replace a direct commit", id.index);
+                    return Err(io::Error::other(why));
+                }
+            }
+        }
+        if is_report && new_entries.is_empty() {
+            callback.io_completed(Ok(()));
+            return Ok(());
+        }
+
         self.log.wait_for_room().await;
-        Ok(self
-            .log
-            .append(entries, Box::new(|result| callback.io_completed(result)))?)
+        Ok(self.log.append(
+            new_entries,
+            Box::new(|result| callback.io_completed(result)),
+        )?)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {

@@ -39,6 +39,7 @@ impl Group {
 
     async fn reload_now(&self) -> anyhow::Result<()> {
         self.wait_for_commits().await;
+        let _suspension = self.direct.suspend().await;
         let log = self.log.clone();
         self.raft
             .with_state_machine(|sm| Box::pin(async move { sm.reload_data(&log).await }))

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use pontoon_common::{background, delete_scheduler};
 use pontoon_store::{Error, Position, Store};
 
+use super::direct::Progress;
 use super::snapshot_stream::SnapshotDir;
 use super::types::{Config, LogId, SnapshotMeta, StoredMembership};
 
@@ -115,7 +116,10 @@ impl Snapshots {
 
     /// A builder for the next snapshot.
     pub(crate) fn builder(&self) -> Builder {
-        Builder(self.clone())
+        Builder {
+            snapshots: self.clone(),
+            direct: Arc::default(),
+        }
     }
 
     /// The newest snapshot, which is rebuilt if it is corrupt. `None` if there has never been one.
@@ -220,9 +224,17 @@ fn meta_of(position: &Position) -> io::Result<SnapshotMeta> {
 }
 
 /// Builds snapshots as checkpoints of the store.
-pub struct Builder(Snapshots);
+pub struct Builder {
+    snapshots: Snapshots,
+    direct: Arc<Progress>,
+}
 
 impl Builder {
+    /// Makes Raft learn of a snapshot only after the direct commits that it contains.
+    pub(crate) fn reporting(self, direct: Arc<Progress>) -> Builder {
+        Builder { direct, ..self }
+    }
+
     /// Builds a snapshot, and deletes the older ones.
     pub async fn build(&mut self) -> io::Result<Snapshot> {
         let Snapshots {
@@ -231,7 +243,7 @@ impl Builder {
             last_built,
             building,
             pinned,
-        } = &self.0;
+        } = &self.snapshots;
         let _building = building.lock().await;
 
         let temp = root.join(BUILDING);
@@ -291,7 +303,9 @@ impl RaftSnapshotBuilder<Config> for Builder {
     type SnapshotData = SnapshotDir;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        self.build().await
+        let snapshot = self.build().await?;
+        self.direct.wait_for_report().await;
+        Ok(snapshot)
     }
 }
 

@@ -4,35 +4,36 @@
 //! Invariants: the store receives only committed changes, in order, each with its log position. No
 //! entry is applied before all of the store's data has been loaded into memory.
 
+mod applier;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
-use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::tiering::{self, EntryWait};
-use pontoon_engine::{ApplyError, Engine, EngineState, Guard, Role};
+use pontoon_engine::{Engine, Role, tiering};
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
 use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
 use pontoon_keyspace::{Keys, Layout};
-use pontoon_store::{DataSize, Position, Store};
+use pontoon_keyspace::{Keyspace, Sequence, evict, rows};
+use pontoon_store::{Position, Store};
 use pontoon_wal::Log;
 
+pub(crate) use self::applier::Applier;
+use super::direct::Progress;
 use super::log_storage::placeholders::Resolver;
 use super::snapshot_stream::SnapshotDir;
 use super::snapshots::{Builder, Snapshot, Snapshots};
-use super::types::{Applied, Config, Entry, LogId, Payload, SnapshotMeta, StoredMembership};
+use super::types::{Applied, Config, LogId, SnapshotMeta, StoredMembership};
 use super::{codec, cold_values};
 use crate::limits;
 
@@ -50,12 +51,12 @@ pub struct StateMachine {
     engine: Arc<Engine>,
     store: Arc<Store>,
     snapshots: Snapshots,
+    applier: Applier,
+    /// The entries that a proposer applies instead.
+    pub(crate) direct: Arc<Progress>,
     /// Set if Raft passes placeholders instead of entries.
     pub(crate) resolver: Option<Resolver>,
     membership: StoredMembership,
-    membership_bytes: Bytes,
-    /// The last [`Extra`] and its JSON. It changes only when a collection is created.
-    extra: Option<(Extra, Bytes)>,
     applied: Option<LogId>,
     /// Whether an installed snapshot has yet to be loaded into memory.
     needs_load: bool,
@@ -65,18 +66,7 @@ pub struct StateMachine {
     witness: bool,
     databases: u32,
     load_threads: usize,
-    garbage: std::sync::mpsc::Sender<Garbage>,
-    freed: Arc<Freed>,
-    /// Replaced and deleted data that has not yet been sent to the thread that frees it.
-    pending_garbage: parking_lot::Mutex<Garbage>,
 }
-
-/// The size in bytes above which an entry is slow to apply, so that other tasks are first moved off
-/// the thread.
-const LARGE_ENTRY_LEN: usize = 256 * 1024;
-/// The number of batches whose overwritten and deleted values are collected before they are sent to
-/// the thread that frees them.
-const GARBAGE_BATCHES: usize = 16;
 
 /// How to open a [`StateMachine`].
 pub struct OpenOptions {
@@ -97,37 +87,20 @@ impl OpenOptions {
     ) -> anyhow::Result<StateMachine> {
         let snapshots = Snapshots::open(&self.snapshots, store.clone())?;
 
-        // Free large values on a separate thread, so that neither requests nor Raft wait for that.
-        let (garbage, receiver) = std::sync::mpsc::channel::<Garbage>();
-        let freed = engine.lock().freed.clone();
-        let counter = freed.clone();
-        std::thread::Builder::new()
-            .name("garbage".into())
-            .spawn(move || {
-                for garbage in receiver {
-                    let objects = garbage.objects();
-                    drop(garbage);
-                    counter.done(objects);
-                }
-            })?;
-
         let mut state_machine = StateMachine {
+            applier: Applier::start(engine.clone(), store.clone(), self.databases)?,
+            direct: Arc::default(),
             engine,
             store,
             snapshots,
             resolver: None,
             membership: StoredMembership::default(),
-            membership_bytes: Bytes::new(),
-            extra: None,
             applied: None,
             needs_load: false,
             unloading: Vec::new(),
             witness: self.witness,
             databases: self.databases,
             load_threads: self.load_threads,
-            garbage,
-            freed,
-            pending_garbage: Default::default(),
         };
         state_machine.load(position, self.load_threads)?;
         Ok(state_machine)
@@ -138,6 +111,11 @@ impl StateMachine {
     /// The id of the last applied entry.
     pub fn applied(&self) -> Option<LogId> {
         self.applied
+    }
+
+    /// Returns an applier for direct commits after `last`, if that is the last applied entry.
+    pub(crate) fn applier_after(&mut self, last: LogId) -> Option<Applier> {
+        (self.applied == Some(last) && !self.needs_load).then(|| self.applier.fork())
     }
 
     /// Deletes the snapshots that end before log index `first`.
@@ -199,7 +177,7 @@ impl StateMachine {
         } else {
             serde_json::from_slice(&position.membership)?
         };
-        self.membership_bytes = position.membership.clone();
+        self.applier.membership_bytes = position.membership.clone();
         self.applied = Some(LogId::new_term_index(position.term, position.index));
         let sequence = Sequence {
             epoch: position.epoch,
@@ -226,7 +204,7 @@ impl StateMachine {
         if !position.membership.is_empty() {
             self.membership = serde_json::from_slice(&position.membership)?;
         }
-        self.membership_bytes = position.membership.clone();
+        self.applier.membership_bytes = position.membership.clone();
         self.applied = Some(LogId::new_term_index(position.term, position.index));
         Ok(())
     }
@@ -249,7 +227,7 @@ impl StateMachine {
         let position = Position {
             index: id.index,
             term: id.leader_id.term,
-            membership: self.membership_bytes.clone(),
+            membership: self.applier.membership_bytes.clone(),
             ..Position::default()
         };
         self.store.submit(WriteBatch::default(), position);
@@ -276,7 +254,7 @@ impl StateMachine {
     /// stop.
     pub(crate) async fn reload_data(&mut self, log: &Log) -> anyhow::Result<()> {
         let membership = self.membership.clone();
-        let bytes = self.membership_bytes.clone();
+        let bytes = self.applier.membership_bytes.clone();
         let applied = self.applied;
 
         self.begin_loading().await;
@@ -293,164 +271,23 @@ impl StateMachine {
                 for e in log.read(next..upto, limits::LOG_READ_LEN as usize)? {
                     next = e.id.index + 1;
                     let id = LogId::new_term_index(e.id.term, e.id.index);
-                    let mut core = self.engine.lock();
-                    match codec::entry_from_parts(id, e.kind, e.body)?.payload {
-                        // After the flush, the only entries missing from the store belong to an
-                        // incomplete multi-entry batch, and produce no rows.
-                        EntryPayload::Normal(payload) => {
-                            let applied = core.apply(e.id.index, e.id.term, &payload.0)?;
-                            anyhow::ensure!(
-                                applied.rows.is_empty(),
-                                "the store is missing an applied batch"
-                            );
-                        }
-                        _ => drop(core.apply_internal(e.id.index, e.id.term)),
-                    }
+                    let entry = codec::entry_from_parts(id, e.kind, e.body)?;
+                    let applied = applier::apply_in_memory(&mut self.engine.lock(), &entry)?;
+                    // After the flush, the only entries missing from the store belong to an
+                    // incomplete multi-entry batch, and produce no rows.
+                    anyhow::ensure!(
+                        applied.rows.is_empty(),
+                        "the store is missing an applied batch"
+                    );
                 }
             }
             Ok(())
         })?;
 
         self.membership = membership;
-        self.membership_bytes = bytes;
+        self.applier.membership_bytes = bytes;
         self.applied = applied;
         Ok(())
-    }
-
-    /// Applies a committed entry in memory, which releases the replies that wait for it, and queues
-    /// its rows for the store.
-    async fn apply_to_data(&mut self, entry: &Entry) -> io::Result<()> {
-        if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().is_serving()
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(3)).await;
-        }
-        if let EntryPayload::Normal(Payload(payload)) = &entry.payload {
-            pontoon_engine::budget::make_room_for_entry(&self.engine, payload.len()).await;
-        }
-
-        let index = entry.log_id.index;
-        let term = entry.log_id.leader_id.term;
-        let engine = self.engine.clone();
-        let mut core = self.lock_when_ready(&engine, entry).await?;
-        let was_serving = core.is_serving();
-        let is_new_service = !was_serving && super::initial_settings::is_new_service(&core);
-        debug_assert!(
-            core.role != Role::Loading,
-            "the data is loaded before an entry is applied"
-        );
-        let mut applied = match &entry.payload {
-            EntryPayload::Normal(Payload(payload)) => {
-                apply_payload(&mut core, index, term, payload).map_err(io::Error::other)?
-            }
-            _ => core.apply_internal(index, term),
-        };
-
-        let free_now = applied.rows.is_empty()
-            || applied.rows.weight() > LARGE_ENTRY_LEN
-            || lazyfree::bytes(&applied.garbage) > LARGE_ENTRY_LEN;
-        if applied.complete {
-            tiering::append_swept(&mut core, &mut applied.rows);
-            let position = self.position(&core, index, term, applied.digest);
-            self.store.set_data_size(data_size(&core));
-            self.store.submit(applied.rows, position);
-        }
-        if !was_serving && core.is_serving() {
-            // Raise the cluster version before releasing the lock, so that the change precedes
-            // every client's command.
-            super::cluster_version::raise(&mut core);
-            tiering::adopt(&mut core);
-            if is_new_service {
-                super::initial_settings::store(&mut core);
-            }
-        }
-        drop(core);
-
-        self.free_garbage(applied.garbage, free_now);
-        Ok(())
-    }
-
-    /// Locks the engine once the values that `entry` changes are in memory, and there is room.
-    async fn lock_when_ready<'a>(
-        &self,
-        engine: &'a Engine,
-        entry: &Entry,
-    ) -> io::Result<Guard<'a>> {
-        let EntryPayload::Normal(Payload(payload)) = &entry.payload else {
-            return Ok(engine.locked().await);
-        };
-
-        loop {
-            let wait = {
-                let mut core = engine.locked().await;
-                match tiering::prepare_entry(&mut core, payload) {
-                    Some(wait) => wait,
-                    None => return Ok(core),
-                }
-            };
-            match wait {
-                EntryWait::Read(fetch) => fetch.finished().await,
-                EntryWait::Flush => {
-                    self.store.flush().await.map_err(io::Error::other)?;
-                    // The threads that read the entry's values cannot reuse the cooled ones' pages.
-                    pontoon_common::memory::relieve();
-                }
-            }
-        }
-    }
-
-    /// Passes replaced and deleted values to the thread that frees them. Unless they are large or
-    /// `now` is set, those of several batches are collected first, because waking that thread costs
-    /// more than freeing a typical batch.
-    fn free_garbage(&mut self, garbage: Garbage, now: bool) {
-        let pending = self.pending_garbage.get_mut();
-        self.freed.add(garbage.objects());
-        pending.append(garbage);
-        if now || pending.len() >= GARBAGE_BATCHES || pending.objects() > 0 {
-            let _ = self.garbage.send(std::mem::take(pending));
-        }
-    }
-
-    fn position(&mut self, core: &EngineState, index: u64, term: u64, digest: u128) -> Position {
-        let extra = Extra {
-            seed: [core.ks.seed.k0, core.ks.seed.k1],
-            next_gen: core.committed_next_gen(),
-            databases: self.databases,
-        };
-        self.extra.take_if(|(last, _)| *last != extra);
-        let (_, json) = self.extra.get_or_insert_with(|| {
-            let json = serde_json::to_vec(&extra).unwrap_or_default();
-            (extra, json.into())
-        });
-
-        Position {
-            index,
-            term,
-            epoch: core.sequence.epoch,
-            sequence: core.sequence.number,
-            service_time_ms: core.sequence.time_ms,
-            digest,
-            membership: self.membership_bytes.clone(),
-            extra: json.clone(),
-        }
-    }
-}
-
-/// Applies one of the engine's own entries. This thread also answers heartbeats, so other tasks are
-/// first moved off it for a slow entry. Otherwise all standbys would stop answering at once.
-fn apply_payload(
-    core: &mut EngineState,
-    index: u64,
-    term: u64,
-    payload: &Bytes,
-) -> Result<pontoon_engine::Applied, ApplyError> {
-    let is_slow = payload.len() > LARGE_ENTRY_LEN
-        || core.has_partial_batch()
-        || core.is_expensive(LARGE_ENTRY_LEN as u64, payload);
-    let mut apply = || core.apply(index, term, payload);
-    if is_slow {
-        background::in_place(apply)
-    } else {
-        apply()
     }
 }
 
@@ -471,6 +308,14 @@ impl RaftStateMachine<Config> for StateMachine {
         self.load_installed()?;
         while let Some(entry) = entries.next().await {
             let (mut entry, responder) = entry?;
+            if self.direct.id_of(entry.log_id.index).is_some() {
+                self.applied = Some(entry.log_id);
+                if let Some(responder) = responder {
+                    responder.send(Applied);
+                }
+                continue;
+            }
+
             if let Some(resolver) = &mut self.resolver {
                 entry = resolver.resolve(entry, entries.size_hint().0).await?;
             }
@@ -481,13 +326,13 @@ impl RaftStateMachine<Config> for StateMachine {
             );
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-                self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
+                self.applier.membership_bytes = serde_json::to_vec(&self.membership)?.into();
             }
 
             if self.witness {
                 self.store_witness_position(entry.log_id);
             } else {
-                self.apply_to_data(&entry).await?;
+                self.applier.apply(&entry).await?;
             }
             self.applied = Some(entry.log_id);
             if let Some(responder) = responder {
@@ -502,7 +347,7 @@ impl RaftStateMachine<Config> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        self.snapshots.builder()
+        self.snapshots.builder().reporting(self.direct.clone())
     }
 
     /// Installs a snapshot in the store, but defers loading it into memory: Raft answers no
@@ -520,7 +365,7 @@ impl RaftStateMachine<Config> for StateMachine {
         if self.witness {
             // A witness keeps only the metadata, which must be on disk before this returns.
             self.membership = meta.last_membership.clone();
-            self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
+            self.applier.membership_bytes = serde_json::to_vec(&self.membership)?.into();
             self.applied = meta.last_log_id;
             if let Some(id) = meta.last_log_id {
                 self.store_witness_position(id);
@@ -540,7 +385,7 @@ impl RaftStateMachine<Config> for StateMachine {
         installed.map_err(io::Error::other)?;
 
         self.membership = meta.last_membership.clone();
-        self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
+        self.applier.membership_bytes = serde_json::to_vec(&self.membership)?.into();
         self.applied = meta.last_log_id;
         self.snapshots.builder().build().await?;
         Ok(())
@@ -551,18 +396,6 @@ impl RaftStateMachine<Config> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         self.load_installed()?;
         self.snapshots.current().await
-    }
-}
-
-/// The sizes that the store's write buffer follows. A tiered service lends it no memory, because a
-/// value cannot leave memory while its rows are buffered.
-fn data_size(core: &EngineState) -> DataSize {
-    if tiering::may_have_cold_keys(core) {
-        return DataSize::default();
-    }
-    DataSize {
-        bytes: core.memory(),
-        limit_bytes: core.settings.maxmemory,
     }
 }
 

@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -65,12 +67,17 @@ pub struct Pool {
     view: watch::Receiver<ClusterView>,
     /// Limits the number of open client sockets.
     sockets: Arc<Semaphore>,
+    /// The thread that waits for the disk; see [`PoolThread::try_block`].
+    blocked: Arc<Mutex<Option<usize>>>,
+    is_simulated: bool,
 }
 
 /// The handle of one thread of the pool.
 struct Worker {
     jobs: mpsc::UnboundedSender<(Job, Option<Load>)>,
     load: Load,
+    /// Whether the thread was ever given a link from another shard, which has many clients.
+    has_links: AtomicBool,
 }
 
 /// Each connection holds a clone of its thread's `Load`, whose reference count is thus their
@@ -80,7 +87,11 @@ type Load = Arc<()>;
 impl Worker {
     fn new(jobs: mpsc::UnboundedSender<(Job, Option<Load>)>) -> Worker {
         let load = Load::default();
-        Worker { jobs, load }
+        Worker {
+            jobs,
+            load,
+            has_links: AtomicBool::new(false),
+        }
     }
 }
 
@@ -127,6 +138,8 @@ impl Pool {
             threads: Arc::new(workers),
             view: server.view.clone(),
             sockets: sockets(),
+            blocked: Arc::default(),
+            is_simulated: false,
         }
     }
 
@@ -134,7 +147,8 @@ impl Pool {
     /// does not use TLS.
     pub fn local(server: Arc<Server>) -> Pool {
         let (tx, rx) = mpsc::unbounded_channel();
-        let pool = Pool::of(vec![Worker::new(tx)], &server);
+        let mut pool = Pool::of(vec![Worker::new(tx)], &server);
+        pool.is_simulated = true;
         tokio::task::spawn_local(run_worker(rx, server, None));
         pool
     }
@@ -180,8 +194,8 @@ pub fn limit_while_replicated(pool: &mut Pool, threads: usize) {
     pool.replicated_threads = threads.clamp(1, pool.threads.len());
 }
 
-/// Assigns a connection to the thread that has the fewest. Among equals that is the first, so a
-/// lone client shares its thread with the proposer.
+/// Assigns a connection to the thread that has the fewest.
+/// A thread that waits for the disk comes last.
 pub fn assign(pool: &Pool, job: Job) {
     let is_replicated = pool.view.borrow().members.len() > 1;
     let threads = if is_replicated {
@@ -190,8 +204,70 @@ pub fn assign(pool: &Pool, job: Job) {
         &pool.threads[..]
     };
 
-    if let Some(thread) = threads.iter().min_by_key(|t| Arc::strong_count(&t.load)) {
+    // Keep the lock, so that the chosen thread cannot block before the connection counts.
+    let blocked = pool.blocked.lock();
+    let rank = |i: &usize| (*blocked == Some(*i), Arc::strong_count(&threads[*i].load));
+    if let Some(i) = (0..threads.len()).min_by_key(rank) {
+        let thread = &threads[i];
+        thread
+            .has_links
+            .fetch_or(matches!(job, Job::Task(_)), Relaxed);
         let _ = thread.jobs.send((job, Some(thread.load.clone())));
+    }
+}
+
+/// Runs a task on each thread, between its clients' requests.
+pub fn run_on_each_thread(
+    pool: &Pool,
+    mut task: impl FnMut(PoolThread) -> Pin<Box<dyn Future<Output = ()> + Send>>,
+) {
+    for (index, worker) in pool.threads.iter().enumerate() {
+        let _ = worker
+            .jobs
+            .send((Job::Task(task(PoolThread::of(pool, index))), None));
+    }
+}
+
+/// One thread of a pool, for a task that runs on it. It does not keep the pool running.
+pub struct PoolThread {
+    index: usize,
+    threads: Weak<Vec<Worker>>,
+    blocked: Arc<Mutex<Option<usize>>>,
+    is_simulated: bool,
+}
+
+impl PoolThread {
+    fn of(pool: &Pool, index: usize) -> PoolThread {
+        PoolThread {
+            index,
+            threads: Arc::downgrade(&pool.threads),
+            blocked: pool.blocked.clone(),
+            is_simulated: pool.is_simulated,
+        }
+    }
+
+    /// Calls `write`, which may hang with the disk, if that delays no other client: the thread has
+    /// one connection, which waits for the write (`is_awaited`), and new ones can go elsewhere.
+    pub fn try_block(&self, is_awaited: bool, write: &mut dyn FnMut()) {
+        // A simulated call takes no time.
+        if self.is_simulated {
+            return write();
+        }
+        let Some(threads) = self.threads.upgrade().filter(|_| is_awaited) else {
+            return;
+        };
+
+        {
+            let mut blocked = self.blocked.lock();
+            let own = &threads[self.index];
+            let has_one_client = Arc::strong_count(&own.load) == 2 && !own.has_links.load(Relaxed);
+            if !has_one_client || threads.len() == 1 || blocked.is_some() {
+                return;
+            }
+            *blocked = Some(self.index);
+        }
+        write();
+        *self.blocked.lock() = None;
     }
 }
 
@@ -492,6 +568,29 @@ mod tests {
             next.read_to_end(&mut reply).await.unwrap();
             assert_eq!(reply, MAX_CLIENTS_ERROR);
         });
+    }
+
+    #[test]
+    fn a_thread_blocks_only_for_its_one_client_and_gets_no_other_meanwhile() {
+        let node = TestNode::new(false);
+        let (senders, queues): (Vec<_>, Vec<_>) = (0..2).map(|_| mpsc::unbounded_channel()).unzip();
+        let pool = Pool::of(senders.into_iter().map(Worker::new).collect(), &node.server);
+        let connect = || {
+            let stream = Box::new(tokio::io::duplex(1).0);
+            assign(
+                &pool,
+                Job::Piped(stream, SocketAddr::from(([127, 0, 0, 1], 1))),
+            );
+        };
+        let first = PoolThread::of(&pool, 0);
+
+        connect();
+        first.try_block(false, &mut || panic!("its client may want to read"));
+        first.try_block(true, &mut || (0..3).for_each(|_| connect()));
+        assert_eq!((queues[0].len(), queues[1].len()), (1, 3));
+
+        connect();
+        first.try_block(true, &mut || panic!("it has a second client"));
     }
 
     #[test]

@@ -558,7 +558,8 @@ impl Log {
         }
     }
 
-    fn wake_writer(&self) {
+    /// Has the writer thread write the queued operations.
+    pub fn wake_writer(&self) {
         self.shared.wake_thread.notify_one();
         if self.shared.options.pace.is_some() {
             self.shared.wake_task.notify_one();

@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
+use std::thread::ThreadId;
 
 use hdrhistogram::Histogram;
 
 use super::EngineState;
 use crate::Outcome;
 use crate::limits::ERAS_REMEMBERED;
+use crate::proposers::this_thread;
 
 /// How many of a batch's most recent wakers are checked for a duplicate.
 const WAKERS_COMPARED: usize = 8;
@@ -20,6 +22,8 @@ pub(crate) struct Commits {
     /// The number of the last committed batch. Batch numbers restart whenever `era` increases.
     pub last: u64,
     pub(super) waiters: BTreeMap<u64, Vec<Waker>>,
+    /// The batch that last got a waiter, and that task's thread, if the batch has no other.
+    pub sole_waiter: Option<(u64, ThreadId)>,
     /// Recent eras, each with the number of its last committed batch. They determine the outcome of
     /// replies that were still waiting when this node stopped leading.
     past_eras: VecDeque<(u64, u64)>,
@@ -32,6 +36,7 @@ impl Commits {
             era: 0,
             last: 0,
             waiters: BTreeMap::new(),
+            sole_waiter: None,
             past_eras: VecDeque::new(),
             latencies: Histogram::new_with_bounds(1, 60_000_000, 2).expect("valid bounds"),
         }
@@ -45,6 +50,7 @@ impl Commits {
         }
 
         self.era += 1;
+        self.sole_waiter = None;
         std::mem::take(&mut self.last)
     }
 }
@@ -67,6 +73,7 @@ impl EngineState {
         if !last.any(|w| w.will_wake(waker)) {
             wakers.push(waker.clone());
         }
+        self.commits.sole_waiter = (wakers.len() == 1).then(|| (batch, this_thread()));
     }
 
     /// Returns the commit status of a batch.

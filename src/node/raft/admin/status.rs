@@ -4,8 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use openraft::rt::WatchReceiver as _;
-
 use pontoon_common::disk_space::Space;
 use pontoon_engine::ext::EngineExt;
 use pontoon_engine::{EngineState, Role, indexes, tiering};
@@ -49,8 +47,7 @@ impl Service {
                 vocabulary: core.ks.system.cluster_version(),
             });
 
-        // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.
-        let metrics = group.raft.metrics().borrow_watched().clone();
+        let metrics = group.current_metrics();
         // If a script or a long command holds the engine's lock, report the last known status.
         let mut last = group.last_status.lock();
         *last = current.unwrap_or(*last);

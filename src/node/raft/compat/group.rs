@@ -48,6 +48,9 @@ pub struct Group {
 
 /// Wraps a group. The wrapper lives until Raft stops, so a caller may keep only a `Weak`.
 pub fn to_released(current: Arc<Current>) -> Arc<Group> {
+    // A program can append entries through the public `raft`.
+    current.direct.disable();
+
     let group = Arc::new(Group {
         id: current.id,
         cluster_id: current.cluster_id.clone(),

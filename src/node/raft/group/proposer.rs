@@ -1,4 +1,5 @@
-//! The proposer: takes each executed batch from the engine and hands it to Raft.
+//! The proposer: takes each executed batch from the engine and hands it to Raft. A single node has
+//! one on each client thread, which commits the batch itself (see `direct.rs`).
 //!
 //! Invariants: batches are proposed in the order of their execution. An entry is proposed again
 //! only if Raft has appended neither it nor a later one. If Raft rejects an entry for good, the
@@ -6,6 +7,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,13 +16,14 @@ use openraft::alias::InstantOf;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
 use openraft::rt::{Instant as _, WatchReceiver as _};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use pontoon_common::{background, fault_injection};
-use pontoon_engine::Proposal;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::{EngineState, Proposal, proposers};
 
 use super::Group;
+use crate::direct::ClientThread;
 use crate::limits::{ENTRY_LEN_MAX, PARTS_IN_FLIGHT_MAX};
 use crate::types::{Config, Payload};
 
@@ -34,45 +37,125 @@ const READY_TURNS_MAX: u32 = 2;
 /// execution of the next batch.
 const READY_CHANGES_MAX: u64 = 128;
 
+/// The result of an attempt to propose the pending batch.
+enum Turn {
+    Proposed,
+    /// `delay` is how long the batch may wait for more writes, if that is the reason.
+    NotReady {
+        batch: u64,
+        delay: Option<Duration>,
+    },
+    RaftStopped,
+}
+
 impl Group {
-    /// Proposes the engine's batches to Raft. Returns when Raft stops, or when the cluster grows
-    /// beyond one node or shrinks to one, because the proposer must then move to another thread.
-    ///
-    /// `among_clients` is true if the proposer runs on a client thread, which it does in a
-    /// single-node cluster. That avoids waking another thread and contending for the engine's lock,
-    /// and lets requests that have already arrived join the batch.
-    pub async fn propose(self: Arc<Self>, among_clients: bool) {
-        let mut last_batch = None;
-        while self.is_alone() == among_clients {
-            self.engine.propose.notified().await;
+    /// Runs the proposer of the calling client thread whenever this node is the whole cluster. It
+    /// commits batches directly, and lets requests that have already arrived join them.
+    pub async fn propose_while_alone(self: Arc<Self>, thread: Box<dyn ClientThread>) {
+        while self.wait_until_alone(true).await {
+            let registration = proposers::register(&self.engine);
+            self.run_proposer(true, &registration.wakeups, Some(&*thread))
+                .await;
+        }
+    }
 
-            while self.engine.proposable() && self.is_alone() == among_clients {
-                if self.store.is_backlog_full() {
-                    self.store.wait_for_room().await;
-                }
-                let has_majority = self.wait_for_majority().await;
-                if among_clients {
-                    self.yield_to_ready_requests().await;
-                }
+    /// Runs the proposer of Raft's thread whenever the cluster has other members.
+    pub async fn propose_while_replicated(self: Arc<Self>) {
+        while self.wait_until_alone(false).await {
+            self.clone().propose(false).await;
+        }
+    }
 
-                match self.take_batch().await {
-                    (Some(proposal), _) => {
-                        let batch = Some((proposal.era, proposal.batch));
-                        debug_assert!(last_batch < batch, "batches are proposed in order");
-                        last_batch = batch;
+    /// Proposes the engine's batches to Raft, until Raft stops or `alone` no longer says whether
+    /// this node is the whole cluster.
+    pub async fn propose(self: Arc<Self>, alone: bool) {
+        self.run_proposer(alone, &self.engine.propose, None).await;
+        // The wakeup that ended the loop was for a batch, which the next proposer must take.
+        proposers::wake(&self.engine);
+    }
 
-                        if self.submit(proposal, has_majority).await.is_none() {
-                            return;
-                        }
-                    }
-                    (None, Some(wait)) => self.wait_for_writes(wait).await,
-                    (None, None) => break,
+    async fn run_proposer(
+        self: &Arc<Self>,
+        alone: bool,
+        wakeups: &Notify,
+        thread: Option<&dyn ClientThread>,
+    ) {
+        while self.is_alone() == alone {
+            if !self.engine.proposable() {
+                wakeups.notified().await;
+                continue;
+            }
+
+            if self.store.is_backlog_full() {
+                self.store.wait_for_room().await;
+            }
+            let has_majority = self.wait_for_majority().await;
+            if alone {
+                self.yield_to_ready_requests().await;
+            }
+            // Another thread's proposer may have taken the batch meanwhile.
+            if !self.engine.proposable() {
+                continue;
+            }
+
+            match self.propose_next(thread, has_majority).await {
+                Turn::Proposed => {}
+                Turn::NotReady { batch, delay } => {
+                    self.wait_for_writes(wakeups, batch, delay).await
                 }
+                Turn::RaftStopped => return,
             }
         }
+    }
 
-        // Wake the proposer on the other thread for any pending batch.
-        self.engine.propose.notify_one();
+    /// Commits or submits the pending batch, if it is ready.
+    async fn propose_next(
+        self: &Arc<Self>,
+        thread: Option<&dyn ClientThread>,
+        has_majority: bool,
+    ) -> Turn {
+        let mut last_batch = self.proposing.lock().await;
+        let (proposal, is_lone_write) = {
+            let mut core = self.engine.locked().await;
+            let is_lone_write = proposers::is_lone_write(&core);
+            match self.take_batch(&mut core) {
+                Some(proposal) => (proposal, is_lone_write),
+                None => {
+                    return Turn::NotReady {
+                        batch: core.batch(),
+                        delay: core.proposal_delay(),
+                    };
+                }
+            }
+        };
+
+        let batch = (proposal.era, proposal.batch);
+        debug_assert!(*last_batch < batch, "batches are proposed in order");
+        *last_batch = batch;
+        let now_ms = self.clock.boottime_ms();
+        self.last_proposal_ms.store(now_ms, Ordering::Relaxed);
+
+        let for_raft = match thread {
+            Some(thread) => self.commit_directly(proposal, thread, is_lone_write).await,
+            None => Some(proposal),
+        };
+        if let Some(proposal) = for_raft
+            && self.submit(proposal, has_majority).await.is_none()
+        {
+            return Turn::RaftStopped;
+        }
+        Turn::Proposed
+    }
+
+    /// Waits until [`Self::is_alone`] equals `alone`. Returns false if Raft stops first.
+    async fn wait_until_alone(&self, alone: bool) -> bool {
+        let mut metrics = self.role_metrics();
+        while self.is_alone() != alone {
+            if metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Whether this node is the whole cluster.
@@ -82,10 +165,8 @@ impl Group {
         metrics.membership_config.membership().nodes().count() == 1
     }
 
-    /// Returns the next batch if it is ready, and how long a batch that is not ready may wait for
-    /// more writes.
-    async fn take_batch(&self) -> (Option<Proposal>, Option<Duration>) {
-        let mut core = self.engine.locked().await;
+    /// Returns the next batch if it is ready.
+    fn take_batch(&self, core: &mut EngineState) -> Option<Proposal> {
         let changes = core.pending_changes();
         // Heartbeats must continue while a large batch is encoded.
         let proposal = if core.pending_bytes() > ENTRY_LEN_MAX {
@@ -97,21 +178,29 @@ impl Group {
         if proposal.is_some() {
             self.factory.follower_delay().count_batch(changes);
         }
-        (proposal, core.proposal_delay())
+        proposal
     }
 
-    async fn wait_for_writes(&self, wait: Duration) {
-        tokio::select! {
-            () = self.engine.propose.notified() => {}
-            () = tokio::time::sleep(wait) => self.engine.locked().await.end_proposal_delay(),
+    async fn wait_for_writes(&self, wakeups: &Notify, batch: u64, delay: Option<Duration>) {
+        let Some(delay) = delay else {
+            return wakeups.notified().await;
+        };
+        if tokio::time::timeout(delay, wakeups.notified())
+            .await
+            .is_err()
+        {
+            let mut core = self.engine.locked().await;
+            // Another thread's proposer may have taken the batch meanwhile.
+            if core.batch() == batch {
+                core.end_proposal_delay();
+            }
         }
     }
 
     /// Hands a batch's entries to Raft. `has_majority` is the result of the wait that preceded the
     /// batch. Returns `None` if Raft has stopped.
     async fn submit(self: &Arc<Self>, proposal: Proposal, mut has_majority: bool) -> Option<()> {
-        let now_ms = self.clock.boottime_ms();
-        self.last_proposal_ms.store(now_ms, Ordering::Relaxed);
+        let _suspension = self.direct.suspend().await;
 
         // Limit the batch's entries in flight. The log's queue is bounded, and Raft sends no
         // heartbeats while it waits for space in that queue.
@@ -232,7 +321,14 @@ impl Group {
     async fn yield_to_ready_requests(&self) {
         let mut before = 0;
         for _ in 0..READY_TURNS_MAX {
-            let count = self.engine.locked().await.pending_changes();
+            let (count, is_lone_write) = {
+                let core = self.engine.locked().await;
+                (core.pending_changes(), proposers::is_lone_write(&core))
+            };
+            if is_lone_write {
+                // The connection must send its earlier replies before this thread can block.
+                return yield_without_polling().await;
+            }
             if count == before || count >= READY_CHANGES_MAX {
                 return;
             }
@@ -240,6 +336,19 @@ impl Group {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Lets the thread's ready tasks run. Tokio's `yield_now` would also poll the sockets.
+async fn yield_without_polling() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Whether Raft rejected an entry, without appending it, only because the followers' replies were

@@ -9,6 +9,7 @@ use openraft::{ChangeMembers, EntryPayload, RaftMetrics};
 use tempfile::TempDir;
 use tonic::Request;
 
+mod direct;
 mod flush;
 mod lease;
 mod stalls;

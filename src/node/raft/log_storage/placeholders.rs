@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 
 use super::LogStorage;
 use crate::limits;
-use crate::types::{Entry, Payload};
+use crate::types::{Entry, LogId, Payload};
 
 /// Returns the placeholder for one of the engine's entries. Other entries are small and stay as
 /// they are, because openraft reads the membership from them.
@@ -24,8 +24,14 @@ pub(super) fn of(mut entry: Entry) -> Entry {
     entry
 }
 
+/// Returns the placeholder for the engine's entry with this id.
+pub(super) fn at(log_id: LogId) -> Entry {
+    let payload = EntryPayload::Normal(Payload::default());
+    Entry { log_id, payload }
+}
+
 /// The engine's own entries are never empty.
-fn is_placeholder(entry: &Entry) -> bool {
+pub(super) fn is_placeholder(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(Payload(body)) if body.is_empty())
 }
 

@@ -206,7 +206,8 @@ async fn placeholders_have_no_bodies_and_resolve_to_their_entries() {
         segment_len: 8 << 20,
         ..options(0)
     };
-    let mut storage = LogStorage::with_placeholders(Log::open(dir.path(), options).unwrap());
+    let log = Log::open(dir.path(), options).unwrap();
+    let mut storage = LogStorage::with_placeholders(log, Default::default());
     let mut entries: Vec<_> = (0..20).map(|i| normal(i, limits::APPEND_LEN / 3)).collect();
     for entry in &mut entries[7..] {
         entry.log_id = LogId::new_term_index(2, entry.log_id.index);
