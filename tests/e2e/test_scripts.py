@@ -113,6 +113,8 @@ SCRIPTS = [
     script("drivers", "compat/drivers/run", "quiet downloads"),
     script("apps", "compat/apps/run", "quiet downloads long"),
     script("simulation", "simulation/run --short", "heavy"),
+    script("simulation", "simulation/run --single --seeds 2 --steps 10000", "heavy"),
+    script("simulation", "simulation/run --single --seeds 200 --steps 30000", "heavy long"),
     script("simulation", "simulation/run --shards --seeds 4 --steps 12000", "heavy"),
     script("simulation", "simulation/run --transactions --seeds 4 --steps 4000", "heavy"),
     script("simulation", "simulation/run --transactions --seeds 200 --steps 6000", "heavy long"),

@@ -73,10 +73,16 @@ pub(crate) struct Coverage {
     /// Number of reads of cold values, and of those that failed or returned a wrong byte.
     pub cold_reads: u64,
     pub faulty_reads: u64,
+    /// Number of turns after which a node had direct commits that Raft did not know yet.
+    pub direct: u64,
+    /// Number of standbys that were shut down, which left a single node.
+    pub retired: u64,
 }
 
 /// The events that must each occur in 90 % of the seeds of a long run.
-pub(crate) const REQUIRED_COVERAGE: [&str; 13] = [
+pub(crate) const REQUIRED_COVERAGE: [&str; 15] = [
+    "direct",
+    "retired",
     "leaders",
     "link-writes",
     "truncations",
@@ -93,6 +99,22 @@ pub(crate) const REQUIRED_COVERAGE: [&str; 13] = [
 ];
 
 impl Coverage {
+    /// The counters by name, for a cluster that started with one node.
+    pub(crate) fn list_of_single_node(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("direct", self.direct),
+            ("retired", self.retired),
+            ("kills", self.kills),
+            ("cuts", self.power_cuts),
+            ("lost-sectors", self.losses),
+            ("disks", self.disks),
+            ("failed-syncs", self.failed_syncs),
+            ("acknowledged", self.acknowledged),
+            ("early-replies", self.early_replies),
+            ("cold-reads", self.cold_reads),
+        ]
+    }
+
     /// The counters by name.
     pub(crate) fn list(&self) -> [(&'static str, u64); 42] {
         [

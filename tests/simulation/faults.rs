@@ -9,6 +9,7 @@
 
 mod clocks;
 mod members;
+mod single;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -89,6 +90,8 @@ pub(crate) struct Faults {
     may_have_single_voter: bool,
     /// The numbers of successful leadership transfers and membership changes.
     completed: Arc<[AtomicU64; 2]>,
+    /// Set if the cluster started with one node.
+    resizing: Option<single::Resizing>,
 }
 
 impl Faults {
@@ -121,6 +124,7 @@ impl Faults {
             pending_isolation: None,
             lagging: None,
             completed: Arc::default(),
+            resizing: None,
         }
     }
 
@@ -144,7 +148,9 @@ impl Faults {
             world.nodes.iter().for_each(|n| n.disk.set_slow(false));
         }
 
-        if now > self.repaired_at + REPAIR_INTERVAL {
+        if self.resizing.is_some() {
+            self.resize(world);
+        } else if now > self.repaired_at + REPAIR_INTERVAL {
             self.repaired_at = now;
             if world.nodes.iter().any(|n| n.is_lost) {
                 repair_membership(world);
@@ -187,6 +193,7 @@ impl Faults {
         // Occasionally leave a long gap between faults. It lets clients make progress, and lets the
         // leader purge log entries that a stopped node still needs.
         let pause = match self.rng.random_range(0..12) {
+            _ if self.resizing.is_some() => single::FAULT_INTERVAL_MS,
             0 => 4000..7000,
             1..7 => 20..300,
             _ => 200..900,
@@ -216,6 +223,8 @@ impl Faults {
                 self.next_fault_at = Instant::now() + duration;
                 fault
             }
+            // The remaining faults need three nodes.
+            None if self.resizing.is_some() => self.rng.random_range(0..CHANGE_MEMBERS),
             None => self.rng.random_range(0..100),
         };
 
@@ -230,11 +239,12 @@ impl Faults {
                 world.nodes[index].crash(false);
 
                 // Keep only one node down for long, and only if all others are up.
-                let others_up = world
-                    .nodes
-                    .iter()
-                    .enumerate()
-                    .all(|(i, n)| i == index || n.is_up());
+                let others_up = self.resizing.is_none()
+                    && world
+                        .nodes
+                        .iter()
+                        .enumerate()
+                        .all(|(i, n)| i == index || n.is_up());
                 if self.lagging.is_none() && last > 0 && others_up && !world.nodes[index].is_lost {
                     trace_fault(world, "stays down until the others have purged");
                     world.nodes[index].restart_at = None;
@@ -321,6 +331,7 @@ impl Faults {
     /// have purged log entries that the node needs.
     fn schedule_restart(&mut self, world: &mut World, index: usize) {
         let ms = match self.rng.random_range(0..4) {
+            _ if self.resizing.is_some() => self.rng.random_range(20..500),
             0 => self.rng.random_range(6500..12_000),
             _ => self.rng.random_range(20..2500),
         };

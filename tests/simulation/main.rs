@@ -52,6 +52,8 @@ const COVERAGE_PERCENT_MIN: f64 = 90.0;
 const SHARDS_VARIABLE: &str = "PONTOON_SIMULATION_SHARDS";
 /// The same for `--transactions`.
 const TRANSACTIONS_VARIABLE: &str = "PONTOON_SIMULATION_TRANSACTIONS";
+/// The same for `--single`.
+const SINGLE_VARIABLE: &str = "PONTOON_SIMULATION_SINGLE";
 /// The number of seeds between two progress messages.
 const PROGRESS_INTERVAL: usize = 20;
 
@@ -79,6 +81,9 @@ struct Args {
     /// Runs transactions across three such shards
     #[arg(long, env = TRANSACTIONS_VARIABLE)]
     transactions: bool,
+    /// Runs a single node, which gains and loses a standby by turns
+    #[arg(long, env = SINGLE_VARIABLE)]
+    single: bool,
     /// Host turns during which faults are injected, in each seed
     #[arg(long, default_value_t = 50_000)]
     steps: u64,
@@ -105,6 +110,8 @@ impl Args {
             &[(TRANSACTIONS_VARIABLE, "true")]
         } else if self.shards {
             &[(SHARDS_VARIABLE, "true")]
+        } else if self.single {
+            &[(SINGLE_VARIABLE, "true")]
         } else {
             &[]
         }
@@ -155,6 +162,7 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         seed,
         steps: args.steps,
         print: args.trace,
+        single: args.single,
     };
     report_panics(seed, dir.path(), args.shards || args.transactions);
     let (violations, trace, coverage) = if args.transactions {
@@ -167,7 +175,11 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         let found = (
             world.violations.clone(),
             world.trace.clone(),
-            world.coverage.list().into(),
+            if args.single {
+                world.coverage.list_of_single_node()
+            } else {
+                world.coverage.list().into()
+            },
         );
         std::mem::forget(world);
         found
@@ -380,6 +392,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
             steps,
             shards: args.shards,
             transactions: args.transactions,
+            single: args.single,
             ..Args::parse_from(["simulation"])
         },
     )?;

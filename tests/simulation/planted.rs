@@ -6,7 +6,7 @@
 
 use anyhow::ensure;
 
-use crate::{SHARDS_VARIABLE, TRANSACTIONS_VARIABLE, run_world};
+use crate::{SHARDS_VARIABLE, SINGLE_VARIABLE, TRANSACTIONS_VARIABLE, run_world};
 
 /// The number of seeds within which each bug must be caught.
 const SEEDS_MAX: u64 = 100;
@@ -29,6 +29,13 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
         failpoint: None,
         breaks,
         mode: None,
+    }
+}
+
+const fn of_single_node(bug: &'static str, breaks: &'static [&'static str]) -> Case {
+    Case {
+        mode: Some(SINGLE_VARIABLE),
+        ..case(bug, breaks)
     }
 }
 
@@ -55,7 +62,7 @@ const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 /// The invariants that can be the first to show that a transaction is not atomic or not isolated.
 const TORN: &[&str] = &["whole", "serializable", "expiry"];
 
-const CASES: [Case; 51] = [
+const CASES: [Case; 53] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -96,6 +103,8 @@ const CASES: [Case; 51] = [
     case("undo-loses-cold-key", &["undo"]),
     case("outdated-summary", &["cold value", "exit"]),
     case("sweep-live-generation", &["cold value", "exit"]),
+    of_single_node("direct-commit-before-sync", &["gate"]),
+    of_single_node("direct-commits-unreported", &["exit"]),
     of_shards(
         "map-sent-before-commit",
         &["one owner", "linearizable", "restore"],

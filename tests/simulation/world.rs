@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use openraft::rt::WatchReceiver as _;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -30,6 +31,8 @@ pub(crate) struct Plan {
     pub seed: u64,
     pub steps: u64,
     pub print: bool,
+    /// Whether the cluster starts with one node instead of three.
+    pub single: bool,
 }
 
 /// The complete state of one simulation.
@@ -59,7 +62,7 @@ fn time_guesses(node: &Node) -> u64 {
 }
 
 impl World {
-    /// Creates three nodes, without starting them, and the clients.
+    /// Creates the nodes, without starting them, and the clients.
     pub(crate) fn new(plan: &Plan, dir: &Path) -> World {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         let trace = Trace::new(plan.print);
@@ -67,10 +70,11 @@ impl World {
 
         // Every third seed has two data nodes and a witness.
         let has_witness = plan.seed.is_multiple_of(3);
-        let members: Vec<_> = (1..=3)
+        let count = if plan.single { 1 } else { 3 };
+        let members: Vec<_> = (1..=count)
             .map(|id| node::member_of(id, has_witness && id == 3))
             .collect();
-        let nodes = (1..=3)
+        let nodes = (1..=count)
             .map(|id| {
                 let dir = dir.join(id.to_string());
                 let tiered = Tiered::of_seed(plan.seed);
@@ -96,12 +100,18 @@ impl World {
     /// Injects faults for `plan.steps` steps, lets the cluster converge, and checks the histories.
     pub(crate) fn run(&mut self, plan: &Plan) {
         let mut invariants = Invariants::default();
-        let mut faults = Faults::new(self.rng.random());
+        let mut faults = if plan.single {
+            Faults::of_single_node(self.rng.random())
+        } else {
+            Faults::new(self.rng.random())
+        };
         for node in &mut self.nodes {
             node.start();
         }
         // In half of the seeds, one clock is ahead from the start.
-        if let Some(node) = self.nodes.get(plan.seed as usize % 6) {
+        if let Some(node) = self.nodes.get(plan.seed as usize % 6)
+            && !plan.single
+        {
             node.clocks.set_skew(faults::CLOCK_SKEW_US, 0);
         }
 
@@ -187,6 +197,10 @@ impl World {
             if let Some(handles) = node.handles().filter(|_| !node.witness) {
                 let ledger = &mut self.clients.observed.lock().ledger;
                 ledger.observe(node.id, &handles.server.engine.lock());
+
+                let known = handles.group.raft.metrics().borrow_watched().last_log_index;
+                let applied = handles.server.engine.lock().applied.0;
+                self.coverage.direct += u64::from(applied > known.unwrap_or(0));
             }
 
             if node
@@ -219,12 +233,10 @@ impl World {
 
     /// Reports a node's exit as a violation, unless an injected fault explains it.
     fn handle_exit(&mut self, index: usize, reason: &str) {
-        let expected = [
-            "its power went",
-            "the log stopped",
-            "the power is off",
-            "Raft stopped",
-        ];
+        let expected = ["its power went", "the log stopped", "the power is off"];
+        // A direct commit may fail only with the disk, and never disagree with Raft.
+        let is_expected = expected.iter().any(|text| reason.contains(text))
+            || reason.contains("Raft stopped") && !reason.contains("direct commit");
         let is_corrupt = reason.contains("corrupt")
             || reason.contains("checksum")
             || reason.contains("incomplete");
@@ -235,7 +247,7 @@ impl World {
             self.nodes[index].corrupt_since = None;
             let id = self.nodes[index].id;
             self.clients.observed.lock().nodes.retain(|n| *n != id);
-        } else if !expected.iter().any(|l| reason.contains(l)) || reason.contains("digest") {
+        } else if !is_expected || reason.contains("digest") {
             self.violations.push(format!(
                 "exit: node {} ended: {reason}",
                 self.nodes[index].id

@@ -128,7 +128,7 @@ impl Faults {
     }
 }
 
-fn add_request(id: u64, witness: bool) -> AddRequest {
+pub(super) fn add_request(id: u64, witness: bool) -> AddRequest {
     let member = crate::node::member_of(id, witness);
     AddRequest {
         id,
