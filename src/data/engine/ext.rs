@@ -44,6 +44,7 @@ extension_trait! {
         fn refresh_settings(self: &mut Self);
         fn savepoint(self: &Self) -> Savepoint;
         fn schedule_events(self: &mut Self) -> u64;
+        fn set_cpu_bound(self: &mut Self, is_cpu_bound: bool);
         fn set_default_password(self: &mut Self, password: &[u8]);
         fn set_event_sink(self: &mut Self, sink: EventSink);
         fn set_group_commit(self: &mut Self, on: bool);

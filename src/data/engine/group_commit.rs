@@ -10,11 +10,18 @@
 //! arrive, and at most [`HOLD_MAX`]. A hold fails if too few changes arrive, or if it takes far
 //! longer than the previous commit did. After a failure, holds are suspended for an exponentially
 //! growing number of commits.
+//!
+//! Large batches normally alternate, so that one executes while the other commits. While CPU time
+//! is short, that overlap gains nothing, so they are held too, for up to [`CPU_BOUND_HOLD_MAX`].
 
 use std::time::Duration;
 
 /// The longest time for which a pending batch is held back for more writes.
 const HOLD_MAX: Duration = Duration::from_millis(3);
+/// The same for a large batch, while CPU time is short.
+const CPU_BOUND_HOLD_MAX: Duration = Duration::from_millis(12);
+/// How long such a batch is held back per expected change. Its requests are mostly pipelined.
+const CPU_BOUND_HOLD_PER_CHANGE: Duration = Duration::from_micros(20);
 /// Minimum timeout when a pending batch is held back for more writes.
 const HOLD_MIN: Duration = Duration::from_millis(1);
 /// How long a batch is held back per expected change: about the CPU time of one request and its
@@ -47,6 +54,7 @@ const RETURNING_SKIP_MAX: u32 = 256;
 pub(crate) struct GroupCommit {
     /// Set when the log is replicated to other nodes.
     enabled: bool,
+    is_cpu_bound: bool,
     hold: Option<Hold>,
     /// The number of commits that remain before a batch may be delayed again.
     skip: u32,
@@ -69,6 +77,15 @@ impl GroupCommit {
         self.enabled = enabled;
     }
 
+    pub(crate) fn set_cpu_bound(&mut self, is_cpu_bound: bool) {
+        if is_cpu_bound && !self.is_cpu_bound {
+            // The failures of shorter holds say nothing about longer ones.
+            self.skip = 0;
+            self.backoff = 0;
+        }
+        self.is_cpu_bound = is_cpu_bound;
+    }
+
     /// Stops holding back the pending batch, without updating the backoff. Called when this node's
     /// role changes.
     pub(crate) fn cancel_hold(&mut self) {
@@ -87,8 +104,9 @@ impl GroupCommit {
         pending: u64,
     ) -> bool {
         self.hold = None;
-        let expects_clients =
-            clients >= RETURNING_CLIENTS_MIN && (1..=RETURNING_CHANGES_MAX).contains(&batch);
+        let expects_clients = clients >= RETURNING_CLIENTS_MIN
+            && batch > 0
+            && (batch <= RETURNING_CHANGES_MAX || self.is_cpu_bound);
         if !self.enabled || pending == 0 && !expects_clients {
             return false;
         }
@@ -121,7 +139,12 @@ impl GroupCommit {
     pub(crate) fn hold_time(&self, pending: u64) -> Option<Duration> {
         let hold = self.hold.as_ref().filter(|hold| pending < hold.wanted)?;
         let wanted = hold.wanted.min(1000) as u32;
-        Some((HOLD_PER_CHANGE * wanted).clamp(HOLD_MIN, HOLD_MAX))
+        let limit = if self.is_cpu_bound {
+            (CPU_BOUND_HOLD_PER_CHANGE * wanted).clamp(HOLD_MAX, CPU_BOUND_HOLD_MAX)
+        } else {
+            HOLD_MAX
+        };
+        Some((HOLD_PER_CHANGE * wanted).clamp(HOLD_MIN, limit))
     }
 
     /// Whether a batch of `pending` changes may be proposed.
@@ -192,6 +215,25 @@ mod tests {
         group_commit.skip = BACKOFF_MAX;
         let skipped = (0..).position(|_| group_commit.record_commit(0, 500, 48, 48, 0));
         assert_eq!(skipped, Some(RETURNING_SKIP_MAX as usize));
+    }
+
+    #[test]
+    fn many_pipelines_are_gathered_while_cpu_is_short() {
+        let mut group_commit = GroupCommit::default();
+        group_commit.set_enabled(true);
+        group_commit.skip = BACKOFF_MAX;
+        group_commit.set_cpu_bound(true);
+
+        assert!(group_commit.record_commit(0, 2000, 800, 50, 0));
+        assert_eq!(group_commit.hold_time(699), Some(CPU_BOUND_HOLD_MAX));
+        assert!(group_commit.may_propose(700));
+
+        assert!(group_commit.record_commit(0, 2000, 50, 50, 0));
+        assert_eq!(group_commit.hold_time(1), Some(HOLD_MAX), "a small batch");
+        assert!(
+            !group_commit.record_commit(0, 2000, 800, 1, 0),
+            "one client"
+        );
     }
 
     #[test]

@@ -28,6 +28,7 @@ use pontoon_store::Store;
 use pontoon_wal::Log;
 
 use super::cluster_version::{VersionPoll, can_raise_version};
+use super::cpu_shortage::CpuShortage;
 use super::direct::DirectCommits;
 use super::follower_delay;
 use super::lease::Lease;
@@ -519,6 +520,7 @@ impl Group {
     /// the cluster time when idle.
     async fn tick(self: Arc<Self>) {
         let mut interval = sweep::ticks();
+        let mut cpu_shortage = CpuShortage::default();
         loop {
             interval.tick().await;
             self.log.set_follower_space(self.space_of_majority());
@@ -530,9 +532,11 @@ impl Group {
                 continue;
             }
             let round_trip = self.at_majority(|id| self.factory.round_trips().of(id));
+            let is_cpu_bound = round_trip.is_some() && cpu_shortage.check();
             {
                 let mut core = self.engine.locked().await;
                 core.set_round_trip(round_trip.unwrap_or_default());
+                core.set_cpu_bound(is_cpu_bound);
                 if self.has_log_space() {
                     core.serve_claims();
                 }

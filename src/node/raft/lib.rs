@@ -25,6 +25,7 @@ mod codec;
 mod cold_values;
 #[doc(hidden)]
 pub mod compat;
+mod cpu_shortage;
 pub mod direct;
 mod early_election;
 mod event_log;

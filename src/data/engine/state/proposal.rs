@@ -160,6 +160,11 @@ impl EngineState {
         self.proposals.group_commit.set_enabled(on);
     }
 
+    /// Sets whether CPU time limits this node, so that larger batches pay off.
+    pub(crate) fn set_cpu_bound(&mut self, is_cpu_bound: bool) {
+        self.proposals.group_commit.set_cpu_bound(is_cpu_bound);
+    }
+
     /// How long the pending batch may wait for more writes, or `None` if it is not held back.
     pub(crate) fn proposal_delay(&self) -> Option<Duration> {
         if self.is_deferred() {
