@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pontoon_module::{Error, ScratchCheck};
 
-use crate::Cursors;
+use crate::{Checkpoint, Cursors};
 
 pub const TIMED_OUT: Error = Error::new("Timeout limit was reached");
 
@@ -70,6 +70,14 @@ pub trait Host: Source {
     /// Starts to time a query. The host decides how far a `requested` limit applies.
     fn start_timer(&self, requested: Option<Duration>) -> Timer;
 
+    /// Keeps the work of a vector search, if the query may run out of time and be called again.
+    fn save_checkpoint(&self, _checkpoint: Checkpoint) {}
+
+    /// Returns the checkpoints of the query's earlier call, in the order in which they were saved.
+    fn take_checkpoint(&self) -> Option<Checkpoint> {
+        None
+    }
+
     fn cursors(&self) -> &Cursors;
 
     /// The limit on the memory of all cursors.
@@ -80,8 +88,8 @@ pub trait Host: Source {
     /// Fails unless the user may read, or write, every key that starts with `prefix`.
     fn check_access(&mut self, prefix: &[u8], write: bool) -> Result<(), Error>;
 
-    /// Counts an access to a key, for the eviction policy.
-    fn record_use(&mut self, key: &[u8]);
+    /// Counts an access to each key, for the eviction policy.
+    fn record_uses(&mut self, keys: &[&[u8]]);
 
     /// Returns write access, or `None` for a query, which shares the catalog and only reads it.
     fn writer(&mut self) -> Option<&mut dyn Writer>;

@@ -43,3 +43,4 @@ pub use host::{
 };
 pub use limits::CLUSTER_VERSION_OF_ADDITIONS;
 pub use pontoon_vector::Linker;
+pub use query::Checkpoint;

@@ -27,6 +27,7 @@ use roaring::RoaringBitmap;
 pub(crate) use context::Context;
 pub(crate) use options::{Options, Parameters};
 pub(crate) use score::Scoring;
+pub use vector::Checkpoint;
 pub(crate) use vector::{Extent, VectorRequest};
 
 use crate::arguments::about;
@@ -135,6 +136,14 @@ impl Query {
         options: &Options<'_>,
         context: &Context<'_>,
     ) -> Result<RoaringBitmap, Error> {
+        // The most common KNN query needs no copies of the set of all documents.
+        if let (Some(search), Kind::All, None) = (self.nearest, &self.root.kind, options.in_keys)
+            && !self.vectors[search].has_expired_candidates(context)
+        {
+            self.root.matches = self.vectors[search].search(None, context)?;
+            return Ok(self.root.matches.clone());
+        }
+
         let documents = &context.index.documents;
         let mut listed = RoaringBitmap::new();
         for key in options.in_keys.unwrap_or_default() {

@@ -1,5 +1,6 @@
 //! Runs the search commands without an engine, for tests and fuzzing.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::host::{NOT_READY, TIMED_OUT, Timer, UNFINISHED};
 use crate::{
-    COMMANDS, Catalog, Content, Cursors, Document, HashFields, Host, Scan, Source, Writer,
+    COMMANDS, Catalog, Checkpoint, Content, Cursors, Document, HashFields, Host, Scan, Source,
+    Writer,
 };
 
 /// The name, value and expiry time of each field.
@@ -50,6 +52,8 @@ pub struct Database {
     pub time_limit: Option<Duration>,
     pub room: Option<usize>,
     pub cursors: Cursors,
+    /// Each vector search gets the last one's checkpoint, and must decide whether it applies.
+    checkpoint: RefCell<Option<Checkpoint>>,
     /// Simulates a rolling upgrade, in which some node lacks the newer search features.
     pub is_upgrading: bool,
     /// The user may access only the keys with this prefix.
@@ -110,6 +114,14 @@ impl Host for Database {
         Box::new(move || (started.elapsed() < limit).then_some(()).ok_or(TIMED_OUT))
     }
 
+    fn save_checkpoint(&self, checkpoint: Checkpoint) {
+        self.checkpoint.replace(Some(checkpoint));
+    }
+
+    fn take_checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoint.take()
+    }
+
     fn cursors(&self) -> &Cursors {
         &self.cursors
     }
@@ -129,8 +141,8 @@ impl Host for Database {
         Ok(())
     }
 
-    fn record_use(&mut self, key: &[u8]) {
-        self.used.push(key.to_vec());
+    fn record_uses(&mut self, keys: &[&[u8]]) {
+        self.used.extend(keys.iter().map(|key| key.to_vec()));
     }
 
     fn writer(&mut self) -> Option<&mut dyn Writer> {

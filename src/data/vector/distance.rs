@@ -2,8 +2,7 @@
 //!
 //! A distance is never NaN: an undefined one is infinite, so that it sorts last.
 
-use crate::store::Node;
-use crate::vector::{Precision, Vector};
+use crate::vector::Vector;
 
 /// Below this cosine distance, the rounding error of a dot product is significant.
 const SMALL_COSINE_DISTANCE: f32 = 1e-4;
@@ -20,29 +19,28 @@ pub enum Metric {
 }
 
 impl Metric {
-    /// Copies a vector into the form that distances need, which has an even number of elements.
+    /// Copies a vector into the form that distances need.
     pub(crate) fn prepare(self, vector: &[f32]) -> Vec<f32> {
-        let mut prepared = Vec::with_capacity(vector.len() + 1);
-        if self == Self::Cosine {
-            let squares = squared_length(vector);
-            let scale = if squares > 0.0 {
-                squares.sqrt().recip()
-            } else {
-                1.0
-            };
-            prepared.extend(vector.iter().map(|&x| (f64::from(x) * scale) as f32));
-        } else {
-            prepared.extend_from_slice(vector);
+        if self != Self::Cosine {
+            return vector.to_vec();
         }
 
-        prepared.resize(vector.len().next_multiple_of(2), 0.0);
-        prepared
+        let squares = squared_length(vector);
+        let scale = if squares > 0.0 {
+            squares.sqrt().recip()
+        } else {
+            1.0
+        };
+        vector
+            .iter()
+            .map(|&x| (f64::from(x) * scale) as f32)
+            .collect()
     }
 
     /// The distance between a prepared vector and a stored one.
-    pub(crate) fn distance(self, target: &[f32], vector: &Vector, precision: Precision) -> f32 {
-        let squared_distance = || vector.squared_distance(target, precision);
-        let dot_product = || vector.dot_product(target, precision);
+    pub(crate) fn distance(self, target: &[f32], vector: &Vector) -> f32 {
+        let squared_distance = || vector.squared_distance(target);
+        let dot_product = || vector.dot_product(target);
 
         or_infinite(match self {
             Self::L2 => squared_distance(),
@@ -72,43 +70,9 @@ impl Metric {
     }
 }
 
-/// Measures how far the nodes of a graph are from one vector.
-#[derive(Clone, Copy)]
-pub(crate) enum Ruler<'a> {
-    Query {
-        metric: Metric,
-        target: &'a [f32],
-        precision: Precision,
-    },
-    Link {
-        target: &'a [f32],
-        scale: f32,
-    },
-}
-
-impl Ruler<'_> {
-    pub(crate) fn precision(self) -> Precision {
-        match self {
-            Ruler::Query { precision, .. } => precision,
-            Ruler::Link { .. } => Precision::Exact,
-        }
-    }
-
-    pub(crate) fn measure(self, node: &Node) -> f32 {
-        match self {
-            Ruler::Query {
-                metric,
-                target,
-                precision,
-            } => metric.distance(target, &node.vector, precision),
-            Ruler::Link { target, scale } => link_length(target, scale, &node.vector, node.scale),
-        }
-    }
-}
-
 /// See [`Metric::link_scale`].
 pub(crate) fn link_length(from: &[f32], from_scale: f32, to: &Vector, to_scale: f32) -> f32 {
-    or_infinite(to.squared_distance(from, Precision::Exact) * from_scale * to_scale)
+    or_infinite(to.squared_distance(from) * from_scale * to_scale)
 }
 
 /// The square of an `f32` can neither overflow nor vanish in an `f64`.

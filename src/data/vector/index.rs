@@ -3,19 +3,23 @@
 //! The charge depends only on the contents of the index, never on the linker's progress.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
 use crate::limits::{EF_CONSTRUCTION_MAX, M_MAX, M_MIN};
 use crate::owners::{Owned, Owners};
 use crate::query::Search;
+use crate::rows::Rows;
 use crate::store::{Node, Store};
 use crate::table::Table;
 use crate::vector::Vector;
-use crate::{Linker, Metric, Neighbor, Query, Stopped};
+use crate::{Goal, Linker, Metric, Neighbor, Progress, Query, Stopped, quantized};
 
 /// The estimated size of a vector's reference counts and of its entries in tables and trees.
 const BOOKKEEPING_BYTES: usize = 64;
+
+static NEXT_VERSION: AtomicU64 = AtomicU64::new(0);
 
 /// The parameters of an HNSW graph. An index clamps them to the range that it supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,25 +52,32 @@ pub struct VectorIndex {
     pub(crate) documents: Table<Box<[u32]>>,
     pub(crate) document_count: usize,
     vector_count: usize,
+    /// Identifies the contents. No other index has the same version.
+    pub(crate) version: u64,
 }
 
 impl VectorIndex {
     /// Creates an HNSW index if `graph` is given, or else a FLAT one.
     pub fn new(dimensions: usize, metric: Metric, graph: Option<GraphOptions>) -> Self {
+        let graph = graph.map(GraphOptions::clamped);
+        let m = graph.map_or(0, |graph| graph.m);
         Self {
             dimensions: dimensions.max(1),
             metric,
-            graph: graph.map(GraphOptions::clamped),
+            graph,
             owners: Owners::new(),
-            store: Arc::new(RwLock::new(Store::new())),
+            store: Arc::new(RwLock::new(Store::new(dimensions, m))),
             documents: Table::new(),
             document_count: 0,
             vector_count: 0,
+            version: NEXT_VERSION.fetch_add(1, Ordering::Relaxed),
         }
     }
 
     /// Replaces a document's vectors with the whole vectors that are concatenated in `vectors`.
     pub fn set(&mut self, document: u32, vectors: &[f32]) {
+        self.version = NEXT_VERSION.fetch_add(1, Ordering::Relaxed);
+
         let mut ids: Vec<u32> = vectors
             .chunks_exact(self.dimensions)
             .map(|vector| self.acquire(document, vector))
@@ -96,10 +107,9 @@ impl VectorIndex {
         let prepared = self.metric.prepare(vector);
         let (id, is_new) = self.owners.acquire(document, Vector::new(&prepared));
 
-        if is_new && let Some(graph) = self.graph {
-            let scale = self.metric.link_scale(&prepared);
+        if is_new && self.graph.is_some() {
             let vector = &self.owners.get(id).vector;
-            self.store.write().add(id, vector, scale, graph.m);
+            self.store.write().add(id, vector, self.metric);
         }
         id
     }
@@ -118,8 +128,8 @@ impl VectorIndex {
         self.vector_count == 0
     }
 
-    /// The memory charged for vectors and links. Documents with equal vectors are each charged in
-    /// full, so that every eviction lowers the total.
+    /// The memory charged for vectors, their copies and links. Documents with equal vectors are
+    /// each charged in full, so that every eviction lowers the total.
     pub fn bytes(&self) -> usize {
         self.vector_count * Self::bytes_per_vector(self.dimensions, self.graph)
     }
@@ -128,7 +138,8 @@ impl VectorIndex {
     pub fn bytes_per_vector(dimensions: usize, graph: Option<GraphOptions>) -> usize {
         // The upper levels and the entry in the set of linked nodes average six more words.
         let links = |graph: GraphOptions| (2 * graph.clamped().m + 6) * size_of::<u32>();
-        let node = graph.map_or(0, |graph| size_of::<Node>() + links(graph));
+        let copy = (quantized::words(dimensions) + Rows::OVERHEAD_WORDS) * size_of::<u32>();
+        let node = graph.map_or(0, |graph| size_of::<Node>() + copy + links(graph));
         let overhead = node + size_of::<Owned>() + BOOKKEEPING_BYTES;
         dimensions
             .saturating_mul(size_of::<f32>())
@@ -140,20 +151,16 @@ impl VectorIndex {
         self.store.read().unlinked.len() as usize
     }
 
-    /// The `k` nearest documents, nearest first. A larger `ef` improves a graph's recall.
-    pub fn nearest(&self, query: &Query, k: usize, ef: usize) -> Result<Vec<Neighbor>, Stopped> {
-        Search::new(self, query).nearest(k, ef)
-    }
-
-    /// The documents at a distance of at most `radius`, nearest first. A search of the graph
-    /// explores beyond the radius by at least the fraction `epsilon`.
-    pub fn within(
+    /// Finds documents, nearest first. The search continues from `progress`, unless the index, the
+    /// vector or the goal has changed. The caller must discard its progress if the filter has.
+    pub fn search(
         &self,
         query: &Query,
-        radius: f32,
-        epsilon: f32,
+        goal: Goal,
+        progress: &mut Progress,
     ) -> Result<Vec<Neighbor>, Stopped> {
-        Search::new(self, query).within(radius, epsilon)
+        let (state, stage) = progress.resume(self, query.vector, goal);
+        Search::new(self, query, state).run(stage)
     }
 
     /// Returns a linker if the graph has pending work.

@@ -19,13 +19,17 @@ pub(crate) const EXACT_RANGE_ELEMENTS_MAX: usize = 4 << 20;
 /// The width of a range query's first search of the graph.
 pub(crate) const RANGE_EF_MIN: usize = 128;
 
-/// A walk reads only the upper bits of vectors with at least this many dimensions.
-pub(crate) const COARSE_DIMENSIONS_MIN: usize = 64;
-/// It also needs this many results, from which it estimates its errors.
-pub(crate) const COARSE_EF_MIN: usize = 8;
+/// Vectors with fewer dimensions have no 8-bit copy, which would save little and mislead often.
+pub(crate) const QUANTIZED_DIMENSIONS_MIN: usize = 32;
 
-/// It is repeated with all bits if its errors differ by more than this share of its results' range.
-pub(crate) const COARSE_ERROR_MAX: f32 = 0.25;
+/// A walk by estimates finds at least this many nodes more than `k`, or an eighth more, because
+/// estimates can put the last results in the wrong order.
+pub(crate) const SPARE_CANDIDATES_MIN: usize = 7;
+
+/// The errors of a walk's estimates are judged by at least this many exact distances.
+pub(crate) const ERROR_SAMPLES_MIN: usize = 8;
 
 /// A query asks whether to stop after about this many elements.
 pub(crate) const STOP_CHECK_ELEMENTS: usize = 32 << 10;
+/// Visiting a vector costs at least as much as reading this many elements.
+pub(crate) const VISIT_ELEMENTS_MIN: usize = 64;

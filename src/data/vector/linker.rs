@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::RwLock;
 
 use crate::GraphOptions;
-use crate::distance::{Ruler, link_length};
+use crate::distance::link_length;
 use crate::store::{Node, Store};
 use crate::vector::Vector;
 use crate::walk::{DESCENT_EF, Walk};
@@ -67,11 +67,8 @@ impl Handle {
             .filter(|node| node.vector.is_same(&self.vector))
     }
 
-    /// Returns a function that gives the length of a link from this node to another.
-    fn lengths(&self) -> impl Fn(&Handle) -> f32 + use<> {
-        let elements = self.vector.elements();
-        let scale = self.scale;
-        move |to| link_length(&elements, scale, &to.vector, to.scale)
+    fn length_to(&self, to: &Handle) -> f32 {
+        link_length(self.vector.elements(), self.scale, &to.vector, to.scale)
     }
 }
 
@@ -84,10 +81,9 @@ struct Link {
 impl Link {
     /// HNSW's heuristic: a link adds little if a shorter one leads closer to its destination.
     fn is_redundant(&self, others: &[Link]) -> bool {
-        let length_to = self.to.lengths();
         others
             .iter()
-            .any(|other| other.length < self.length && length_to(&other.to) < self.length)
+            .any(|other| other.length < self.length && self.to.length_to(&other.to) < self.length)
     }
 }
 
@@ -107,7 +103,7 @@ impl<'a> Task<'a> {
     fn next(store: &'a RwLock<Store>, options: GraphOptions) -> Option<Self> {
         let guard = store.read();
         let node = Handle::new(&guard, guard.next_to_link()?)?;
-        let links = &guard.node(node.id).links;
+        let stored = guard.node(node.id);
 
         // A damaged node's remaining links lead to its neighborhood, so a narrow search is enough.
         let base_ef = if guard.damaged.contains(&node.id) {
@@ -115,14 +111,14 @@ impl<'a> Task<'a> {
         } else {
             options.ef_construction
         };
-        let former_degree = links.neighbors(0).len() + usize::from(links.lost);
+        let former_degree = guard.neighbors(node.id, 0).len() + usize::from(stored.lost);
         let base_degree = former_degree.clamp(options.m, 2 * options.m);
 
         Some(Self {
             store,
             options,
             node,
-            top_level: links.top_level(),
+            top_level: stored.top_level.into(),
             base_ef,
             base_degree,
         })
@@ -139,12 +135,12 @@ impl<'a> Task<'a> {
         }
 
         let mut store = self.store.write();
-        let Some(node) = self.node.resolve(&store) else {
+        if self.node.resolve(&store).is_none() {
             return;
-        };
+        }
 
         // If all candidates were freed in the meantime, the next step tries again.
-        if candidates.is_empty() || !node.links.neighbors(0).is_empty() {
+        if candidates.is_empty() || !store.neighbors(self.node.id, 0).is_empty() {
             store.mark_linked(self.node.id);
         }
     }
@@ -160,11 +156,9 @@ impl<'a> Task<'a> {
         let id_limit = store.next_id;
         drop(store);
 
-        let ruler = Ruler::Link {
-            target: &self.node.vector.elements(),
-            scale: self.node.scale,
-        };
-        let mut walk = Walk::new(ruler, entry, id_limit);
+        let elements = self.node.vector.elements();
+        let length = |to: &Node| link_length(elements, self.node.scale, &to.vector, to.scale);
+        let mut walk = Walk::new(entry, id_limit);
         let is_other = |id| id != self.node.id;
         let mut candidates = Vec::new();
         for level in (0..=usize::from(entry_level)).rev() {
@@ -174,14 +168,14 @@ impl<'a> Task<'a> {
                 _ => 2 * DESCENT_EF,
             };
             walk.enter(level, ef);
-            while walk.hop(&self.store.read(), is_other).is_some() {}
+            while walk.hop(&self.store.read(), length, is_other).is_some() {}
 
             let nearest = walk.nearest();
             if nearest.is_empty() {
                 return None;
             }
             if level <= self.top_level {
-                candidates.insert(0, nearest.iter().map(|candidate| candidate.id).collect());
+                candidates.insert(0, nearest.iter().map(|candidate| candidate.id()).collect());
             }
         }
         Some(candidates)
@@ -194,7 +188,6 @@ impl<'a> Task<'a> {
             self.options.m
         };
         let mut links = self.links_of(&self.node, level);
-        let length_to = self.node.lengths();
 
         // The second pass accepts redundant links, so that no node depends on a single neighbor.
         for (degree, is_required) in [(degree, false), (self.min_degree(), true)] {
@@ -210,7 +203,7 @@ impl<'a> Task<'a> {
                 };
 
                 let link = Link {
-                    length: length_to(&to),
+                    length: self.node.length_to(&to),
                     to,
                 };
                 if (is_required || !link.is_redundant(&links))
@@ -224,7 +217,7 @@ impl<'a> Task<'a> {
 
     /// Adds a link and its reverse. Returns `None` if an end was freed or has no room for it.
     fn add_link(&self, level: usize, link: &Link, is_required: bool) -> Option<()> {
-        let is_full = link.to.resolve(&self.store.read())?.links.is_full(level);
+        let is_full = self.store.read().is_full(link.to.id, level);
         let displaced = if is_full {
             Some(self.choose_displaced(level, link, is_required)?)
         } else {
@@ -232,27 +225,31 @@ impl<'a> Task<'a> {
         };
 
         let mut store = self.store.write();
-        let own_links = &self.node.resolve(&store)?.links;
-        if own_links.is_full(level) || own_links.neighbors(level).contains(&link.to.id) {
+        self.node.resolve(&store)?;
+        link.to.resolve(&store)?;
+        let own = self.node.id;
+        let can_link = |store: &Store, id| {
+            !store.is_full(own, level) && !store.neighbors(own, level).contains(&id)
+        };
+        if !can_link(&store, link.to.id) {
             return None;
         }
 
-        let other_links = &link.to.resolve(&store)?.links;
         let mut stranded = None;
-        if other_links.is_full(level) {
-            let displaced = displaced.filter(|id| other_links.neighbors(level).contains(id))?;
-            store.node_mut(link.to.id).links.remove(level, displaced);
-            let links = &mut store.node_mut(displaced).links;
-            links.remove(level, link.to.id);
-            stranded = (links.neighbors(level).len() < self.min_degree()).then_some(displaced);
+        if store.is_full(link.to.id, level) {
+            let displaced =
+                displaced.filter(|id| store.neighbors(link.to.id, level).contains(id))?;
+            store.remove_link(link.to.id, level, displaced);
+            store.remove_link(displaced, level, link.to.id);
+            let remaining = store.neighbors(displaced, level).len();
+            stranded = (remaining < self.min_degree()).then_some(displaced);
         }
 
         // A displaced node that cannot spare the link stays connected through this node.
         for id in std::iter::once(link.to.id).chain(stranded) {
-            let own_links = &mut store.node_mut(self.node.id).links;
-            if !own_links.is_full(level) && !own_links.neighbors(level).contains(&id) {
-                own_links.add(level, id);
-                store.node_mut(id).links.add(level, self.node.id);
+            if can_link(&store, id) {
+                store.add_link(own, level, id);
+                store.add_link(id, level, own);
             }
         }
         Some(())
@@ -271,8 +268,8 @@ impl<'a> Task<'a> {
         links.sort_by(|left, right| left.length.total_cmp(&right.length));
 
         let mut expendable = links.iter().rev().filter(|link| {
-            let has_spare = |node: &Node| node.links.neighbors(level).len() > self.min_degree();
-            link.to.id == self.node.id || link.to.resolve(&self.store.read()).is_some_and(has_spare)
+            let degree = || self.store.read().neighbors(link.to.id, level).len();
+            link.to.id == self.node.id || degree() > self.min_degree()
         });
         let redundant = expendable.clone().find(|link| link.is_redundant(&links));
         let displaced = redundant.or_else(|| expendable.next()).or(links.last())?;
@@ -283,7 +280,7 @@ impl<'a> Task<'a> {
         let store = self.store.read();
         let ids = from
             .resolve(&store)
-            .map(|node| node.links.neighbors(level))
+            .map(|_| store.neighbors(from.id, level))
             .unwrap_or_default();
         let neighbors: Vec<_> = ids
             .iter()
@@ -291,11 +288,10 @@ impl<'a> Task<'a> {
             .collect();
         drop(store);
 
-        let length_to = from.lengths();
         neighbors
             .into_iter()
             .map(|to| Link {
-                length: length_to(&to),
+                length: from.length_to(&to),
                 to,
             })
             .collect()

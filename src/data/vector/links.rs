@@ -1,71 +1,49 @@
-//! The links of one node on all of its levels, in one allocation of a fixed size.
+//! The links of the nodes. Those on level 0 are in a node's row, after its 8-bit copy.
 //!
 //! Level 0 has `2 * m` slots and every other level has `m`. A level's vacant slots come last.
 
-use std::ops::Range;
+use crate::store::Store;
 
-use pontoon_common::prefetch::prefetch;
+pub(crate) const VACANT: u32 = u32::MAX;
 
-const VACANT: u32 = u32::MAX;
-
-pub(crate) struct Links {
-    slots: Box<[u32]>,
-    m: u16,
-    top_level: u8,
-    /// The number of links on level 0 that removals have cut since the last repair.
-    pub(crate) lost: u16,
-}
-
-impl Links {
-    pub(crate) fn new(m: usize, top_level: usize) -> Self {
-        Self {
-            slots: vec![VACANT; (top_level + 2) * m].into(),
-            m: m as u16,
-            top_level: top_level as u8,
-            lost: 0,
-        }
+impl Store {
+    /// A node's neighbors on a level. It has none above its top level, or after it was freed.
+    pub(crate) fn neighbors(&self, id: u32, level: usize) -> &[u32] {
+        let slots = self.slots(id, level).unwrap_or_default();
+        &slots[..slots.partition_point(|&id| id != VACANT)]
     }
 
-    pub(crate) fn top_level(&self) -> usize {
-        self.top_level.into()
+    pub(crate) fn is_full(&self, id: u32, level: usize) -> bool {
+        self.slots(id, level).and_then(<[u32]>::last) != Some(&VACANT)
     }
 
-    /// The neighbors on a level. There are none above the top level.
-    pub(crate) fn neighbors(&self, level: usize) -> &[u32] {
-        let slots = &self.slots[self.range(level)];
-        let len = slots.iter().take_while(|&&id| id != VACANT).count();
-        &slots[..len]
+    /// Adds one direction of a link to a level that is not full.
+    pub(crate) fn add_link(&mut self, from: u32, level: usize, to: u32) {
+        let len = self.neighbors(from, level).len();
+        self.slots_mut(from, level)[len] = to;
     }
 
-    pub(crate) fn prefetch(&self, level: usize) {
-        prefetch(&self.slots[self.range(level)]);
-    }
-
-    pub(crate) fn is_full(&self, level: usize) -> bool {
-        self.slots[self.range(level)].last() != Some(&VACANT)
-    }
-
-    /// Adds a link to a level that is not full.
-    pub(crate) fn add(&mut self, level: usize, id: u32) {
-        debug_assert!(!self.is_full(level));
-        self.slots[self.range(level).start + self.neighbors(level).len()] = id;
-    }
-
-    pub(crate) fn remove(&mut self, level: usize, id: u32) {
-        let range = self.range(level);
-        let slots = &mut self.slots[range];
-        if let Some(at) = slots.iter().position(|&other| other == id) {
+    pub(crate) fn remove_link(&mut self, from: u32, level: usize, to: u32) {
+        if let Some(at) = self.neighbors(from, level).iter().position(|&id| id == to) {
+            let slots = self.slots_mut(from, level);
             slots[at] = VACANT;
             slots[at..].rotate_left(1);
         }
     }
 
-    fn range(&self, level: usize) -> Range<usize> {
-        let m = usize::from(self.m);
-        match level {
-            0 => 0..2 * m,
-            _ if level > self.top_level() => 0..0,
-            _ => (level + 1) * m..(level + 2) * m,
+    pub(crate) fn slots(&self, id: u32, level: usize) -> Option<&[u32]> {
+        if level == 0 {
+            return Some(&self.rows.get(id)?[self.copy_words..]);
         }
+        let range = (level - 1) * self.m..level * self.m;
+        self.nodes.get(id)?.upper_links.get(range)
+    }
+
+    fn slots_mut(&mut self, id: u32, level: usize) -> &mut [u32] {
+        if level == 0 {
+            return &mut self.rows.get_mut(id)[self.copy_words..];
+        }
+        let range = (level - 1) * self.m..level * self.m;
+        &mut self.node_mut(id).upper_links[range]
     }
 }

@@ -3,30 +3,45 @@
 //! A query falls back to the scan when the graph yields too few nodes or has cost as much as the
 //! scan would. A KNN query therefore always returns `k` documents if that many match.
 //!
+//! A walk follows estimates from 8-bit copies, but results are ranked by exact distances. If the
+//! errors of the estimates could have hidden a result, the walk is repeated with exact distances.
+//!
 //! Invariant: a query locks the graph for only one hop at a time, and scans without the lock, so
 //! the linker keeps its pace beside queries.
 
-use std::cell::Cell;
-
 use pontoon_common::prefetch::prefetch;
-use roaring::RoaringBitmap;
 
-use crate::distance::Ruler;
 use crate::limits::{
-    COARSE_DIMENSIONS_MIN, COARSE_EF_MIN, COARSE_ERROR_MAX, EXACT_RANGE_ELEMENTS_MAX,
-    EXACT_VECTORS_MAX, RANGE_EF_MIN, STOP_CHECK_ELEMENTS,
+    ERROR_SAMPLES_MIN, EXACT_RANGE_ELEMENTS_MAX, EXACT_VECTORS_MAX, SPARE_CANDIDATES_MIN,
+    STOP_CHECK_ELEMENTS, VISIT_ELEMENTS_MIN,
 };
 use crate::owners::Owned;
-use crate::ranking::{Candidate, Ranking};
-use crate::vector::Precision;
+use crate::progress::{Shortlist, Stage, State};
+use crate::quantized::Estimator;
+use crate::ranking::Candidate;
+use crate::store::Node;
 use crate::walk::{DESCENT_EF, Walk};
 use crate::{Neighbor, VectorIndex};
+
+/// The number of a walk's results whose owners are fetched together.
+const PREFETCHED_CANDIDATES: usize = 20;
 
 /// The documents that a query may return. It can include documents that have no vector.
 pub trait Filter {
     fn count(&self) -> usize;
     fn contains(&self, document: u32) -> bool;
-    fn documents(&self) -> Box<dyn Iterator<Item = u32> + '_>;
+    /// The documents in ascending order, starting at `first`.
+    fn documents_from(&self, first: u32) -> Box<dyn Iterator<Item = u32> + '_>;
+}
+
+/// The documents that a query looks for.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Goal {
+    /// The `k` nearest. A larger `ef` improves a graph's recall.
+    Nearest { k: usize, ef: usize },
+    /// Those at a distance of at most `radius`. A search of the graph explores beyond the radius by
+    /// at least the fraction `epsilon`.
+    Within { radius: f32, epsilon: f32 },
 }
 
 /// The arguments that KNN and range queries share.
@@ -43,91 +58,53 @@ pub struct Query<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stopped;
 
-/// One running query.
+/// One running query. The method for a stage returns the next stage, and records its position in
+/// its argument. Repeating the interrupted step is harmless, because a ranking ignores duplicates.
 pub(crate) struct Search<'a> {
     index: &'a VectorIndex,
-    /// The vectors that the graph did not lead to when the query started.
-    outside_graph: RoaringBitmap,
-    /// The top level and id of the node at which a walk starts.
-    entry: Option<(u8, u32)>,
-    id_limit: u32,
     query: Query<'a>,
-    target: Vec<f32>,
+    state: &'a mut State,
     /// The estimated number of vectors that pass the filter, which is the cost of an exact scan.
     matches: usize,
-    /// The number of vectors and documents visited so far.
-    cost: Cell<usize>,
-    /// The cost at which the query next asks whether to stop.
-    next_check: Cell<usize>,
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(index: &'a VectorIndex, query: &Query<'a>) -> Self {
+    pub(crate) fn new(index: &'a VectorIndex, query: &Query<'a>, state: &'a mut State) -> Self {
         let matches = query.filter.map_or(index.len(), |filter| {
             filter.count().saturating_mul(index.len()) / index.document_count.max(1)
         });
-
-        let store = index.store.read();
         Self {
             index,
-            outside_graph: &store.unlinked | &store.isolated,
-            entry: store.linked.last().copied(),
-            id_limit: store.next_id,
             query: *query,
-            target: index.metric.prepare(query.vector),
+            state,
             matches: matches.min(index.len()),
-            cost: Cell::new(0),
-            next_check: Cell::new(0),
         }
     }
 
-    pub(crate) fn nearest(&self, k: usize, ef: usize) -> Result<Vec<Neighbor>, Stopped> {
-        if k == 0 {
-            return Ok(Vec::new());
+    pub(crate) fn run(&mut self, stage: &mut Stage) -> Result<Vec<Neighbor>, Stopped> {
+        loop {
+            *stage = match stage {
+                Stage::Start => self.start(),
+                Stage::Walk(walk) => self.walk(walk)?,
+                Stage::Rank(shortlist) => self.rank_shortlist(shortlist)?,
+                Stage::ScanOutsideGraph { next } => self.scan_outside_graph(next)?,
+                Stage::ScanAll { next } => self.scan_all(next)?,
+                Stage::Done => return Ok(self.state.ranking.results()),
+            };
         }
-
-        let mut ranking = Ranking::new(k, f32::INFINITY);
-        let mut ef = ef.max(k);
-        while let Some(candidates) = self.search_graph(ef)? {
-            self.rank_candidates(&candidates, &mut ranking)?;
-            if ranking.is_full() {
-                return self.scan_outside_graph(ranking);
-            }
-            // Several of the nodes belonged to the same document.
-            ef *= 2;
-        }
-        self.scan_all(ranking)
     }
 
-    pub(crate) fn within(&self, radius: f32, epsilon: f32) -> Result<Vec<Neighbor>, Stopped> {
-        if self.matches * self.index.dimensions <= EXACT_RANGE_ELEMENTS_MAX {
-            return self.scan_all(Ranking::new(usize::MAX, radius));
+    fn start(&mut self) -> Stage {
+        let is_small = self.matches * self.index.dimensions <= EXACT_RANGE_ELEMENTS_MAX;
+        match self.state.goal {
+            Goal::Nearest { k: 0, .. } => Stage::Done,
+            Goal::Within { .. } if is_small => Stage::ScanAll { next: 0 },
+            _ if self.is_graph_cheaper() => self.start_first_walk(),
+            _ => Stage::ScanAll { next: 0 },
         }
-        self.within_by_graph(radius, epsilon)
     }
 
-    /// Widens the search until most of its results are outside the radius, because a search is
-    /// reliable only for the nearest of its results.
-    pub(crate) fn within_by_graph(
-        &self,
-        radius: f32,
-        epsilon: f32,
-    ) -> Result<Vec<Neighbor>, Stopped> {
-        let mut ranking = Ranking::new(usize::MAX, radius);
-        let boundary = radius + radius.abs() * epsilon.max(0.0);
-
-        let mut ef = RANGE_EF_MIN;
-        while let Some(candidates) = self.search_graph(ef)? {
-            if candidates[ef / 4].distance > boundary {
-                self.rank_candidates(&candidates, &mut ranking)?;
-                return self.scan_outside_graph(ranking);
-            }
-            ef *= 4;
-        }
-        self.scan_all(ranking)
-    }
-
-    fn is_graph_cheaper(&self, ef: usize) -> bool {
+    fn is_graph_cheaper(&self) -> bool {
         let Some(graph) = self.index.graph else {
             return false;
         };
@@ -136,153 +113,195 @@ impl<'a> Search<'a> {
         }
 
         // A walk measures about `m` nodes for each result, including those that the filter rejects.
-        let walk_cost = ef.saturating_mul(graph.m * self.index.len()) / self.matches;
-        walk_cost
-            < self
-                .matches
-                .saturating_sub(self.outside_graph.len() as usize)
+        let walk_cost = self.state.ef.saturating_mul(graph.m * self.index.len()) / self.matches;
+        let scanned_anyway = self.state.outside_graph.len() as usize;
+        walk_cost < self.matches.saturating_sub(scanned_anyway)
     }
 
-    /// Returns exactly `ef` matching nodes, nearest first, or `None` if the query should scan.
-    fn search_graph(&self, ef: usize) -> Result<Option<Vec<Candidate>>, Stopped> {
-        if self.index.dimensions >= COARSE_DIMENSIONS_MIN && ef >= COARSE_EF_MIN {
-            let Some(mut candidates) = self.walk(ef, Precision::Coarse)? else {
-                return Ok(None);
-            };
-            if self.refine(&mut candidates)? {
-                return Ok(Some(candidates));
+    pub(crate) fn start_first_walk(&mut self) -> Stage {
+        let state = &mut *self.state;
+        state.estimator = Estimator::new(self.index.metric, &state.target);
+        if state.estimator.is_some()
+            && let Goal::Nearest { k, .. } = state.goal
+        {
+            state.ef = state.ef.max(k + SPARE_CANDIDATES_MIN.max(k / 8));
+        }
+        self.start_walk()
+    }
+
+    fn start_walk(&self) -> Stage {
+        let Some((top_level, entry)) = self.state.entry.filter(|_| self.is_graph_cheaper()) else {
+            return Stage::ScanAll { next: 0 };
+        };
+
+        let mut walk = Walk::new(entry, self.state.id_limit);
+        self.enter(&mut walk, top_level.into());
+        Stage::Walk(walk)
+    }
+
+    fn enter(&self, walk: &mut Walk, level: usize) {
+        match level {
+            0 => walk.enter(level, self.state.ef),
+            _ => walk.enter(level, DESCENT_EF.max(self.state.ef / 8)),
+        }
+    }
+
+    fn walk(&mut self, walk: &mut Walk) -> Result<Stage, Stopped> {
+        loop {
+            if self.state.cost > self.matches {
+                return Ok(Stage::ScanAll { next: 0 });
+            }
+            match (self.hop(walk), walk.level()) {
+                (Some(cost), _) => self.charge(cost)?,
+                (None, 0) => break,
+                (None, level) => self.enter(walk, level - 1),
             }
         }
-        self.walk(ef, Precision::Exact)
+
+        let candidates = walk.nearest();
+        if candidates.len() < self.state.ef {
+            return Ok(Stage::ScanAll { next: 0 });
+        }
+
+        // A walk is reliable only for the nearest of its results, so most must be out of range.
+        if let Goal::Within { radius, epsilon } = self.state.goal
+            && candidates[candidates.len() / 4].distance()
+                <= radius + radius.abs() * epsilon.max(0.0)
+        {
+            self.state.ef *= 4;
+            return Ok(self.start_walk());
+        }
+        Ok(Stage::Rank(Shortlist {
+            candidates,
+            next: 0,
+            lowest_error: f32::INFINITY,
+            highest_error: f32::NEG_INFINITY,
+        }))
     }
 
-    /// Replaces coarse distances with exact ones. Returns false if the errors were so large,
-    /// compared with the differences between the candidates, that they may have misled the walk.
-    /// That happens if the vectors are much closer to each other than to the origin.
-    fn refine(&self, candidates: &mut [Candidate]) -> Result<bool, Stopped> {
-        let owned = |candidate: &Candidate| self.index.owners.get(candidate.id);
-        let mut lowest_error = f32::INFINITY;
-        let mut highest_error = f32::NEG_INFINITY;
-        for at in 0..candidates.len() {
+    fn hop(&self, walk: &mut Walk) -> Option<usize> {
+        let is_unfiltered = walk.level() > 0 || self.query.filter.is_none();
+        let accepts = |id| is_unfiltered || self.accepts(self.index.owners.get(id));
+        let measure = |node: &Node| self.index.metric.distance(&self.state.target, &node.vector);
+
+        let store = self.index.store.read();
+        match &self.state.estimator {
+            Some(estimator) => walk.hop_by_estimates(&store, estimator, accepts),
+            None => walk.hop(&store, measure, accepts),
+        }
+    }
+
+    fn rank_shortlist(&mut self, list: &mut Shortlist) -> Result<Stage, Stopped> {
+        let owners = &self.index.owners;
+        let wanted = match self.state.goal {
+            Goal::Nearest { k, .. } => k,
+            Goal::Within { .. } => 0,
+        };
+        let always_measured = wanted.max(ERROR_SAMPLES_MIN);
+        for candidate in list.candidates.iter().take(PREFETCHED_CANDIDATES) {
+            owners.vectors.prefetch(candidate.id());
+        }
+
+        while let Some(&candidate) = list.candidates.get(list.next) {
             self.charge(1)?;
-            if let Some(next) = candidates.get(at + 1) {
-                prefetch(owned(next).vector.words(Precision::Exact));
+            if list.next == always_measured {
+                self.state.ranking.compact();
             }
 
-            let exact = self.distance(owned(&candidates[at]));
-            let error = std::mem::replace(&mut candidates[at].distance, exact) - exact;
-            lowest_error = lowest_error.min(error);
-            highest_error = highest_error.max(error);
-        }
-
-        candidates.sort_unstable();
-        let spread = candidates[candidates.len() - 1].distance - candidates[0].distance;
-        Ok(highest_error - lowest_error <= spread * COARSE_ERROR_MAX)
-    }
-
-    fn walk(&self, ef: usize, precision: Precision) -> Result<Option<Vec<Candidate>>, Stopped> {
-        let Some((top_level, entry)) = self.entry.filter(|_| self.is_graph_cheaper(ef)) else {
-            return Ok(None);
-        };
-
-        let ruler = Ruler::Query {
-            metric: self.index.metric,
-            target: &self.target,
-            precision,
-        };
-        let mut walk = Walk::new(ruler, entry, self.id_limit);
-        for level in (0..=usize::from(top_level)).rev() {
-            walk.enter(
-                level,
-                if level == 0 {
-                    ef
-                } else {
-                    DESCENT_EF.max(ef / 8)
-                },
-            );
-
-            let is_unfiltered = level > 0 || self.query.filter.is_none();
-            let accepts = |id| is_unfiltered || self.accepts(self.index.owners.get(id));
-            let mut hop = || walk.hop(&self.index.store.read(), accepts);
-            while let Some(cost) = hop() {
-                self.charge(cost)?;
-                if self.cost.get() > self.matches {
-                    return Ok(None);
+            if list.next < always_measured || self.state.ranking.admits(self.lower_bound(candidate))
+            {
+                if let Some(next) = list.candidates.get(list.next + 1) {
+                    prefetch(owners.get(next.id()).vector.elements());
                 }
+                let error = candidate.distance() - self.rank(owners.get(candidate.id()))?;
+                list.lowest_error = list.lowest_error.min(error);
+                list.highest_error = list.highest_error.max(error);
             }
+            list.next += 1;
         }
-        Ok(Some(walk.nearest()).filter(|candidates| candidates.len() == ef))
+
+        if wanted > 0 && !self.state.ranking.is_full() {
+            // Several of the nodes belonged to the same document.
+            self.state.ef *= 2;
+        } else if self.state.estimator.is_some() && self.may_have_missed(list) {
+            self.state.estimator = None;
+        } else {
+            return Ok(Stage::ScanOutsideGraph { next: 0 });
+        }
+        Ok(self.start_walk())
     }
 
-    fn scan_all(&self, mut ranking: Ranking) -> Result<Vec<Neighbor>, Stopped> {
-        let selective = self
-            .query
-            .filter
-            .filter(|_| self.matches < self.index.len());
-        let Some(filter) = selective else {
-            return self.scan(self.index.owners.vectors.values(), ranking);
+    fn lower_bound(&self, candidate: Candidate) -> f32 {
+        let Some(estimator) = &self.state.estimator else {
+            return candidate.distance();
         };
 
-        for document in filter.documents() {
+        let store = self.index.store.read();
+        let copy = store.rows.get(candidate.id()).expect("the id is in use");
+        estimator.lower_bound(copy, candidate.distance())
+    }
+
+    /// Whether a node whose estimate is beyond the shortlist could well belong to the results. That
+    /// happens if the vectors differ by little more than the steps of their copies.
+    fn may_have_missed(&self, list: &Shortlist) -> bool {
+        let cutoff = list.candidates[list.candidates.len() - 1].distance();
+        let margin = (list.highest_error - list.lowest_error) / 2.0;
+        let nearest_missed = cutoff - list.highest_error - margin;
+        !nearest_missed.is_finite() || self.state.ranking.admits(nearest_missed)
+    }
+
+    fn scan_all(&mut self, next: &mut u32) -> Result<Stage, Stopped> {
+        let index = self.index;
+        let Some(filter) = self.query.filter.filter(|_| self.matches < index.len()) else {
+            return self.scan(index.owners.vectors.ids_from(*next), next);
+        };
+
+        for document in filter.documents_from(*next) {
+            *next = document;
             self.charge(1)?;
-            for &id in self.index.documents.get(document).into_iter().flatten() {
+            for &id in index.documents.get(document).into_iter().flatten() {
                 self.charge(1)?;
-                ranking.offer(document, self.distance(self.index.owners.get(id)));
+                let distance = self.distance(index.owners.get(id));
+                self.state.ranking.offer(document, distance);
             }
         }
-        Ok(ranking.finish())
+        Ok(Stage::Done)
     }
 
-    fn scan_outside_graph(&self, ranking: Ranking) -> Result<Vec<Neighbor>, Stopped> {
-        let ids = self.outside_graph.iter();
-        self.scan(ids.map(|id| self.index.owners.get(id)), ranking)
+    fn scan_outside_graph(&mut self, next: &mut u32) -> Result<Stage, Stopped> {
+        let ids = std::mem::take(&mut self.state.outside_graph);
+        let outcome = self.scan(ids.range(*next..), next);
+        self.state.outside_graph = ids;
+        outcome
     }
 
-    fn scan<'n>(
-        &self,
-        vectors: impl Iterator<Item = &'n Owned>,
-        mut ranking: Ranking,
-    ) -> Result<Vec<Neighbor>, Stopped> {
-        for owned in vectors {
+    fn scan(&mut self, ids: impl Iterator<Item = u32>, next: &mut u32) -> Result<Stage, Stopped> {
+        for id in ids {
+            *next = id;
             self.charge(1)?;
+            let owned = self.index.owners.get(id);
             if self.accepts(owned) {
-                self.rank(owned, self.distance(owned), &mut ranking)?;
+                self.rank(owned)?;
             }
         }
-        Ok(ranking.finish())
+        Ok(Stage::Done)
     }
 
-    fn rank_candidates(
-        &self,
-        candidates: &[Candidate],
-        ranking: &mut Ranking,
-    ) -> Result<(), Stopped> {
-        for candidate in candidates {
-            self.rank(
-                self.index.owners.get(candidate.id),
-                candidate.distance,
-                ranking,
-            )?;
-        }
-        Ok(())
-    }
-
-    fn rank(&self, owned: &Owned, distance: f32, ranking: &mut Ranking) -> Result<(), Stopped> {
-        if !ranking.admits(distance) {
-            return Ok(());
+    /// Offers a vector's documents to the ranking, and returns its distance.
+    fn rank(&mut self, owned: &Owned) -> Result<f32, Stopped> {
+        let distance = self.distance(owned);
+        if !self.state.ranking.admits(distance) {
+            return Ok(distance);
         }
 
+        let filter = self.query.filter;
         for document in owned.documents() {
             self.charge(1)?;
-            if self
-                .query
-                .filter
-                .is_none_or(|filter| filter.contains(document))
-            {
-                ranking.offer(document, distance);
+            if filter.is_none_or(|filter| filter.contains(document)) {
+                self.state.ranking.offer(document, distance);
             }
         }
-        Ok(())
+        Ok(distance)
     }
 
     fn accepts(&self, owned: &Owned) -> bool {
@@ -294,15 +313,15 @@ impl<'a> Search<'a> {
     fn distance(&self, owned: &Owned) -> f32 {
         self.index
             .metric
-            .distance(&self.target, &owned.vector, Precision::Exact)
+            .distance(&self.state.target, &owned.vector)
     }
 
     /// Counts work, and asks at intervals whether to stop.
-    fn charge(&self, cost: usize) -> Result<(), Stopped> {
-        self.cost.set(self.cost.get() + cost);
-        if self.cost.get() >= self.next_check.get() {
-            let interval = STOP_CHECK_ELEMENTS / self.index.dimensions.max(COARSE_DIMENSIONS_MIN);
-            self.next_check.set(self.cost.get() + interval);
+    fn charge(&mut self, cost: usize) -> Result<(), Stopped> {
+        self.state.cost += cost;
+        if self.state.cost >= self.state.next_check {
+            let interval = STOP_CHECK_ELEMENTS / self.index.dimensions.max(VISIT_ELEMENTS_MIN);
+            self.state.next_check = self.state.cost + interval;
             if (self.query.must_stop)() {
                 return Err(Stopped);
             }

@@ -1,7 +1,5 @@
 //! Orders nodes and documents by distance. Ties go to the lower id, so results are deterministic.
 
-use std::cmp::Ordering;
-
 /// A document and the distance to the nearest of its vectors.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Neighbor {
@@ -9,27 +7,27 @@ pub struct Neighbor {
     pub distance: f32,
 }
 
-/// A node and its distance from the target of a search.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) struct Candidate {
-    pub(crate) distance: f32,
-    pub(crate) id: u32,
-}
+/// A node and its distance from the target of a search, packed so that they compare as one integer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Candidate(i64);
 
-impl Eq for Candidate {}
+impl Candidate {
+    pub(crate) fn new(distance: f32, id: u32) -> Self {
+        Self(i64::from(flip_negative(distance.to_bits() as i32)) << 32 | i64::from(id))
+    }
 
-impl Ord for Candidate {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.distance
-            .total_cmp(&other.distance)
-            .then(self.id.cmp(&other.id))
+    pub(crate) fn distance(self) -> f32 {
+        f32::from_bits(flip_negative((self.0 >> 32) as i32) as u32)
+    }
+
+    pub(crate) fn id(self) -> u32 {
+        self.0 as u32
     }
 }
 
-impl PartialOrd for Candidate {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
+/// Converts between the bits of a float and an integer of the same order, as `total_cmp` does.
+fn flip_negative(bits: i32) -> i32 {
+    bits ^ ((bits >> 31) & i32::MAX)
 }
 
 /// Collects the nearest `limit` distinct documents within a radius.
@@ -38,6 +36,7 @@ pub(crate) struct Ranking {
     limit: usize,
     /// Shrinks to the distance of the last result once there are enough results.
     radius: f32,
+    is_compact: bool,
 }
 
 impl Ranking {
@@ -46,6 +45,7 @@ impl Ranking {
             neighbors: Vec::new(),
             limit,
             radius,
+            is_compact: true,
         }
     }
 
@@ -56,6 +56,7 @@ impl Ranking {
     pub(crate) fn offer(&mut self, document: u32, distance: f32) {
         if self.admits(distance) {
             self.neighbors.push(Neighbor { document, distance });
+            self.is_compact = false;
             if self.neighbors.len() / 2 > self.limit {
                 self.compact();
             }
@@ -67,16 +68,22 @@ impl Ranking {
         self.neighbors.len() == self.limit
     }
 
-    pub(crate) fn finish(mut self) -> Vec<Neighbor> {
+    pub(crate) fn results(&mut self) -> Vec<Neighbor> {
         self.compact();
-        self.neighbors
+        self.neighbors.clone()
     }
 
-    fn compact(&mut self) {
-        let rank = |neighbor: &Neighbor| Candidate {
-            distance: neighbor.distance,
-            id: neighbor.document,
-        };
+    pub(crate) fn bytes(&self) -> usize {
+        self.neighbors.capacity() * size_of::<Neighbor>()
+    }
+
+    /// Sorts the results, drops those beyond the limit, and shrinks the radius.
+    pub(crate) fn compact(&mut self) {
+        if std::mem::replace(&mut self.is_compact, true) {
+            return;
+        }
+
+        let rank = |neighbor: &Neighbor| Candidate::new(neighbor.distance, neighbor.document);
         self.neighbors
             .sort_unstable_by_key(|neighbor| (neighbor.document, rank(neighbor)));
         self.neighbors.dedup_by_key(|neighbor| neighbor.document);

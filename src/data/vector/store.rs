@@ -11,19 +11,28 @@ use rand::{Rng, SeedableRng};
 use roaring::RoaringBitmap;
 
 use crate::limits::LEVEL_MAX;
-use crate::links::Links;
+use crate::links::VACANT;
+use crate::rows::Rows;
 use crate::table::Table;
 use crate::vector::Vector;
+use crate::{Metric, quantized};
 
 pub(crate) struct Node {
     pub(crate) vector: Vector,
-    /// See [`crate::Metric::link_scale`].
+    /// See [`Metric::link_scale`].
     pub(crate) scale: f32,
-    pub(crate) links: Links,
+    pub(crate) upper_links: Box<[u32]>,
+    pub(crate) top_level: u8,
+    /// The number of links on level 0 that removals have cut since the last repair.
+    pub(crate) lost: u16,
 }
 
 pub(crate) struct Store {
     pub(crate) nodes: Table<Node>,
+    /// All that a query's walk reads on level 0: each node's 8-bit copy, and then its links.
+    pub(crate) rows: Rows,
+    pub(crate) copy_words: usize,
+    pub(crate) m: usize,
     /// The top level and id of the nodes that the graph leads to. Searches start at the last one.
     pub(crate) linked: BTreeSet<(u8, u32)>,
     /// Nodes that are new or have lost most of their links. Queries scan them.
@@ -38,9 +47,13 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(dimensions: usize, m: usize) -> Self {
+        let copy_words = quantized::words(dimensions);
         Self {
             nodes: Table::new(),
+            rows: Rows::new(copy_words + 2 * m),
+            copy_words,
+            m,
             linked: BTreeSet::new(),
             unlinked: RoaringBitmap::new(),
             damaged: BTreeSet::new(),
@@ -61,17 +74,24 @@ impl Store {
             .expect("nothing refers to a freed node")
     }
 
-    /// Adds a node without links, or an isolated vector if it has no `scale`.
-    pub(crate) fn add(&mut self, id: u32, vector: &Vector, scale: Option<f32>, m: usize) {
-        let Some(scale) = scale else {
+    /// Adds a node without links, or an isolated vector if it has no meaningful neighbors.
+    pub(crate) fn add(&mut self, id: u32, vector: &Vector, metric: Metric) {
+        let Some(scale) = metric.link_scale(vector.elements()) else {
             self.isolated.insert(id);
             return;
         };
 
+        let (copy, links) = self.rows.add(id).split_at_mut(self.copy_words);
+        quantized::write(metric, vector.elements(), copy);
+        links.fill(VACANT);
+
+        let top_level = self.random_level();
         let node = Node {
             vector: vector.clone(),
             scale,
-            links: Links::new(m, self.random_level(m)),
+            upper_links: vec![VACANT; top_level * self.m].into(),
+            top_level: top_level as u8,
+            lost: 0,
         };
         self.nodes.insert(id, node);
         self.unlinked.insert(id);
@@ -85,46 +105,48 @@ impl Store {
     }
 
     pub(crate) fn mark_linked(&mut self, id: u32) {
-        let links = &mut self.node_mut(id).links;
-        links.lost = 0;
-        let top_level = links.top_level() as u8;
+        let node = self.node_mut(id);
+        node.lost = 0;
+        let top_level = node.top_level;
 
         self.linked.insert((top_level, id));
         self.unlinked.remove(id);
         self.damaged.remove(&id);
     }
 
-    fn random_level(&mut self, m: usize) -> usize {
+    fn random_level(&mut self) -> usize {
         (0..LEVEL_MAX)
-            .take_while(|_| self.level_generator.random_ratio(1, m as u32))
+            .take_while(|_| self.level_generator.random_ratio(1, self.m as u32))
             .count()
     }
 
     pub(crate) fn free(&mut self, id: u32) {
-        let Some(node) = self.nodes.remove(id) else {
+        let Some(&Node { top_level, .. }) = self.nodes.get(id) else {
             self.isolated.remove(id);
             return;
         };
-        self.linked.remove(&(node.links.top_level() as u8, id));
+        self.linked.remove(&(top_level, id));
         self.unlinked.remove(id);
         self.damaged.remove(&id);
 
-        for level in 0..=node.links.top_level() {
-            for &neighbor in node.links.neighbors(level) {
-                self.cut_link(neighbor, level, id);
+        for level in 0..=usize::from(top_level) {
+            for at in 0..self.neighbors(id, level).len() {
+                self.cut_link(self.neighbors(id, level)[at], level, id);
             }
         }
+        self.nodes.remove(id);
+        self.rows.remove(id);
     }
 
     /// Removes a node's link to a freed node, and schedules a repair if the loss matters.
     fn cut_link(&mut self, id: u32, level: usize, freed: u32) {
-        let links = &mut self.node_mut(id).links;
-        links.remove(level, freed);
-        links.lost = links.lost.saturating_add((level == 0).into());
+        self.remove_link(id, level, freed);
+        let node = self.node_mut(id);
+        node.lost = node.lost.saturating_add((level == 0).into());
 
-        let lost = usize::from(links.lost);
-        let remaining = links.neighbors(level).len();
-        let top_level = links.top_level() as u8;
+        let lost = usize::from(node.lost);
+        let top_level = node.top_level;
+        let remaining = self.neighbors(id, level).len();
 
         // A repair costs a search, so on level 0 it waits until a quarter of the links are lost.
         if remaining == 0 || (level == 0 && lost > remaining) {

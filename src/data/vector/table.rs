@@ -1,5 +1,7 @@
 //! A map from dense ids to values. It grows without moving values, and frees pages that are empty.
 
+use pontoon_common::prefetch::prefetch;
+
 const PAGE_LEN: usize = 64;
 
 type Page<T> = [Option<T>; PAGE_LEN];
@@ -13,7 +15,13 @@ impl<T> Table<T> {
         Self { pages: Vec::new() }
     }
 
-    /// Locates a value without reading it, so that the caller can prefetch it.
+    pub(crate) fn prefetch(&self, id: u32) {
+        if let Some(slot) = self.slot(id) {
+            prefetch(slot);
+        }
+    }
+
+    /// Locates a value without reading it.
     pub(crate) fn slot(&self, id: u32) -> Option<&Option<T>> {
         let page = self.pages.get(id as usize / PAGE_LEN)?.as_ref()?;
         Some(&page[id as usize % PAGE_LEN])
@@ -45,10 +53,12 @@ impl<T> Table<T> {
         value
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
-        self.pages
-            .iter()
-            .flatten()
-            .flat_map(|page| page.iter().flatten())
+    /// The ids that have values, in order, starting at `first`.
+    pub(crate) fn ids_from(&self, first: u32) -> impl Iterator<Item = u32> {
+        let numbers = first as usize / PAGE_LEN..self.pages.len();
+        numbers
+            .filter(|&number| self.pages[number].is_some())
+            .flat_map(|number| (number * PAGE_LEN) as u32..((number + 1) * PAGE_LEN) as u32)
+            .filter(move |&id| id >= first && self.get(id).is_some())
     }
 }

@@ -1,5 +1,8 @@
 //! Compares distances with scalar code, and indexes with a model that scans every vector.
 
+mod estimates;
+mod resuming;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 
@@ -7,7 +10,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::query::Search;
-use crate::vector::{Precision, Vector};
+use crate::vector::Vector;
 use crate::*;
 
 const DIMENSIONS: usize = 12;
@@ -27,8 +30,8 @@ impl Filter for BTreeSet<u32> {
         BTreeSet::contains(self, &document)
     }
 
-    fn documents(&self) -> Box<dyn Iterator<Item = u32> + '_> {
-        Box::new(self.iter().copied())
+    fn documents_from(&self, first: u32) -> Box<dyn Iterator<Item = u32> + '_> {
+        Box::new(self.range(first..).copied())
     }
 }
 
@@ -37,6 +40,31 @@ fn query(vector: &[f32]) -> Query<'_> {
         vector,
         filter: None,
         must_stop: &|| false,
+    }
+}
+
+impl VectorIndex {
+    fn nearest(&self, query: &Query, k: usize, ef: usize) -> Result<Vec<Neighbor>, Stopped> {
+        self.search(query, Goal::Nearest { k, ef }, &mut Progress::default())
+    }
+
+    fn within(&self, query: &Query, radius: f32, epsilon: f32) -> Result<Vec<Neighbor>, Stopped> {
+        let goal = Goal::Within { radius, epsilon };
+        self.search(query, goal, &mut Progress::default())
+    }
+
+    /// Walks the graph of an index that is small enough for a scan.
+    fn within_by_graph(
+        &self,
+        query: &Query,
+        radius: f32,
+        epsilon: f32,
+    ) -> Result<Vec<Neighbor>, Stopped> {
+        let mut progress = Progress::default();
+        let (state, stage) = progress.resume(self, query.vector, Goal::Within { radius, epsilon });
+        let mut search = Search::new(self, query, state);
+        *stage = search.start_first_walk();
+        search.run(stage)
     }
 }
 
@@ -100,7 +128,7 @@ impl Model {
         for (&document, vectors) in &self.documents {
             let distances = vectors
                 .iter()
-                .map(|vector| metric.distance(&target, vector, Precision::Exact));
+                .map(|vector| metric.distance(&target, vector));
             if query.filter.is_none_or(|filter| filter.contains(document)) {
                 neighbors.extend(
                     distances
@@ -142,15 +170,14 @@ impl Model {
     fn check_links(&self) {
         let store = self.index.store.read();
         let tracked = store.linked.len() + store.unlinked.len() as usize;
-        assert_eq!(store.nodes.values().count(), tracked);
-        let vectors = self.index.owners.vectors.values().count();
+        assert_eq!(store.nodes.ids_from(0).count(), tracked);
+        let vectors = self.index.owners.vectors.ids_from(0).count();
         assert_eq!(vectors, tracked + store.isolated.len() as usize);
 
         for id in (0..store.next_id).filter(|&id| store.nodes.get(id).is_some()) {
-            let links = &store.node(id).links;
-            for level in 0..=links.top_level() {
-                for &neighbor in links.neighbors(level) {
-                    let reverse = store.node(neighbor).links.neighbors(level);
+            for level in 0..=usize::from(store.node(id).top_level) {
+                for &neighbor in store.neighbors(id, level) {
+                    let reverse = store.neighbors(neighbor, level);
                     assert_ne!(neighbor, id);
                     assert_eq!(reverse.iter().filter(|&&other| other == id).count(), 1);
                 }
@@ -188,26 +215,19 @@ fn distances_match_scalar_code() {
             1.0 - dot(left, right) / (dot(left, left) * dot(right, right)).sqrt(),
         ];
         for (metric, expected) in METRICS.into_iter().zip(expected) {
-            let measure = |other: &[f32], precision| {
+            let measure = |other: &[f32]| {
                 let stored = Vector::new(&metric.prepare(other));
-                metric.distance(&metric.prepare(left), &stored, precision)
+                metric.distance(&metric.prepare(left), &stored)
             };
-            let error = |precision| (measure(right, precision) - expected).abs();
-            assert!(error(Precision::Exact) < 1e-4, "{metric:?} with {len}");
-            assert!(error(Precision::Coarse) < 0.01 * (len + 1) as f32);
-            assert_eq!(
-                measure(&vec![f32::NAN; len], Precision::Exact),
-                f32::INFINITY
-            );
+            let error = (measure(right) - expected).abs();
+            assert!(error < 1e-4, "{metric:?} with {len}");
+            assert_eq!(measure(&vec![f32::NAN; len]), f32::INFINITY);
         }
 
         let unit = Metric::Cosine.prepare(left);
         let stored = Vector::new(&unit);
         assert_eq!(stored.elements(), unit);
-        assert_eq!(
-            Metric::Cosine.distance(&unit, &stored, Precision::Exact),
-            0.0
-        );
+        assert_eq!(Metric::Cosine.distance(&unit, &stored), 0.0);
     }
 }
 
@@ -375,7 +395,7 @@ fn range_queries_use_the_graph_and_respect_the_deadline() {
         let mut query = query(&vector);
         let expected = &model.expected(&query)[..count];
         let radius = expected[count - 1].distance;
-        let found = Search::new(&model.index, &query).within_by_graph(radius, 0.01);
+        let found = model.index.within_by_graph(&query, radius, 0.01);
         assert_eq!(found.unwrap(), expected);
 
         query.must_stop = &|| true;
@@ -400,7 +420,10 @@ fn memory_is_charged_and_freed_at_once() {
         model.index.remove(document);
         let remaining = 99 - document as usize;
         assert_eq!(model.index.bytes(), remaining * each);
-        assert_eq!(model.index.store.read().nodes.values().count(), remaining);
+        assert_eq!(
+            model.index.store.read().nodes.ids_from(0).count(),
+            remaining
+        );
     }
     assert!(model.index.store.read().nodes.slot(0).is_none());
 }

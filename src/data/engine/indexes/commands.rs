@@ -1,12 +1,12 @@
 //! Runs a search command, or decides that it must wait or continue on another thread.
 //!
 //! A query first runs under the engine's lock, for at most a millisecond. If that is not enough, or
-//! a document is on disk, it starts again as a [`Query`]. In a transaction or script, it runs under
-//! the lock to its end.
+//! a document is on disk, it is called again as a [`Query`], and its vector searches continue where
+//! they were. In a transaction or script, it runs under the lock to its end.
 //!
 //! Invariant: a reply waits for the commit of every change that could affect it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use pontoon_search::{Catalog, Handler, Host, NOT_READY, UNFINISHED, UNKNOWN_INDE
 
 use super::HOLD_MAX;
 use super::database::Database;
-use super::query::{Query, Start};
+use super::query::{FirstAttempt, Query, Start};
 use super::queue::Need;
 use super::request::Request;
 use super::timer::TimeLimits;
@@ -127,28 +127,44 @@ impl Call<'_> {
         // No time passes during a simulated query, so some clients' queries count as slow there.
         let is_simulated = state.indexes.is_simulated && self.caller.client % 2 == 1;
         if self.caller.is_slow || is_simulated {
-            return self.start_slow_query(state, out);
+            return self.start_slow_query(state, None, out);
         }
 
         let started = Instant::now();
         let slice = state.indexes.allowance.slice(started);
         let needs_disk = tiering::may_have_cold_keys(state).then(Rc::<Cell<bool>>::default);
+        let mut checkpoints = Vec::new();
         let (wait, result) = self.with_request(state, slice, |catalog, request| {
             request.needs_disk.clone_from(&needs_disk);
-            (self.handler)(catalog, request, self.args, out)
+            request.checkpoints = Some(RefCell::default());
+            let result = (self.handler)(catalog, request, self.args, out);
+            checkpoints = request.checkpoints.take().unwrap_or_default().into_inner();
+            result
         });
         let elapsed = started.elapsed();
         state.indexes.allowance.spend(elapsed);
 
+        let attempt = Some(FirstAttempt {
+            took: elapsed,
+            checkpoints,
+        });
         match result {
-            _ if needs_disk.is_some_and(|flag| flag.get()) => self.start_slow_query(state, out),
+            _ if needs_disk.is_some_and(|flag| flag.get()) => {
+                self.start_slow_query(state, attempt, out)
+            }
             Err(error) if error == NOT_READY => self.wait(state, out),
-            Err(_) if elapsed >= slice => self.start_slow_query(state, out),
+            Err(_) if elapsed >= slice => self.start_slow_query(state, attempt, out),
             result => done((wait, result)),
         }
     }
 
-    fn start_slow_query(&self, state: &mut EngineState, out: &mut ReplyBuffer) -> Step {
+    /// Without an `attempt`, the query takes up the one that the queue has kept for it.
+    fn start_slow_query(
+        &self,
+        state: &mut EngineState,
+        attempt: Option<FirstAttempt>,
+        out: &mut ReplyBuffer,
+    ) -> Step {
         out.truncate(self.reply_at);
         let client = self.caller.client;
         let (wait, shared) = self.with_request(state, Duration::ZERO, |catalog, request| {
@@ -183,10 +199,15 @@ impl Call<'_> {
 
         let may_start = |(_, start): &(_, Start)| state.indexes.may_start(client, start.index_id);
         let Some((catalog, start)) = shared.ok().filter(may_start) else {
+            if let Some(attempt) = attempt {
+                state.indexes.queue.keep_attempt(client, attempt);
+            }
             return Step::Slow;
         };
+
+        let attempt = attempt.unwrap_or_else(|| state.indexes.queue.take_attempt(client));
         let command = (self.handler, blocking::own(self.args));
-        let query = Query::new(state, start, catalog, command, out.proto());
+        let query = Query::new(state, start, catalog, command, attempt, out.proto());
         super::stop_waiting(state, client);
         Step::Started(Box::new(query))
     }
@@ -333,6 +354,7 @@ impl Call<'_> {
             cursors: &cursors,
             observed_expiry: false,
             needs_disk: None,
+            checkpoints: None,
         };
         let is_supported = request.ctx.require_cluster_version(version::MODULES);
         let result = is_supported

@@ -21,7 +21,9 @@ use pontoon_keyspace::indexing::{self, snapshots};
 use pontoon_keyspace::{Entry, KeyRef, Keys, evict};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::{Proto, ReplyBuffer};
-use pontoon_search::{Catalog, Cursors, Document, Handler, Host, NOT_READY, Source, Timer, Writer};
+use pontoon_search::{
+    Catalog, Checkpoint, Cursors, Document, Handler, Host, NOT_READY, Source, Timer, Writer,
+};
 
 use super::database::visit_document;
 use super::timer::TimeLimits;
@@ -65,7 +67,21 @@ pub(super) struct Start {
     pub(super) wait: u64,
 }
 
+/// The work that a query did under the engine's lock, before it turned out to be slow.
+#[derive(Default)]
+pub(super) struct FirstAttempt {
+    pub(super) took: Duration,
+    pub(super) checkpoints: Vec<Checkpoint>,
+}
+
+impl FirstAttempt {
+    pub(super) fn bytes(&self) -> usize {
+        self.checkpoints.iter().map(Checkpoint::bytes).sum()
+    }
+}
+
 pub struct Query {
+    pub(super) first_attempt: FirstAttempt,
     start: Start,
     /// Identifies the query and its snapshot.
     number: u64,
@@ -88,6 +104,7 @@ impl Query {
         start: Start,
         catalog: Catalog,
         (handler, args): (Handler, Vec<Bytes>),
+        first_attempt: FirstAttempt,
         proto: Proto,
     ) -> Query {
         let queue = &mut state.indexes.queue;
@@ -112,6 +129,7 @@ impl Query {
         );
 
         Query {
+            first_attempt,
             start,
             number,
             stop,
@@ -138,13 +156,14 @@ impl Query {
         let started = Instant::now();
         let mut catalog = std::mem::take(&mut self.catalog);
         let mut out = ReplyBuffer::new(self.proto).budgeted();
-        let mut reader = Reader::new(&self, engine);
+        let checkpoints = std::mem::take(&mut self.first_attempt.checkpoints);
+        let mut reader = Reader::new(&self, engine, checkpoints);
 
         let args: Vec<&[u8]> = self.args.iter().map(|arg| &arg[..]).collect();
         let run = || (self.handler)(&mut catalog, &mut reader, &args, &mut out);
         let result = catch_unwind(AssertUnwindSafe(run)).unwrap_or(Err(PANICKED));
         drop(catalog);
-        reader.record_uses();
+        reader.flush_uses();
 
         let must_restart = reader.has_lost_document.get() || result == Err(NOT_READY);
         let wait = self.finish(engine, must_restart, reader.observed_expiry);
@@ -165,7 +184,7 @@ impl Query {
             unserved: restarts.then(|| UnservedRequest::new(self.args.clone())),
             ran: Some(Ran {
                 args: self.args,
-                took: started.elapsed(),
+                took: self.first_attempt.took + started.elapsed(),
                 denied: None,
             }),
         });
@@ -213,6 +232,7 @@ fn lock(engine: &Engine) -> Guard<'_> {
 struct Reader<'a> {
     query: &'a Query,
     engine: &'a Engine,
+    checkpoints: RefCell<std::vec::IntoIter<Checkpoint>>,
     /// Copies of the documents that the query will read next, and the position of the last one
     /// read.
     fetched: RefCell<Vec<Entry>>,
@@ -223,10 +243,11 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(query: &'a Query, engine: &'a Engine) -> Reader<'a> {
+    fn new(query: &'a Query, engine: &'a Engine, checkpoints: Vec<Checkpoint>) -> Reader<'a> {
         Reader {
             query,
             engine,
+            checkpoints: RefCell::new(checkpoints.into_iter()),
             fetched: RefCell::default(),
             position: Cell::new(0),
             has_lost_document: Rc::default(),
@@ -236,7 +257,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Tells the eviction policy about the keys that the query returns. This changes no data.
-    fn record_uses(&mut self) {
+    fn flush_uses(&mut self) {
         if self.used_keys.is_empty() {
             return;
         }
@@ -335,6 +356,10 @@ impl Host for Reader<'_> {
         self.query.limits.cpu_timer(requested, must_stop)
     }
 
+    fn take_checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoints.borrow_mut().next()
+    }
+
     fn scratch_check(&self) -> ScratchCheck {
         check_scratch
     }
@@ -352,12 +377,12 @@ impl Host for Reader<'_> {
         cursor_bytes_max()
     }
 
-    fn record_use(&mut self, key: &[u8]) {
+    fn record_uses(&mut self, keys: &[&[u8]]) {
         if self.query.start.records_use {
-            self.used_keys.push(key.to_vec());
+            self.used_keys.extend(keys.iter().map(|key| key.to_vec()));
         }
         if self.used_keys.len() >= USES_PER_LOCK {
-            self.record_uses();
+            self.flush_uses();
         }
     }
 

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use pontoon_search::State;
 
 use super::Indexes;
+use super::query::FirstAttempt;
 use crate::EngineState;
 use crate::command::CommandError;
 
@@ -24,6 +25,9 @@ const WAITING_MAX: usize = 10_000;
 const TOO_MANY_WAITING: CommandError = CommandError::new(
     "TRYAGAIN too many searches are waiting: send fewer at once, or make them more selective",
 );
+
+/// The memory for the checkpoints of waiting queries. Further queries lose theirs.
+const CHECKPOINT_BYTES_MAX: usize = 4 << 20;
 
 /// The number of slow queries that run at once. With two, one query cannot delay all the others.
 static RUNNING_MAX: LazyLock<usize> = LazyLock::new(|| {
@@ -74,6 +78,9 @@ pub(super) struct Queue {
     /// The slow queries by their order of arrival, and each client's position in that order.
     slow: BTreeMap<u64, Waiter>,
     arrivals: BTreeMap<u64, u64>,
+    /// The first attempts of the slow queries, by client, and their memory.
+    attempts: BTreeMap<u64, FirstAttempt>,
+    pub(super) checkpoint_bytes: usize,
     /// The running queries by their number.
     running: BTreeMap<u64, Running>,
     last_number: u64,
@@ -139,6 +146,22 @@ impl Queue {
         Ok(())
     }
 
+    pub(super) fn keep_attempt(&mut self, client: u64, mut attempt: FirstAttempt) {
+        self.take_attempt(client);
+        if self.checkpoint_bytes + attempt.bytes() > CHECKPOINT_BYTES_MAX {
+            attempt.checkpoints = Vec::new();
+        }
+
+        self.checkpoint_bytes += attempt.bytes();
+        self.attempts.insert(client, attempt);
+    }
+
+    pub(super) fn take_attempt(&mut self, client: u64) -> FirstAttempt {
+        let attempt = self.attempts.remove(&client).unwrap_or_default();
+        self.checkpoint_bytes -= attempt.bytes();
+        attempt
+    }
+
     /// Records that a query has started. Returns its number and the flag that stops it.
     pub(super) fn start(&mut self, client: u64, index_id: u64) -> (u64, Arc<AtomicBool>) {
         let stop = Arc::<AtomicBool>::default();
@@ -158,6 +181,7 @@ impl Queue {
 
     /// Removes a client's request. Returns whether that can let a slow query start.
     fn remove(&mut self, client: u64) -> bool {
+        self.take_attempt(client);
         if let Some(arrival) = self.arrivals.remove(&client) {
             self.slow.remove(&arrival);
             return true;

@@ -1,16 +1,17 @@
 //! Gives a search command that runs under the engine's lock its access to keys and definitions.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::hints::Hints;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_module::{Error, ScratchCheck};
-use pontoon_search::{Cursors, Document, Host, Scan, Source, TIMED_OUT, Timer, Writer};
+use pontoon_search::{Checkpoint, Cursors, Document, Host, Scan, Source, TIMED_OUT, Timer, Writer};
 
 use super::cursor_bytes_max;
 use super::database::Database;
@@ -37,6 +38,8 @@ pub(super) struct Request<'a> {
     /// Present for a query that can start again on another thread. Such a query fails at its first
     /// document that is on disk, and sets this.
     pub(super) needs_disk: Option<Rc<Cell<bool>>>,
+    /// Present for a query that can continue on another thread.
+    pub(super) checkpoints: Option<RefCell<Vec<Checkpoint>>>,
 }
 
 impl Request<'_> {
@@ -101,6 +104,12 @@ impl Host for Request<'_> {
         }
     }
 
+    fn save_checkpoint(&self, checkpoint: Checkpoint) {
+        if let Some(checkpoints) = &self.checkpoints {
+            checkpoints.borrow_mut().push(checkpoint);
+        }
+    }
+
     fn cursors(&self) -> &Cursors {
         self.cursors
     }
@@ -125,8 +134,11 @@ impl Host for Request<'_> {
         )))
     }
 
-    fn record_use(&mut self, key: &[u8]) {
-        self.ctx.find_write(key);
+    fn record_uses(&mut self, keys: &[&[u8]]) {
+        Hints::default().prefetch(self.ctx.ks, self.ctx.db, keys.iter().copied());
+        for key in keys {
+            self.ctx.find_write(key);
+        }
     }
 
     fn writer(&mut self) -> Option<&mut dyn Writer> {

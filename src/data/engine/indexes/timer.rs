@@ -13,7 +13,7 @@ use crate::command::Settings;
 const TIMEOUT: &Setting = Setting::declared("search-timeout");
 const TIMEOUT_MAX: &Setting = Setting::declared("search-timeout-max");
 
-/// The range of the time for which a query runs under the engine's lock before it is restarted on
+/// The range of the time for which a query runs under the engine's lock before it continues on
 /// another thread. Most queries need less than the change of threads would.
 const SLICE_MIN: Duration = Duration::from_micros(50);
 const SLICE_MAX: Duration = Duration::from_millis(1);

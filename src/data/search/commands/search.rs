@@ -27,6 +27,8 @@ use crate::{Catalog, Host};
 use excerpts::Excerpts;
 
 const DEFAULT_PAGE_LEN: usize = 10;
+/// The number of returned keys that the host looks up together.
+const USES_PER_CALL: usize = 16;
 
 #[derive(Default)]
 struct Request<'a> {
@@ -139,8 +141,9 @@ pub(super) fn search(
     })?;
 
     if let Some(index) = catalog.find(name)?.contents() {
-        for id in page {
-            host.record_use(index.documents.key(id));
+        for ids in page.chunks(USES_PER_CALL) {
+            let keys: Vec<_> = ids.iter().map(|&id| index.documents.key(id)).collect();
+            host.record_uses(&keys);
         }
     }
     Ok(())
@@ -410,8 +413,13 @@ impl<'a> Search<'a> {
         columns: &[(&'a [u8], Property)],
         id: u32,
     ) -> Result<Vec<(&'a [u8], Value)>, Error> {
-        if columns.is_empty() {
-            return Ok(Vec::new());
+        // Distances alone need no document.
+        let distances = columns.iter().map(|(name, property)| match property {
+            Property::Distance(search) => Some((*name, self.query.distance(*search, id))),
+            _ => None,
+        });
+        if let Some(values) = distances.collect::<Option<Vec<_>>>() {
+            return Ok(values);
         }
 
         self.context.read(id, |reader| {

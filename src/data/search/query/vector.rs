@@ -1,7 +1,7 @@
 //! KNN and VECTOR_RANGE clauses.
 
 use pontoon_module::Error;
-use pontoon_vector::{Filter, Metric, Neighbor};
+use pontoon_vector::{Filter, Goal, Metric, Neighbor, Progress};
 use roaring::RoaringBitmap;
 
 use super::parser::Parser;
@@ -50,7 +50,21 @@ pub(super) struct VectorSearch {
     neighbors: Vec<Neighbor>,
 }
 
-struct Candidates(RoaringBitmap);
+/// A vector search, finished or not, that the next call of its query need not repeat.
+pub struct Checkpoint {
+    filter: Option<Candidates>,
+    progress: Progress,
+}
+
+impl Checkpoint {
+    pub fn bytes(&self) -> usize {
+        let filter = self.filter.as_ref();
+        filter.map_or(0, |filter| filter.0.serialized_size()) + self.progress.bytes()
+    }
+}
+
+#[derive(PartialEq)]
+pub(super) struct Candidates(RoaringBitmap);
 
 impl Filter for Candidates {
     fn count(&self) -> usize {
@@ -61,8 +75,8 @@ impl Filter for Candidates {
         self.0.contains(document)
     }
 
-    fn documents(&self) -> Box<dyn Iterator<Item = u32> + '_> {
-        Box::new(self.0.iter())
+    fn documents_from(&self, first: u32) -> Box<dyn Iterator<Item = u32> + '_> {
+        Box::new(self.0.range(first..))
     }
 }
 
@@ -130,26 +144,58 @@ impl VectorSearch {
         Some(f64::from(self.neighbors[found].distance))
     }
 
+    /// Whether any document, or its vector's field, has expired.
+    pub(super) fn has_expired_candidates(&self, context: &Context<'_>) -> bool {
+        let index = context.index;
+        [&index.documents.expiry, &index.fields[self.field].expiry]
+            .iter()
+            .any(|times| times.order.range(0..=context.now_ms).next().is_some())
+    }
+
     pub(super) fn run(
         &mut self,
         within: RoaringBitmap,
+        context: &Context<'_>,
+    ) -> Result<RoaringBitmap, Error> {
+        let candidates = Candidates(context.with_live_field(self.field, within)?);
+        let is_filtered = candidates.count() < context.index.documents.len();
+        self.search(is_filtered.then_some(candidates), context)
+    }
+
+    pub(super) fn search(
+        &mut self,
+        filter: Option<Candidates>,
         context: &Context<'_>,
     ) -> Result<RoaringBitmap, Error> {
         let Store::Vectors { vectors, .. } = &context.index.fields[self.field].store else {
             return Ok(RoaringBitmap::new());
         };
 
-        let candidates = Candidates(context.with_live_field(self.field, within)?);
-        let is_filtered = candidates.count() < context.index.documents.len();
         let query = pontoon_vector::Query {
             vector: &self.vector,
-            filter: is_filtered.then_some(&candidates),
+            filter: filter.as_ref().map(|filter| filter as &dyn Filter),
             must_stop: &|| context.budget.check_time().is_err(),
         };
-        let neighbors = match self.extent {
-            Extent::Nearest(count) => vectors.nearest(&query, count, self.ef_runtime),
-            Extent::Radius(radius) => vectors.within(&query, radius, self.epsilon as f32),
+        let goal = match self.extent {
+            Extent::Nearest(k) => Goal::Nearest {
+                k,
+                ef: self.ef_runtime,
+            },
+            Extent::Radius(radius) => Goal::Within {
+                radius,
+                epsilon: self.epsilon as f32,
+            },
         };
+
+        // Documents may have changed or expired while the query waited for a thread.
+        let mut progress = match context.host.take_checkpoint() {
+            Some(saved) if saved.filter == filter => saved.progress,
+            _ => Progress::default(),
+        };
+        let neighbors = vectors.search(&query, goal, &mut progress);
+        context
+            .host
+            .save_checkpoint(Checkpoint { filter, progress });
 
         self.neighbors = neighbors.map_err(|_| TIMED_OUT)?;
         context.budget.reserve(size_of_val(&self.neighbors[..]))?;

@@ -244,7 +244,10 @@ impl VectorOptions {
 
 pub(crate) fn decode_elements(element_type: ElementType, blob: &[u8]) -> Result<Vec<f32>, Error> {
     let elements = element_type.decode(blob);
-    if !elements.iter().all(|element| element.is_finite()) {
+
+    // Without an early exit, the compiler can use SIMD instructions.
+    let is_finite = elements.iter().fold(true, |all, x| all & x.is_finite());
+    if !is_finite {
         return Err(Error::new("ERR a vector must contain only finite numbers"));
     }
     Ok(elements)

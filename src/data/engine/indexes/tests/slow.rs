@@ -142,3 +142,55 @@ fn the_primary_drops_an_idle_temporary_index_with_its_documents() {
     let standby = service.standby.lock();
     assert_eq!((standby.ks.len(), status(&standby).indexes), (1, 0));
 }
+
+#[test]
+fn a_vector_query_keeps_its_first_attempt_while_it_waits() {
+    const DIMENSIONS: usize = 2048;
+    const HOUR: Duration = Duration::from_secs(3600);
+    let service = Service::new();
+    service.run(&format!(
+        "ft.create index schema color tag shape vector flat 6 type uint8 dim {DIMENSIONS} \
+         distance_metric l2"
+    ));
+    let vector = |number: usize| format!("{number:0DIMENSIONS$}");
+    for number in 0..1000 {
+        service.run(&format!("hset {number} color red shape {}", vector(number)));
+    }
+    let search = format!(
+        "ft.search index '@color:{{red}}=>[KNN 1 @shape $v]' nocontent params 2 v {}",
+        vector(0)
+    );
+    assert_eq!(service.run(&search), r#"[1, "0"]"#);
+
+    let engine = &service.primary;
+    for (color, expected) in [("red", "[1, 0]"), ("blue", "[1, 1]")] {
+        // Other queries take all threads.
+        let mut running = Vec::new();
+        while let Step::Started(query) = attempt(engine, 2, 0, true, SEARCH).0 {
+            running.push(query);
+        }
+        stop_waiting(&mut engine.lock(), 2);
+
+        // With no allowance left or earned, the query gets the shortest slice.
+        engine.lock().indexes.allowance.slice(Instant::now() + HOUR);
+        engine.lock().indexes.allowance.spend(HOUR);
+        assert!(matches!(
+            attempt(engine, 1, 0, false, &search).0,
+            Step::Slow
+        ));
+        let kept = engine.lock().indexes.queue.checkpoint_bytes;
+
+        for query in running {
+            finish(engine, query);
+        }
+        service.run(&format!("hset 0 color {color}"));
+        let mut query = start(engine, 1, 0, &search);
+        assert_eq!(query.first_attempt.bytes(), kept);
+        assert_eq!(engine.lock().indexes.queue.checkpoint_bytes, 0);
+
+        query.first_attempt.took += HOUR;
+        let reply = finish(engine, query);
+        assert_eq!(text(&reply), expected);
+        assert!(reply.ran.unwrap().took > HOUR);
+    }
+}
