@@ -2,7 +2,8 @@
 
 The comparison is repeated after half of Pontoon's vectors were replaced. faiss cannot delete from
 a graph, so it gets a new graph of the same vectors. The ratio is Pontoon's time in INFO
-commandstats divided by faiss's time in one batch, so that neither includes Python's time.
+commandstats divided by faiss's time in one batch, so that neither includes Python's time. The CPU
+ratio counts all of the node's CPU time, which includes the socket and TLS.
 """
 
 import argparse
@@ -78,6 +79,21 @@ class Distribution:
         return vectors
 
 
+class Embeddings:
+    """The rows of a NumPy file in random order, each used once."""
+
+    def __init__(self, path: str, metric: str) -> None:
+        self.random = np.random.default_rng(1)
+        self.unused = self.random.permutation(np.load(path)).astype(np.float32)
+        if metric == "cosine":
+            faiss.normalize_L2(self.unused)
+
+    def sample(self, count: int) -> Vectors:
+        assert count <= len(self.unused), "the file has too few embeddings; lower --vectors"
+        vectors, self.unused = np.split(self.unused, [count])
+        return vectors
+
+
 @dataclass
 class Answers:
     """The neighbors of each query, and the mean time of a query."""
@@ -85,12 +101,14 @@ class Answers:
     neighbors: Numbers
     search_us: float
     client_us: float
+    cpu_us: float
 
 
 class Pontoon:
     def __init__(self, connection: Connection, options: argparse.Namespace) -> None:
         self.connection = connection
         wait_for("the search commands", lambda: connection.call("FT._LIST") == [])
+        self.pid = self.info("server", "process_id:")
 
         create = f"""FT.CREATE vectors PREFIX 1 v: SCHEMA vector VECTOR HNSW 10 TYPE FLOAT32
             DIM {options.dimensions} DISTANCE_METRIC {options.metric}
@@ -104,6 +122,10 @@ class Pontoon:
         found = re.search(pattern + r"(\d+)", text)
         assert found, f"INFO {section} lacks {pattern}: {text}"
         return int(found[1])
+
+    def cpu_seconds(self) -> float:
+        # INFO counts CPU time in ticks. This is the clock that clock_getcpuclockid(3) returns.
+        return time.clock_gettime(~self.pid << 3 | 2)
 
     def write(self, vectors: Vectors, numbers: Numbers) -> None:
         for start in range(0, len(numbers), WRITES_PER_PIPELINE):
@@ -141,18 +163,20 @@ class Pontoon:
         assert self.connection.call("CONFIG", "RESETSTAT") == "+OK"
 
         replies = []
+        cpu_before = self.cpu_seconds()
         started = time.perf_counter()
         for request in requests:
             self.connection.write(request)
             replies.append(self.connection.reply())
         client_us = (time.perf_counter() - started) * 1e6
+        cpu_us = (self.cpu_seconds() - cpu_before) * 1e6
 
         for reply in replies:
             assert isinstance(reply, list) and len(reply) == 1 + NEIGHBORS, reply
         neighbors = [[int(key.removeprefix("v:")) for key in reply[1:]] for reply in replies]
         count = len(queries)
         search_us = self.info("commandstats", rf"cmdstat_ft\.search:calls={count},usec=")
-        return Answers(np.array(neighbors), search_us / count, client_us / count)
+        return Answers(np.array(neighbors), search_us / count, client_us / count, cpu_us / count)
 
 
 class Faiss:
@@ -169,10 +193,12 @@ class Faiss:
 
     def search(self, queries: Vectors, ef: int) -> Answers:
         self.index.hnsw.efSearch = ef
+        cpu_before = time.process_time()
         started = time.perf_counter()
         _, neighbors = self.index.search(queries, NEIGHBORS)
         query_us = (time.perf_counter() - started) * 1e6 / len(queries)
-        return Answers(neighbors, query_us, query_us)
+        cpu_us = (time.process_time() - cpu_before) * 1e6 / len(queries)
+        return Answers(neighbors, query_us, query_us, cpu_us)
 
 
 @dataclass
@@ -182,12 +208,14 @@ class Side:
     recall: float
     search_us: float
     client_us: float
+    cpu_us: float
 
 
 @dataclass
 class Comparison:
     sides: list[Side]
     ratio: dict[str, float]
+    cpu_ratio: dict[str, float]
 
 
 Search = Callable[[Vectors, int], Answers]
@@ -231,17 +259,25 @@ def compare(
             recall=min(recall(run, exact) for run in runs[name]),
             search_us=statistics.median(run.search_us for run in runs[name]),
             client_us=statistics.median(run.client_us for run in runs[name]),
+            cpu_us=statistics.median(run.cpu_us for run in runs[name]),
         )
         for name in searches
     ]
-    paired = zip(runs["pontoon"], runs["faiss"], strict=True)
+    paired = list(zip(runs["pontoon"], runs["faiss"], strict=True))
     ratios = [ours.search_us / theirs.search_us for ours, theirs in paired]
-    spread = {"median": statistics.median(ratios), "least": min(ratios), "most": max(ratios)}
-    return Comparison(sides, spread)
+    cpu_ratios = [ours.cpu_us / theirs.cpu_us for ours, theirs in paired]
+    return Comparison(sides, spread(ratios), spread(cpu_ratios))
+
+
+def spread(ratios: list[float]) -> dict[str, float]:
+    return {"median": statistics.median(ratios), "least": min(ratios), "most": max(ratios)}
 
 
 def measure(pontoon: Pontoon, options: argparse.Namespace) -> dict[str, Comparison]:
-    distribution = Distribution(options.dimensions, options.metric)
+    if options.embeddings:
+        distribution = Embeddings(options.embeddings, options.metric)
+    else:
+        distribution = Distribution(options.dimensions, options.metric)
     vectors = distribution.sample(options.vectors)
     queries = distribution.sample(options.queries)
     half = options.vectors // 2
@@ -292,11 +328,12 @@ def report(options: argparse.Namespace, results: dict[str, Comparison]) -> None:
         f"ef_construction {options.ef_construction}"
     )
     for state, comparison in results.items():
-        print(f"\n{state:<9}   ef  recall  search us  client us")
+        print(f"\n{state:<9}   ef  recall  search us  client us     CPU us")
         for side in comparison.sides:
-            times = f"{side.search_us:>11.0f}{side.client_us:>11.0f}"
+            times = f"{side.search_us:>11.0f}{side.client_us:>11.0f}{side.cpu_us:>11.0f}"
             print(f"{side.name:<9}{side.ef:>5}{side.recall:>8.3f}{times}")
         print("ratio {median:.2f} ({least:.2f} to {most:.2f})".format(**comparison.ratio))
+        print("CPU ratio {median:.2f} ({least:.2f} to {most:.2f})".format(**comparison.cpu_ratio))
 
 
 def parse_options() -> argparse.Namespace:
@@ -322,12 +359,15 @@ def parse_options() -> argparse.Namespace:
     add_number("--pairs", 7, 1, "pairs of timed runs")
     add_number("--memory", 2048, 64, "memory of the node, in MiB")
     parser.add_argument("--metric", choices=METRICS, default="cosine", help="distance metric")
+    parser.add_argument("--embeddings", metavar="FILE", help="take the vectors from a .npy file")
     parser.add_argument("--fresh-only", action="store_true", help="replace no vectors")
     parser.add_argument("--output", choices=["text", "json"], default="text", help="output format")
 
     options = parser.parse_args()
     if not shutil.which(BIN):
         parser.error(f"PONTOON_BIN is {BIN!r}; set it to the path of a release build of Pontoon")
+    if options.embeddings:
+        options.dimensions = np.load(options.embeddings, mmap_mode="r").shape[1]
     return options
 
 
