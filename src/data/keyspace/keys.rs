@@ -300,7 +300,18 @@ pub trait Keys {
     fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>>;
 
     /// See [`crate::types::Table::scan`].
-    fn scan(&self, db: u32, cursor: u64, count: usize, visit: impl FnMut(KeyRef<'_>)) -> u64;
+    fn scan(&self, db: u32, cursor: u64, count: usize, mut visit: impl FnMut(KeyRef<'_>)) -> u64 {
+        let mut seen = 0;
+        self.scan_while(db, cursor, |key| {
+            visit(key);
+            seen += 1;
+            seen < count
+        })
+    }
+
+    /// Like [`Keys::scan`], until `visit` returns false. Each call of either method hashes and
+    /// sorts a bucket of dozens of keys, so a call for each key would be slow.
+    fn scan_while(&self, db: u32, cursor: u64, visit: impl FnMut(KeyRef<'_>) -> bool) -> u64;
 
     fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>>;
 
@@ -442,15 +453,13 @@ impl Keys for Keyspace {
         compact.chain(classic.map(|entry| KeyRef::Entry(entry.view())))
     }
 
-    fn scan(&self, db: u32, cursor: u64, count: usize, mut visit: impl FnMut(KeyRef<'_>)) -> u64 {
+    fn scan_while(&self, db: u32, cursor: u64, mut visit: impl FnMut(KeyRef<'_>) -> bool) -> u64 {
         let classic = &self.classic(db).table;
         match self.compact.table(db) {
-            Some(table) => table.scan(&self.seed, cursor, count, |handle| {
-                visit(self.key_at(db, Position::Compact(handle)));
+            Some(table) => table.scan_while(&self.seed, cursor, |handle| {
+                visit(self.key_at(db, Position::Compact(handle)))
             }),
-            None => classic.scan(&self.seed, cursor, count, |e| {
-                visit(KeyRef::Entry(e.view()))
-            }),
+            None => classic.scan_while(&self.seed, cursor, |e| visit(KeyRef::Entry(e.view()))),
         }
     }
 

@@ -53,8 +53,8 @@ pub trait Source {
 
 /// A database whose keys can be listed.
 pub trait Scan: Source {
-    /// Visits about `count` keys, like SCAN. The cursor 0 starts and ends a scan.
-    fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64;
+    /// Visits keys like SCAN, until `visit` returns false. The cursor 0 starts and ends a scan.
+    fn scan_while(&self, cursor: u64, visit: &mut dyn FnMut(&[u8]) -> bool) -> u64;
 
     fn key_count(&self) -> usize;
 }

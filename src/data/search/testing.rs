@@ -83,13 +83,15 @@ impl Source for Database {
 }
 
 impl Scan for Database {
-    fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64 {
+    fn scan_while(&self, cursor: u64, visit: &mut dyn FnMut(&[u8]) -> bool) -> u64 {
         let mut places = self
             .entries
             .range((cursor, Vec::new())..)
             .map(|(place, _)| place);
-        for (_, key) in places.by_ref().take(count) {
-            visit(key);
+        for (_, key) in places.by_ref() {
+            if !visit(key) {
+                break;
+            }
         }
         places.next().map_or(0, |(hash, _)| *hash)
     }

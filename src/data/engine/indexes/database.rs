@@ -70,9 +70,9 @@ impl Source for Database<'_> {
 }
 
 impl Scan for Database<'_> {
-    fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64 {
+    fn scan_while(&self, cursor: u64, visit: &mut dyn FnMut(&[u8]) -> bool) -> u64 {
         self.keyspace
-            .scan(self.db, cursor, count, |key| visit(key.name()))
+            .scan_while(self.db, cursor, |key| visit(key.name()))
     }
 
     fn key_count(&self) -> usize {

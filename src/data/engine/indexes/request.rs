@@ -72,8 +72,8 @@ impl Source for Request<'_> {
 }
 
 impl Scan for Request<'_> {
-    fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8])) -> u64 {
-        self.database().scan(cursor, count, visit)
+    fn scan_while(&self, cursor: u64, visit: &mut dyn FnMut(&[u8]) -> bool) -> u64 {
+        self.database().scan_while(cursor, visit)
     }
 
     fn key_count(&self) -> usize {

@@ -300,17 +300,16 @@ impl CompactTable {
         slabs.flat_map(|(number, slab)| (0..slab.len()).map(move |at| Handle::new(number, at)))
     }
 
-    /// See [`crate::types::Table::scan`].
-    pub(crate) fn scan(
+    /// See [`crate::types::Table::scan_while`].
+    pub(crate) fn scan_while(
         &self,
         seed: &Seed,
         cursor: u64,
-        count: usize,
-        mut visit: impl FnMut(Handle),
+        mut visit: impl FnMut(Handle) -> bool,
     ) -> u64 {
         let rehash = |handle: &Handle| seed.hash(name(&self.slabs, *handle));
         self.index
-            .scan(cursor, count, rehash, |handle| visit(*handle))
+            .scan_while(cursor, rehash, |handle| visit(*handle))
     }
 
     pub(crate) fn random(&self, rng: &mut impl RngCore) -> Option<Handle> {

@@ -186,6 +186,17 @@ impl<T: Keyed> Table<T> {
             .scan(cursor, count, |item| seed.hash(item.key()), visit)
     }
 
+    /// Like [`Table::scan`], but ends after the position at which `visit` returns false.
+    pub(crate) fn scan_while(
+        &self,
+        seed: &Seed,
+        cursor: u64,
+        visit: impl FnMut(&T) -> bool,
+    ) -> u64 {
+        self.raw
+            .scan_while(cursor, |item| seed.hash(item.key()), visit)
+    }
+
     /// A uniformly random item, or `None` if the table is empty.
     pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
         self.raw.random(rng)
@@ -545,6 +556,20 @@ impl<T> RawTable<T> {
         rehash: impl Fn(&T) -> u64,
         mut visit: impl FnMut(&T),
     ) -> u64 {
+        let mut seen = 0;
+        self.scan_while(cursor, rehash, |item| {
+            visit(item);
+            seen += 1;
+            seen < count
+        })
+    }
+
+    pub(crate) fn scan_while(
+        &self,
+        cursor: u64,
+        rehash: impl Fn(&T) -> u64,
+        mut visit: impl FnMut(&T) -> bool,
+    ) -> u64 {
         if self.len == 0 || cursor > u64::MAX >> WIDE_POSITION_SHIFT {
             return 0;
         }
@@ -557,8 +582,7 @@ impl<T> RawTable<T> {
             cursor
         };
 
-        let count = count.max(1);
-        let mut seen = 0;
+        let mut wants_more = true;
         let mut slot = self.slot(cursor << POSITION_SHIFT);
         let mut found: Vec<(u64, &T)> = Vec::new();
         loop {
@@ -574,11 +598,10 @@ impl<T> RawTable<T> {
 
             let mut last = None;
             for &(position, item) in &found {
-                if seen >= count && last != Some(position) {
+                if !wants_more && last != Some(position) {
                     return position;
                 }
-                visit(item);
-                seen += 1;
+                wants_more &= visit(item);
                 last = Some(position);
             }
 
@@ -586,7 +609,7 @@ impl<T> RawTable<T> {
             if next >> bucket.depth != 0 {
                 return 0;
             }
-            if seen >= count {
+            if !wants_more {
                 return next << (64 - bucket.depth - POSITION_SHIFT);
             }
             slot = (next << (self.depth - bucket.depth)) as usize;

@@ -59,30 +59,25 @@ impl Catalog {
         }
 
         let mut pass = self.pass.take().unwrap_or_else(|| self.start_pass());
-        let mut steps = 0;
-        loop {
-            let visited = pass.visited;
-            pass.cursor = source.scan(pass.cursor, 1, &mut |key| {
-                pass.visited += 1;
-                for position in self.by_prefix.indexes_of(key) {
-                    let entry = &mut self.indexes[position];
-                    if entry.scanned_fields.is_some() {
-                        entry.refresh(key, source, false);
-                        is_held_back |= holds_back_scan(entry);
-                    }
+        let visited_max = pass.visited + BUILD_KEYS_MAX;
+        pass.cursor = source.scan_while(pass.cursor, &mut |key| {
+            pass.visited += 1;
+            for position in self.by_prefix.indexes_of(key) {
+                let entry = &mut self.indexes[position];
+                if entry.scanned_fields.is_some() {
+                    entry.refresh(key, source, false);
+                    is_held_back |= holds_back_scan(entry);
                 }
-            });
-            if pass.cursor == 0 {
-                self.finish_pass();
-                return true;
             }
+            !is_held_back && pass.visited < visited_max && Instant::now() < deadline
+        });
 
-            steps += (pass.visited - visited).max(1);
-            if is_held_back || steps >= BUILD_KEYS_MAX || Instant::now() >= deadline {
-                self.pass = Some(pass);
-                return true;
-            }
+        if pass.cursor == 0 {
+            self.finish_pass();
+        } else {
+            self.pass = Some(pass);
         }
+        true
     }
 
     fn start_pass(&mut self) -> Pass {

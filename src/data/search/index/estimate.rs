@@ -12,7 +12,7 @@ use crate::limits::LOCKED_WORK_MAX;
 use crate::schema::Schema;
 
 /// The sample ends at the first of these limits.
-const SAMPLE_STEPS: usize = 2000;
+const SAMPLE_KEYS: u32 = 2000;
 const SAMPLE_DOCUMENTS: usize = 128;
 const SAMPLE_BYTES: usize = 1 << 20;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
@@ -29,24 +29,18 @@ impl Index {
         let started = Instant::now();
         let mut sample = Index::new(schema);
         let empty = sample.bytes;
-        let mut cursor = 0;
-        let mut visited = 0;
-        let mut large_bytes = 0;
+        let mut visited = 0_u32;
+        let mut large_bytes = 0_usize;
         let mut estimate = empty;
 
-        for _ in 0..SAMPLE_STEPS {
-            cursor = source.scan(cursor, 1, &mut |key| {
-                visited += 1;
-                if sample.schema.covers(key)
-                    && let Err(effort) = sample.synchronize(key, source, false, LOCKED_WORK_MAX)
-                {
-                    large_bytes += effort.growth().unsigned_abs();
-                }
-            });
-            if cursor == 0 {
-                return sample.bytes + large_bytes;
+        let cursor = source.scan_while(0, &mut |key| {
+            visited += 1;
+            if sample.schema.covers(key)
+                && let Err(effort) = sample.synchronize(key, source, false, LOCKED_WORK_MAX)
+            {
+                large_bytes += effort.growth().unsigned_abs();
             }
-            let scale = source.key_count() as f64 / f64::from(visited.max(1));
+            let scale = source.key_count() as f64 / f64::from(visited);
             estimate = sample.extrapolate(empty, scale) + (large_bytes as f64 * scale) as usize;
 
             let documents = sample.documents.len();
@@ -54,9 +48,11 @@ impl Index {
                 documents >= SAMPLE_DOCUMENTS || sample.bytes + large_bytes >= empty + SAMPLE_BYTES;
             let fits_easily =
                 documents >= SAMPLE_DOCUMENTS_MIN && has_room(estimate.saturating_mul(AMPLE_ROOM));
-            if is_full || fits_easily || started.elapsed() >= SAMPLE_TIME {
-                break;
-            }
+            !is_full && !fits_easily && visited < SAMPLE_KEYS && started.elapsed() < SAMPLE_TIME
+        });
+
+        if cursor == 0 {
+            return sample.bytes + large_bytes;
         }
         estimate
     }
