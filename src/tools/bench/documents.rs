@@ -1,10 +1,11 @@
 //! Measures JSON documents and search indexes on one node. Each part starts an empty node, and
-//! compares Pontoon with itself: with hashes, without an index build, or with less data.
+//! compares Pontoon with itself: with hashes, without an index build, with less data, or with SCAN.
 
 mod articles;
 mod growth;
 mod latency;
 mod members;
+mod scan;
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ pub(crate) struct Args {
     /// Parts to run [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<Part>,
-    /// Number of 1 kB documents, and of hashes, in the members part
+    /// Number of 1 kB documents, and of hashes, in the members part, and of strings in the scan part
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     keys: u64,
@@ -87,6 +88,8 @@ enum Part {
     Latency,
     /// Build time, query time and index memory at two sizes
     Growth,
+    /// A small index among many unrelated keys beside a client's SCAN, on a busy machine
+    Scan,
 }
 
 /// The results of one part, in both output formats.
@@ -134,6 +137,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             Part::Members => ("members", members::run(args, &pontoon).await?),
             Part::Latency => ("latency", latency::run(args, &pontoon).await?),
             Part::Growth => ("growth", growth::run(args, &pontoon).await?),
+            Part::Scan => ("scan", scan::run(args, &pontoon).await?),
         };
         texts.push(report.text);
         sections.insert(name.into(), report.json);

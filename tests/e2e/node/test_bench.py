@@ -89,6 +89,8 @@ def test_every_part_of_the_documents_benchmark_is_reported(bench):
 
     assert [row["p99_during_us"] > 0 for row in report["latency"]["rows"]] == [True] * 2
 
+    assert report["scan"]["ratio"]["median"] > 0
+
     growth = report["growth"]["rows"]
     assert len(growth) == 9
     assert [row["ratio"] > 1 for row in growth if row["unit"] == "MiB"] == [True] * 2
