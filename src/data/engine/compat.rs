@@ -18,11 +18,27 @@ use crate::apply::Applied;
 use crate::clock::ClockAnchor;
 use crate::command::acl::Users;
 use crate::command::batch::Savepoint;
+use crate::limits::EXPIRE_FIELDS_PER_SLICE_MAX;
 use crate::pause::Pause;
 use crate::state::{self, EngineState};
 use crate::{Engine, EventSink, Guard};
 
 impl EngineState {
+    /// Deletes about `EXPIRE_FIELDS_PER_SLICE_MAX` expired hash fields, and returns the number
+    /// deleted. A smaller number means that there is nothing more to delete now.
+    pub fn expire_due_fields(&mut self) -> usize {
+        let mut total = 0;
+        loop {
+            self.slices.renew();
+            let left = EXPIRE_FIELDS_PER_SLICE_MAX - total;
+            let (deleted, has_more) = self.expire_slice_of_fields(left);
+            total += deleted;
+            if !has_more || deleted >= left {
+                return total;
+            }
+        }
+    }
+
     /// Like [`state::placeholder`], in the classic layout.
     #[doc(hidden)]
     pub fn without_data(users: Users) -> EngineState {

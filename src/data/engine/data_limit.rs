@@ -16,8 +16,10 @@ use crate::EngineState;
 
 /// How far the data is above maxmemory for the time being.
 pub(crate) struct Overage {
-    /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
-    pub evicted_to: u64,
+    /// Whether an eviction is left for the sweeper to finish.
+    pub is_evicting: bool,
+    /// The size of the data after it was last compared with its limit.
+    pub checked_size: u64,
     /// The bytes by which the data may exceed maxmemory because an upgrade changed the memory
     /// accounting, or `u64::MAX` if that is not yet computed.
     upgrade_allowance: u64,
@@ -26,7 +28,8 @@ pub(crate) struct Overage {
 impl Overage {
     /// The state after a role change.
     pub(crate) const UNKNOWN: Overage = Overage {
-        evicted_to: 0,
+        is_evicting: false,
+        checked_size: u64::MAX,
         upgrade_allowance: u64::MAX,
     };
 }

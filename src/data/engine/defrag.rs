@@ -4,7 +4,7 @@
 //! When the allocator's pages hold too much unused space, this thread runs a [`DefragPass`] over
 //! the data.
 //!
-//! Invariant: the thread holds the engine's lock for about `SLICE` at a time.
+//! Invariant: the thread holds the engine's lock for one slice at a time.
 
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -18,12 +18,10 @@ use pontoon_keyspace::DefragPass;
 
 use crate::Engine;
 use crate::lock_times::{self, Cause};
+use crate::slices::{self, Pacer, Slice};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const SLICE: Duration = Duration::from_micros(500);
-/// How long the thread sleeps after holding the engine's lock for `SLICE`. It leaves the lock free
-/// for clients three quarters of the time.
-const PAUSE: Duration = Duration::from_micros(1500);
+const SLICE_STEPS_MAX: usize = 20_000;
 /// A defragmentation pass starts when the allocator's unused space has grown by both this many
 /// bytes and `WASTE_PERCENT_MIN` percent of the allocated bytes.
 const WASTE_BYTES_MIN: usize = 8 << 20;
@@ -94,22 +92,27 @@ fn run_pass(engine: &Weak<Engine>) {
     IS_RUNNING.store(true, Relaxed);
 
     let mut pass = DefragPass::default();
-    while engine.upgrade().is_some_and(|e| run_slice(&e, &mut pass)) {
-        thread::sleep(PAUSE);
+    let mut pacer = Pacer::default();
+    while engine
+        .upgrade()
+        .is_some_and(|e| run_slice(&e, &mut pass, &mut pacer))
+    {
+        pacer.yield_thread(slices::LENGTH);
     }
 
     TOTAL_MS.fetch_add(started.elapsed().as_millis() as u64, Relaxed);
     IS_RUNNING.store(false, Relaxed);
 }
 
-/// Defragments under the engine's lock for about `SLICE`. Returns whether the pass has more to do.
-fn run_slice(engine: &Engine, pass: &mut DefragPass) -> bool {
+/// Defragments under the engine's lock for one slice. Returns whether the pass has more to do.
+fn run_slice(engine: &Engine, pass: &mut DefragPass, pacer: &mut Pacer) -> bool {
     let mut state = engine.lock();
     lock_times::attribute(&mut state, Cause::Defrag);
 
-    let deadline = Instant::now() + SLICE;
+    pacer.resume(&mut state);
+    let mut slice = Slice::start(&mut state, SLICE_STEPS_MAX);
     while pass.step(&mut state.ks) {
-        if Instant::now() >= deadline {
+        if !slice.spend(1) {
             return true;
         }
     }

@@ -2,6 +2,13 @@
 //!
 //! The size that eviction compares with maxmemory is `EngineState::charged`, which is the memory
 //! usage unless the service is tiered.
+//!
+//! Invariant: the end of a slice postpones the eviction of an existing excess, but not that of new
+//! growth beyond a small tolerance. A slow machine therefore slows writers down, and neither refuses
+//! their writes nor lets the data grow.
+
+#[cfg(test)]
+mod tests;
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
@@ -12,15 +19,18 @@ use super::{indexes, shard};
 use crate::command::settings::notify;
 use crate::limits::{EVICT_PER_COMMAND_MAX, EVICT_PER_SLICE_MAX, EXPIRE_PER_TICK_MAX};
 use crate::lock_times::{self, Cause};
+use crate::slices::Slice;
 
-/// Maximum number of bytes that a command must evict to catch up with recent writes, when the
-/// previous command's eviction stopped above maxmemory.
+/// The bytes that a command must evict to catch up with recent writes, even if that takes more than
+/// `EVICT_PER_COMMAND_MAX` keys, when the previous eviction stopped above maxmemory.
 const CATCH_UP_MAX: u64 = 2 << 20;
 /// The number of keys that each command adds to an eviction that continues in the background. It is
 /// small because every waiting client has a command.
 const CONTINUED_PER_COMMAND: usize = 16;
 /// While a move defers eviction, the data may exceed its limit by that limit divided by this.
 const DEFERRED_SHARE: u64 = 64;
+/// Writes may leave an excess of the limit divided by this to the background.
+const TOLERATED_SHARE: u64 = 1024;
 
 /// Updates the eviction state, including the hit-ratio estimator, to match the current settings and
 /// whether this node is the primary.
@@ -34,13 +44,14 @@ pub fn maintain(state: &mut EngineState) {
 }
 
 impl EngineState {
-    /// Evicts keys while the data exceeds maxmemory, up to a per-command limit. Returns whether a
-    /// write may proceed, which is false if the data is still too large and no key can be evicted.
+    /// Evicts keys while the data exceeds maxmemory, for about one slice. Returns whether a write
+    /// may proceed, which is false if the data is still too large and no key can be evicted.
     /// During REPLICAOF, eviction is left to the external primary.
     pub fn make_room(&mut self) -> bool {
-        self.make_room_within(match self.overage.evicted_to {
-            0 => EVICT_PER_COMMAND_MAX,
-            _ => CONTINUED_PER_COMMAND,
+        self.make_room_within(if self.overage.is_evicting {
+            CONTINUED_PER_COMMAND
+        } else {
+            EVICT_PER_COMMAND_MAX
         })
     }
 
@@ -49,54 +60,60 @@ impl EngineState {
     fn make_room_within(&mut self, keys_max: usize) -> bool {
         self.update_indexes();
         let max = self.data_limit();
-        if self.charged(max) <= max || !self.may_evict() {
+        let size = self.charged(max);
+        let last_size = std::mem::replace(&mut self.overage.checked_size, size);
+        if size <= max || !self.may_evict() {
             return true;
         }
         if shard::defers_eviction(self) {
-            self.overage.evicted_to = 0;
-            return self.charged(max) - max <= max / DEFERRED_SHARE;
+            self.overage.is_evicting = false;
+            return size - max <= max / DEFERRED_SHARE;
         }
 
-        let started_us = self.boottime_us();
-        // Evict at least back to the size at which the previous eviction stopped. With only a fixed
-        // number of keys per command, large writes could add data faster than evicting small keys
-        // removes it.
-        let catch_up_target = match self.overage.evicted_to {
-            0 => u64::MAX,
-            last => last.max(self.charged(max).saturating_sub(CATCH_UP_MAX)),
+        // Evict at least back to the previous size. With only one slice per command, large writes
+        // could add data faster than evicting small keys removes it.
+        let tolerated_size = last_size.max(max + max / TOLERATED_SHARE);
+        let catch_up_size = if self.overage.is_evicting {
+            size.saturating_sub(CATCH_UP_MAX)
+        } else {
+            u64::MAX
         };
-        let fits = self.evict_down_to(max, keys_max, catch_up_target);
 
-        let charged = self.charged(max);
-        self.overage.evicted_to = if fits && charged > max { charged } else { 0 };
+        let started_us = self.boottime_us();
+        let mut slice = Slice::start(self, keys_max);
+        let fits = self.evict_down_to(max, |keys, size| {
+            let has_done_enough = keys >= EVICT_PER_COMMAND_MAX && size <= catch_up_size;
+            slice.spend(1) || (size > tolerated_size && !has_done_enough)
+        });
+
+        self.overage.checked_size = self.charged(max);
+        self.overage.is_evicting = fits && self.overage.checked_size > max;
         self.report_latency("eviction-cycle", started_us);
         fits
     }
 
     /// Makes [`Self::evict_more`] check the limit, after memory has grown without a command.
     pub(crate) fn schedule_eviction(&mut self) {
-        if self.is_primary() && self.overage.evicted_to == 0 {
-            self.overage.evicted_to = self.charged(self.settings.maxmemory);
-        }
+        self.overage.is_evicting |= self.is_primary();
     }
 
     /// Continues an eviction that a command left unfinished. Returns whether to call again.
     pub fn evict_more(&mut self) -> bool {
-        if self.overage.evicted_to == 0 || self.is_batch_full() {
+        if !self.overage.is_evicting || self.is_batch_full() {
             return false;
         }
 
         self.tick();
         let max = self.data_limit();
         if self.charged(max) <= max || !self.may_evict() {
-            self.overage.evicted_to = 0;
+            self.overage.is_evicting = false;
             return false;
         }
 
         lock_times::attribute(self, Cause::Eviction);
         self.make_room_within(EVICT_PER_SLICE_MAX);
         self.serve_blocked();
-        self.overage.evicted_to > 0
+        self.overage.is_evicting
     }
 
     /// Evicts some keys to make room for a large request that needs `bytes` more memory than the
@@ -119,7 +136,8 @@ impl EngineState {
         }
 
         lock_times::attribute(self, Cause::Eviction);
-        self.evict_down_to(target, EVICT_PER_COMMAND_MAX, u64::MAX);
+        // With a time limit, a slow machine would refuse the request before it has room.
+        self.evict_down_to(target, |keys, _| keys < EVICT_PER_COMMAND_MAX);
         self.serve_blocked();
         self.memory() < before
     }
@@ -129,12 +147,20 @@ impl EngineState {
         self.settings.maxmemory != 0 && !paused && !self.settings.follows
     }
 
-    /// Evicts keys until the data fits in `max` bytes. Stops early once `keys_max` keys are evicted
-    /// and the data fits in `catch_up_target` bytes. Returns false if no further key can be
-    /// evicted.
-    fn evict_down_to(&mut self, max: u64, keys_max: usize, catch_up_target: u64) -> bool {
+    /// Evicts keys until the data fits in `max` bytes. Between two keys, `may_continue` gets the
+    /// number of evicted keys and the data's size. Returns false if no further key can be evicted.
+    fn evict_down_to(
+        &mut self,
+        max: u64,
+        mut may_continue: impl FnMut(usize, u64) -> bool,
+    ) -> bool {
         let mut evicted = 0;
-        while self.charged(max) > max {
+        loop {
+            let size = self.charged(max);
+            if size <= max || (evicted > 0 && !may_continue(evicted, size)) {
+                return true;
+            }
+
             let now_ms = self.now_ms();
             let eviction = &self.settings.eviction;
             let Some((db, key)) = self.ks.victim(eviction, now_ms, &mut self.rng) else {
@@ -155,13 +181,7 @@ impl EngineState {
 
             self.stats.evicted += 1;
             evicted += 1;
-            if evicted >= keys_max && self.charged(max) <= catch_up_target {
-                // Let this command proceed, since the excess is shrinking. The next one continues
-                // the eviction.
-                return true;
-            }
         }
-        true
     }
 
     /// Reports `event` to the latency monitor if its duration reached the threshold.
@@ -189,8 +209,8 @@ impl EngineState {
         (!suspended).then_some(now)
     }
 
-    /// Deletes up to `EXPIRE_PER_TICK_MAX` expired keys. Returns whether it reached that limit, in
-    /// which case more may remain.
+    /// Deletes expired keys for one slice. Returns whether it used the slice up, in which case more
+    /// may remain.
     pub fn expire_due(&mut self) -> bool {
         let now = self.expiry_time();
         maintain(self);
@@ -205,13 +225,16 @@ impl EngineState {
         lock_times::attribute(self, Cause::Expiry);
         let started_us = self.boottime_us();
         let due = self.ks.due(now, EXPIRE_PER_TICK_MAX);
-        for (db, key) in &due {
+        let mut slice = Slice::start(self, EXPIRE_PER_TICK_MAX);
+        let is_spent = due.iter().any(|(db, key)| {
             self.ctx(*db).expire_now(*db, key);
             self.propagate_recorded(false);
-        }
+            self.update_indexes();
+            !slice.spend(1)
+        });
 
         self.serve_blocked();
         self.report_latency("expire-cycle", started_us);
-        due.len() >= EXPIRE_PER_TICK_MAX
+        is_spent
     }
 }

@@ -1,9 +1,9 @@
 //! Background deletion of expired hash fields, the INFO counter of expired fields, and the effect
 //! of field expiry on WATCH.
 //!
-//! Invariants: at most `EXPIRE_FIELDS_PER_SLICE_MAX` fields (a "slice") are deleted before the
-//! engine's lock is released. Each batch gets one slice, plus about one deletion for each change
-//! that clients have made. Commits therefore stay short, and expiry still keeps up with writers.
+//! Invariants: the engine's lock is released after each slice. Each batch gets one round of
+//! `EXPIRE_FIELDS_PER_SLICE_MAX` deletions, plus about one for each change that clients have made.
+//! Commits therefore stay short, and expiry still keeps up with writers.
 
 #[cfg(test)]
 mod tests;
@@ -17,17 +17,21 @@ use super::{Engine, EngineState, Outcome};
 use crate::command::ctx::Stats;
 use crate::limits::{EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_SLICES_PER_BATCH_MAX};
 use crate::lock_times::{self, Cause};
+use crate::slices::{Pacer, Slice};
 use pontoon_keyspace::Keys;
 
 impl Engine {
     /// Deletes expired fields until none is left, expiry is suspended, or `has_space` reports that
     /// the log is full.
     pub async fn expire_fields(&self, has_space: impl Fn() -> bool) {
-        const SLICE: u64 = EXPIRE_FIELDS_PER_SLICE_MAX as u64;
+        const ROUND: u64 = EXPIRE_FIELDS_PER_SLICE_MAX as u64;
         // Each change by a client earns `credit` for one more deletion without waiting for a
         // commit. `executed` is the node's mutation count after the previous round of deletions.
         let mut credit = 0;
         let mut executed = u64::MAX;
+        let mut left_in_round = EXPIRE_FIELDS_PER_SLICE_MAX;
+        let mut pacer = Pacer::default();
+
         while self.leading() && has_space() {
             let (era, batch) = {
                 let mut state = self.locked().await;
@@ -36,17 +40,26 @@ impl Engine {
                 }
 
                 credit += state.executed().saturating_sub(executed);
-                credit = credit.min(SLICE * EXPIRE_SLICES_PER_BATCH_MAX as u64);
-                if state.expire_due_fields() < EXPIRE_FIELDS_PER_SLICE_MAX {
+                credit = credit.min(ROUND * EXPIRE_SLICES_PER_BATCH_MAX as u64);
+                pacer.resume(&mut state);
+                let (deleted, has_more) = state.expire_slice_of_fields(left_in_round);
+                if !has_more {
                     return;
                 }
+                left_in_round = left_in_round.saturating_sub(deleted);
                 executed = state.executed();
                 (state.era(), state.batch())
             };
 
-            if credit >= SLICE && !self.crowded.active() {
-                credit -= SLICE;
-                tokio::task::yield_now().await;
+            if left_in_round > 0 {
+                pacer.yield_task().await;
+                continue;
+            }
+
+            left_in_round = EXPIRE_FIELDS_PER_SLICE_MAX;
+            if credit >= ROUND && !self.crowded.active() {
+                credit -= ROUND;
+                pacer.yield_task().await;
             } else {
                 self.wait_for_outcome(era, batch).await;
             }
@@ -79,32 +92,32 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Deletes about `EXPIRE_FIELDS_PER_SLICE_MAX` expired hash fields, and returns the number
-    /// deleted. A smaller number means that there is nothing more to delete now.
-    pub fn expire_due_fields(&mut self) -> usize {
+    /// Deletes up to about `max` expired hash fields in one slice. Returns their number, and whether
+    /// more may remain.
+    pub(crate) fn expire_slice_of_fields(&mut self, max: usize) -> (usize, bool) {
         let Some(now) = self.expiry_time() else {
-            return 0;
+            return (0, false);
         };
-        let due = self.ks.due_hashes(now, EXPIRE_FIELDS_PER_SLICE_MAX);
+        let due = self.ks.due_hashes(now, max);
         if due.is_empty() {
-            return 0;
+            return (0, false);
         }
 
         lock_times::attribute(self, Cause::Expiry);
         let started_us = self.boottime_us();
+        let mut slice = Slice::start(self, max);
         let mut deleted = 0;
-        for (db, key) in &due {
-            let left = EXPIRE_FIELDS_PER_SLICE_MAX - deleted;
-            deleted += self.ctx(*db).expire_due_fields(*db, key, left);
+        let is_spent = due.iter().any(|(db, key)| {
+            let fields = self.ctx(*db).expire_due_fields(*db, key, max - deleted);
             self.propagate_recorded(false);
-            if deleted >= EXPIRE_FIELDS_PER_SLICE_MAX {
-                break;
-            }
-        }
+            self.update_indexes();
+            deleted += fields;
+            fields > 0 && !slice.spend(fields)
+        });
 
         self.serve_blocked();
         self.report_latency("expire-cycle", started_us);
-        deleted
+        (deleted, is_spent)
     }
 
     /// Returns the number of hash fields that have expired on this node since the last CONFIG

@@ -84,8 +84,6 @@ pub(crate) struct Indexes {
     held_for: Duration,
     /// Whether this hold of the lock has changed a definition or added a large document.
     has_new_work: bool,
-    /// Counts the calls of `update_indexes`, which tells the worker whether clients are active.
-    updates: u64,
 }
 
 #[derive(Default)]
@@ -181,7 +179,6 @@ impl EngineState {
     /// Brings the indexes up to date with the keys and the definitions.
     #[inline]
     pub(crate) fn update_indexes(&mut self) {
-        self.indexes.updates += 1;
         if indexing::has_changes(&self.ks) {
             if fault_injection::is("stale-standby-index") && !self.is_primary() {
                 indexing::take_changes(&mut self.ks);

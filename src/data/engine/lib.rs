@@ -41,6 +41,7 @@ mod pipeline;
 pub mod propagate;
 pub mod proposers;
 pub mod shard;
+pub mod slices;
 pub mod state;
 pub mod sweeper;
 #[cfg(test)]
@@ -498,6 +499,7 @@ impl Drop for Guard<'_> {
         state.report_user_changes();
         state.refresh_settings();
         let cooled = state.cool_excess();
+        state.slices.end_hold();
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 

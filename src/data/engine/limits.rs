@@ -19,7 +19,7 @@ pub const ERAS_REMEMBERED: usize = 64;
 /// during writes.
 pub const DIGESTS_REMEMBERED: usize = 8192;
 /// Number of evicted keys after which a command may proceed although the data still exceeds
-/// maxmemory. The eviction continues in the background.
+/// maxmemory, unless its slice ends first. The eviction continues in the background.
 pub const EVICT_PER_COMMAND_MAX: usize = 1000;
 /// Maximum number of keys that background eviction deletes before releasing the engine's lock.
 pub(crate) const EVICT_PER_SLICE_MAX: usize = 200;

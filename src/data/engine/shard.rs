@@ -18,6 +18,7 @@ use pontoon_keyspace::{Keys, Mutate, SystemTables, evict};
 use crate::EngineState;
 pub use crate::command::generic::dump::build_stream;
 use crate::command::{CommandError, Ctx};
+use crate::slices::Slice;
 use crate::transactions::LOCKED;
 
 /// The cursors of a SCAN that spans shards. They are exact in a JavaScript number, and above all
@@ -25,8 +26,9 @@ use crate::transactions::LOCKED;
 pub const SERVICE_CURSORS: Range<u64> = 1 << 52..1 << 53;
 /// The bytes of log entries that can wait in a [`Tap`], besides the newest batch.
 const TAP_BYTES_MAX: usize = 64 << 20;
-/// The keys that one search for leftovers looks at.
+/// The most keys that one slice of the search for leftovers looks at, and the keys in each step.
 const SWEEP_SLICE: usize = 512;
+const SWEEP_STEP: usize = 64;
 
 pub const MOVING: CommandError =
     CommandError::new("TRYAGAIN the slot is being moved to another shard");
@@ -202,19 +204,26 @@ pub fn mutate_hidden(state: &mut EngineState, mutation: &Mutation<'_>) -> Result
 
 /// Deletes the hidden keys among the next few from the scan position `cursor`. Returns the next
 /// position, or 0 at the end.
-pub fn delete_leftovers(state: &mut EngineState, cursor: u64) -> Result<u64, CommandError> {
-    let mut leftovers = Vec::new();
-    let next = state.ks.scan(0, cursor, SWEEP_SLICE, |key| {
-        if shard::is_hidden(&state.ks, key.name()) {
-            leftovers.push(key.name().to_vec());
-        }
-    });
+pub fn delete_leftovers(state: &mut EngineState, mut cursor: u64) -> Result<u64, CommandError> {
+    let mut slice = Slice::start(state, SWEEP_SLICE);
+    let mut keys = Hidden::of(&state.ks.system).keys;
+    loop {
+        let mut leftovers = Vec::new();
+        cursor = state.ks.scan(0, cursor, SWEEP_STEP, |key| {
+            if shard::is_hidden(&state.ks, key.name()) {
+                leftovers.push(key.name().to_vec());
+            }
+        });
 
-    for key in &leftovers {
-        mutate_hidden(state, &Mutation::Del { db: 0, key })?;
+        for key in &leftovers {
+            mutate_hidden(state, &Mutation::Del { db: 0, key })?;
+        }
+        keys = keys.saturating_sub(leftovers.len() as u64);
+        if cursor == 0 || !slice.spend(SWEEP_STEP) {
+            break;
+        }
     }
-    let keys = Hidden::of(&state.ks.system).keys;
-    let keys = keys.saturating_sub(leftovers.len() as u64);
+
     set_hidden(state, Hidden { keys, chunks: 0 })?;
-    Ok(next)
+    Ok(cursor)
 }

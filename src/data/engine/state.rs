@@ -46,6 +46,7 @@ use crate::command::propagate::Record;
 use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
 use crate::limits::EFFECTS_LEN_MAX;
 use crate::shard::Tap;
+use crate::slices::Slices;
 use crate::transactions::{self, Transactions};
 
 /// Number of bytes that a request's changes may use before the memory budget is checked. It is
@@ -127,6 +128,7 @@ pub struct EngineState {
     pub(super) indexes: Indexes,
     pub(super) tiering: Tiering,
     pub(super) lock_times: LockTimes,
+    pub(super) slices: Slices,
     /// The committed batches that a move of slots has not read yet.
     pub(super) tap: Option<Tap>,
     pub(super) transactions: Transactions,
@@ -188,6 +190,7 @@ impl EngineState {
             indexes: Indexes::default(),
             tiering: Tiering::default(),
             lock_times: LockTimes::default(),
+            slices: Slices::default(),
             tap: None,
             transactions: Transactions::default(),
             freed: Arc::default(),

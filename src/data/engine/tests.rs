@@ -37,7 +37,7 @@ fn apply(engine: &Engine, index: u64, payload: &Bytes) -> Applied {
 }
 
 /// Returns a leading engine and the entry that opened its epoch, applied at index 1.
-fn leader(term: u64) -> (Arc<Engine>, Bytes) {
+pub(crate) fn leader(term: u64) -> (Arc<Engine>, Bytes) {
     let engine = engine();
     let open = engine.lock().open_epoch(term);
     assert!(

@@ -29,6 +29,7 @@ use pontoon_keyspace::{Garbage, Keys, Layout, SystemTables};
 
 use self::fetch::Fetches;
 use crate::EngineState;
+use crate::slices::Slice;
 
 pub use self::fetch::Fetch;
 pub(crate) use self::fetch::copies::read_copies;
@@ -49,8 +50,10 @@ const CACHE_SHARE_OF_VALUES: u64 = 8;
 const WORKING_SET_SHARE: u64 = 5;
 /// Writes wait once memory exceeds its limit by that limit divided by this.
 const SLACK_SHARE: u64 = 32;
-/// The bytes by which one hold of the lock reduces an excess that it has not caused.
-const SLICE_BYTES: u64 = 256 * 1024;
+/// One hold of the lock reduces an excess that it has not caused by up to this many steps, of this
+/// many bytes.
+const SLICE_STEPS_MAX: usize = 16;
+const STEP_BYTES: u64 = 16 * 1024;
 /// The bytes that are cooled at once for a caller that cannot continue otherwise.
 const URGENT_SLICE_BYTES: u64 = 4 << 20;
 /// The bytes of values that stay in memory while a stopped node's log is replayed.
@@ -417,9 +420,18 @@ impl EngineState {
         }
 
         let mut garbage = Garbage::default();
-        if let Some(thresholds) = self.thresholds() {
-            let slice_end = self.tiering.last_memory.saturating_sub(SLICE_BYTES);
-            self.cool_down_to(thresholds.cool.max(slice_end), &mut garbage);
+        if let Some(thresholds) = self.thresholds()
+            && self.memory() > thresholds.cool
+        {
+            let mut slice = Slice::start(self, SLICE_STEPS_MAX);
+            let mut target = self.tiering.last_memory;
+            loop {
+                target = target.saturating_sub(STEP_BYTES).max(thresholds.cool);
+                self.cool_down_to(target, &mut garbage);
+                if target == thresholds.cool || self.memory() > target || !slice.spend(1) {
+                    break;
+                }
+            }
         }
         self.tiering.last_memory = self.memory();
         garbage

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pontoon_config as config;
 use pontoon_engine::command::Settings;
 use pontoon_engine::durability::{self, Durability};
-use pontoon_engine::{Engine, tiering};
+use pontoon_engine::{Engine, slices, tiering};
 use pontoon_keyspace::evict;
 use pontoon_keyspace::types::Seed;
 
@@ -21,6 +21,7 @@ pub(crate) fn start(
     let keyspace = pontoon_keyspace::new_keyspace(config.databases as u32, Seed::default());
     let engine = Engine::with_clock(keyspace, settings(config), env.clock());
     apply_extras(&engine, extras);
+    slices::limit_time(&mut engine.lock(), slices::LENGTH);
 
     let disk_bytes = disk_limits::capacity(config).unwrap_or(u64::MAX);
     let usable_bytes = config::usable_disk_bytes(disk_bytes, config.disk_low_mib << 20);

@@ -143,6 +143,25 @@ fn background_expiry_deletes_one_slice_per_commit() {
 }
 
 #[test]
+fn short_slices_do_not_reduce_the_deletions_per_commit() {
+    let pair = Pair::new();
+    (0..SLICE + 1).for_each(|n| pair.fill(&format!("small{n}"), 1));
+    pair.commit();
+    pair.clock.advance(10);
+    crate::slices::limit_time(&mut pair.primary.lock(), std::time::Duration::ZERO);
+
+    let mut task = pin!(pair.primary.expire_fields(|| true));
+    let mut cx = Context::from_waker(Waker::noop());
+    assert!(task.as_mut().poll(&mut cx).is_pending());
+    assert_eq!(pair.primary.lock().expired_fields(), 1);
+
+    for _ in 0..2 * SLICE {
+        assert!(task.as_mut().poll(&mut cx).is_pending());
+    }
+    assert_eq!(pair.primary.lock().expired_fields(), SLICE as u64);
+}
+
+#[test]
 fn background_expiry_can_be_suspended() {
     let suspensions: [fn(&mut Settings); 3] = [
         |settings| settings.active_expire = false,

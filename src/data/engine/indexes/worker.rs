@@ -1,8 +1,7 @@
 //! The indexer: the thread that scans the keys for new indexes, works off backlogs, indexes large
 //! documents, links vectors into their HNSW graphs, and frees dropped indexes.
 //!
-//! Invariant: the thread holds the engine's lock for about `SLICE` at a time, or to copy a
-//! document.
+//! Invariant: the thread holds the engine's lock for one slice at a time, or to copy a document.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -16,14 +15,13 @@ use pontoon_search::{Catalog, Linker, Loan};
 use super::database::{Copied, Database};
 use super::{HOLD_MAX, cleanup};
 use crate::lock_times::{self, Cause};
+use crate::slices::Pacer;
 use crate::{Engine, EngineState, Guard};
 
+/// A build can take minutes, so its slices are short enough not to show in clients' latency.
 const SLICE: Duration = Duration::from_micros(50);
 /// Searches wait for a backlog, so it gets longer slices and no pauses.
 const BACKLOG_SLICE: Duration = Duration::from_micros(200);
-/// The pause between two slices while clients use the lock, and while they do not.
-const BUSY_PAUSE: Duration = Duration::from_micros(200);
-const IDLE_PAUSE: Duration = Duration::from_micros(1);
 /// The time that waiting searches get to run before the thread borrows an index again.
 const WAITER_PAUSE: Duration = Duration::from_millis(1);
 /// How often the thread looks for new vectors, and how long it links before it looks again.
@@ -66,6 +64,7 @@ pub fn start(engine: &Arc<Engine>) -> std::io::Result<()> {
 
 /// What the thread does after it has released the lock.
 enum Next {
+    Continue,
     Pause(Duration),
     Link(Vec<Linker>),
     Index(Box<LargeDocument>),
@@ -84,10 +83,11 @@ fn lock(engine: &Engine) -> Guard<'_> {
 }
 
 fn run(engine: &Weak<Engine>, has_work: &AtomicBool) {
-    let mut last_update = 0;
+    let mut pacer = Pacer::default();
     while let Some(engine) = engine.upgrade() {
         has_work.store(false, Ordering::Relaxed);
-        match run_slice(&engine, &mut last_update) {
+        match run_slice(&engine, &mut pacer) {
+            Next::Continue => pacer.yield_thread(SLICE),
             Next::Index(large) => index(&engine, *large),
             Next::Pause(duration) => {
                 drop(engine);
@@ -101,27 +101,24 @@ fn run(engine: &Weak<Engine>, has_work: &AtomicBool) {
     }
 }
 
-fn run_slice(engine: &Engine, last_update: &mut u64) -> Next {
+fn run_slice(engine: &Engine, pacer: &mut Pacer) -> Next {
     let mut guard = lock(engine);
     let state = &mut *guard;
     let garbage = std::mem::take(&mut state.indexes.garbage);
 
-    // Releasing the lock after the previous slice accounts for one update.
-    let has_clients = state.indexes.updates > *last_update + 1;
+    let length = pacer.resume(state).max(SLICE);
     let may_write = !engine.pause.active() && !engine.settling.active();
     let has_caught_up = catch_up_slice(state);
     let has_worked = !has_caught_up
-        && (state.indexes.build(&state.ks, SLICE)
-            | (may_write && cleanup::run_slice(state, Instant::now())));
+        && (build_slice(state, length) | (may_write && cleanup::run_slice(state, Instant::now())));
     state.after_indexing();
-    *last_update = state.indexes.updates;
 
     let next = if has_caught_up {
         Next::Pause(Duration::ZERO)
     } else if let Some(large) = borrow_index(state) {
         Next::Index(Box::new(large))
     } else if has_worked {
-        Next::Pause(if has_clients { BUSY_PAUSE } else { IDLE_PAUSE })
+        Next::Continue
     } else if state.indexes.lacks_memory {
         Next::Pause(MEMORY_RETRY_INTERVAL)
     } else if state.indexes.by_slot.is_empty() {
@@ -140,6 +137,18 @@ fn run_slice(engine: &Engine, last_update: &mut u64) -> Next {
     drop(guard);
     drop(garbage);
     next
+}
+
+/// Continues the scans of new indexes for `length`. Returns whether they advanced.
+fn build_slice(state: &mut EngineState, length: Duration) -> bool {
+    let started = Instant::now();
+    let mut left = length;
+    let mut has_advanced = false;
+    while !left.is_zero() && state.indexes.build(&state.ks, left) {
+        has_advanced = true;
+        left = length.saturating_sub(started.elapsed());
+    }
+    has_advanced
 }
 
 /// Indexes some of the keys that changed while their indexes were in use. Returns whether any did.

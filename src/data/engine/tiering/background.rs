@@ -20,7 +20,7 @@ use pontoon_keyspace::{KeyRef, Keys};
 use super::fetch::{Fetch, Owner};
 use super::{Forced, SLACK_SHARE, adopt, may_have_cold_keys};
 use crate::lock_times::{self, Cause};
-use crate::{Engine, EngineState, Guard};
+use crate::{Engine, EngineState, Guard, slices};
 
 /// The pause between two steps, and that while memory is far from its target.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -98,6 +98,7 @@ impl EngineState {
             (None, maxmemory) => maxmemory,
         };
         if self.memory() > target {
+            slices::extend(self, slices::LENGTH_MAX);
             return (None, true);
         }
         let is_paused = now_us < self.tiering.warming_paused_until_us || pressure::is_low();

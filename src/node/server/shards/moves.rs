@@ -36,6 +36,7 @@ use pontoon_common::{backoff, fault_injection};
 use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::slices::Pacer;
 use pontoon_engine::{durability, shard};
 use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap};
 use pontoon_net::shard_status::Moving;
@@ -292,6 +293,7 @@ impl Shards {
     /// Deletes all hidden keys, a few at a time. No import starts meanwhile.
     async fn delete_leftovers(&self, server: &Server, era: u64) -> anyhow::Result<()> {
         let engine = &server.engine;
+        let mut pacer = Pacer::default();
         let mut first_seen = None;
         let mut cursor = 0;
         loop {
@@ -308,6 +310,7 @@ impl Shards {
                 }
 
                 lock_times::attribute(&mut core, Cause::Eviction);
+                pacer.resume(&mut core);
                 cursor = shard::delete_leftovers(&mut core, cursor).map_err(refusal)?;
                 if cursor == 0 {
                     let clean = Ownership {
@@ -322,7 +325,7 @@ impl Shards {
 
             match full_batch {
                 Some(batch) => drop(durability::committed(engine, era, batch).await),
-                None => tokio::task::yield_now().await,
+                None => pacer.yield_task().await,
             }
         }
     }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_common::{background, fault_injection};
 use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::slices::{self, Slice};
 use pontoon_engine::transactions::{self, parts, queue};
 use pontoon_engine::{EngineState, Guard, clock, durability, shard};
 use pontoon_keyspace::Keys;
@@ -55,7 +56,7 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(600);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest difference between the two shards' clocks.
 const SKEW_MAX_MS: u64 = 250;
-/// The keys that one step of the verification looks at.
+/// The most keys that one slice of the verification looks at.
 const VERIFY_SLICE: usize = 1024;
 /// The bytes of committed entries above which they are filtered on another thread.
 const INLINE_FILTER_MAX: usize = 1 << 20;
@@ -290,8 +291,8 @@ impl<'a> Attempt<'a> {
             let mut payload = Vec::new();
             let entries = {
                 let mut core = self.lock().await?;
-                cursor =
-                    Some(self.fingerprints(&core, from, &mut payload)).filter(|next| *next != 0);
+                cursor = Some(self.fingerprints(&mut core, from, &mut payload))
+                    .filter(|next| *next != 0);
                 shard::take_tapped(&mut core)
             };
             self.add_changes(entries).await?;
@@ -313,10 +314,14 @@ impl<'a> Attempt<'a> {
 
     /// Appends the names and fingerprints of the moving keys from the scan position `cursor`, and
     /// returns the next position. A key with an uncommitted change is left out.
-    fn fingerprints(&self, core: &EngineState, cursor: u64, payload: &mut Vec<u8>) -> u64 {
+    fn fingerprints(&self, core: &mut EngineState, cursor: u64, payload: &mut Vec<u8>) -> u64 {
         let shift = Some(self.filter.shift).filter(|shift| shift.0 != 0);
         put_u64(payload, shift.is_some().into());
-        core.ks.scan(0, cursor, VERIFY_SLICE, |key| {
+
+        // Each slice costs a request to the target.
+        slices::extend(core, slices::LENGTH_MAX);
+        let mut slice = Slice::start(core, VERIFY_SLICE);
+        core.ks.scan_while(0, cursor, |key| {
             let name = key.name();
             if self.filter.map.is_moving(slot::of(name))
                 && core.gate.key(0, core.ks.seed.hash(name)) == 0
@@ -324,6 +329,7 @@ impl<'a> Attempt<'a> {
                 put_bytes(payload, name);
                 put_u64(payload, fingerprint(key, shift));
             }
+            slice.spend(1)
         })
     }
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::slices::{Pacer, Slice};
 use pontoon_engine::{Engine, EngineState, tiering};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::shard::{self, Move, Ownership, SlotMap};
@@ -20,7 +21,7 @@ use pontoon_resp::slot;
 use crate::shards::link::Link;
 use crate::shards::{Shards, maps};
 
-/// The keys that one hold of the lock measures.
+/// The most keys that one hold of the lock measures.
 const SLICE_KEYS: usize = 512;
 /// How long one request of a controller measures.
 const PAGE_TIME: Duration = Duration::from_millis(500);
@@ -69,22 +70,28 @@ async fn measure(
     deadline: Option<Instant>,
 ) -> anyhow::Result<(Vec<Size>, u64)> {
     let mut sizes = vec![Size::default(); slot::COUNT.into()];
+    let mut pacer = Pacer::default();
     loop {
-        cursor = measure_slice(&mut *engine.locked().await, cursor, &mut sizes)?;
+        cursor = {
+            let mut core = engine.locked().await;
+            pacer.resume(&mut core);
+            measure_slice(&mut core, cursor, &mut sizes)?
+        };
         if cursor == 0 || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Ok((sizes, cursor));
         }
-        tokio::task::yield_now().await;
+        pacer.yield_task().await;
     }
 }
 
 fn measure_slice(core: &mut EngineState, cursor: u64, sizes: &mut [Size]) -> anyhow::Result<u64> {
     ensure!(core.is_primary(), "this node is no longer the primary");
     lock_times::attribute(core, Cause::Eviction);
+    let mut slice = Slice::start(core, SLICE_KEYS);
     let own = Ownership::of(&core.ks.system);
     let reserve = tiering::is_active(core).then(|| reserve_per_byte(core));
 
-    Ok(core.ks.scan(0, cursor, SLICE_KEYS, |key| {
+    Ok(core.ks.scan_while(0, cursor, |key| {
         let slot = slot::of(key.name());
         if own.is_none_or(|own| own.owns(slot)) {
             let bytes = key.bytes();
@@ -98,6 +105,7 @@ fn measure_slice(core: &mut EngineState, cursor: u64, sizes: &mut [Size]) -> any
                 resident_bytes,
             };
         }
+        slice.spend(1)
     }))
 }
 
