@@ -41,6 +41,12 @@ pub fn maintain(state: &mut EngineState) {
 
     evict::set_time(&mut state.ks, now_ms);
     evict::maintain(&mut state.ks, &state.settings.eviction, capacity, primary);
+
+    if evict::is_filling_estimator(&state.ks) {
+        // The size of the sample limits the steps.
+        let mut slice = Slice::start(state, usize::MAX);
+        evict::fill_estimator(&mut state.ks, || slice.spend(1));
+    }
 }
 
 impl EngineState {

@@ -5,6 +5,7 @@
 //! committing and applying it therefore stay short, and the sweep still keeps up with writers.
 
 use pontoon_common::background;
+use pontoon_keyspace::evict;
 
 use crate::limits::SWEEP_PER_BATCH_MAX;
 use crate::slices::Pacer;
@@ -53,12 +54,12 @@ pub async fn sweep(engine: &Engine, has_space: impl Fn() -> bool) {
     }
 }
 
-/// Returns whether more keys may have to be deleted.
+/// Returns whether more work may remain.
 fn run_slice(state: &mut EngineState) -> bool {
     let must_evict = state.evict_more();
     // A long eviction must not starve expiry.
     state.slices.renew();
-    state.expire_due() || must_evict
+    state.expire_due() || must_evict || evict::is_filling_estimator(&state.ks)
 }
 
 /// The changes during one sweep. Those that were uncommitted at its start count for the clients.

@@ -89,3 +89,14 @@ fn each_slice_expires_a_key() {
     }
     assert!(!state.expire_due());
 }
+
+#[test]
+fn a_new_estimator_is_filled_in_slices() {
+    let engine = full_cache(1, 0);
+    let mut state = engine.lock();
+    maintain(&mut state);
+    assert!(evict::is_filling_estimator(&state.ks));
+
+    (1..KEYS).for_each(|_| maintain(&mut state));
+    assert!(!evict::is_filling_estimator(&state.ks));
+}

@@ -111,12 +111,13 @@ pub(super) struct Estimator {
     /// Keys that collide overwrite each other's TTL.
     written_ttls_ms: Vec<u32>,
     counts: Counts,
+    /// The database and the scan cursor of the existing keys that are still to be copied.
+    pub uncopied: Option<(u32, u64)>,
 }
 
 impl Estimator {
-    /// Creates the estimator, and fills both simulated caches with a sample of the existing keys,
-    /// as if maxmemory had just been changed.
-    pub(super) fn new(keyspace: &Keyspace, model: Model, now_ms: u64) -> Estimator {
+    /// Creates the estimator with empty caches; see [`Estimator::fill`].
+    pub(super) fn new(keyspace: &Keyspace, model: Model) -> Estimator {
         let share = (SAMPLE_KEYS_MAX as f64 * 0.45 / keyspace.len().max(1) as f64).min(1.0);
         let threshold = (share * u64::MAX as f64) as u64;
         let caches = [model.maxmemory / 2, model.maxmemory.saturating_mul(2)].map(|maxmemory| {
@@ -127,7 +128,7 @@ impl Estimator {
                 capacity as u64,
             )
         });
-        let mut estimator = Estimator {
+        Estimator {
             model,
             layout: keyspace.layout(),
             threshold,
@@ -135,21 +136,24 @@ impl Estimator {
             last_written: None,
             written_ttls_ms: vec![0; TTL_SLOTS],
             counts: Counts::default(),
-        };
-
-        for db in 0..keyspace.databases() {
-            estimator.copy_sample(keyspace, db, now_ms);
+            uncopied: Some((0, 0)),
         }
-        estimator
     }
 
-    /// Copies a database's sampled keys into the simulated caches. A scan runs in hash order, so it
-    /// can stop at the sampling threshold.
-    fn copy_sample(&mut self, keyspace: &Keyspace, db: u32, now_ms: u64) {
-        let mut cursor = 0;
-        loop {
-            cursor = keyspace.scan(db, cursor, 128, |key| {
-                let id = key_id(db, keyspace.seed.hash(key.name()));
+    /// Copies the sampled keys into the simulated caches, as if maxmemory had just been changed. A
+    /// scan runs in hash order, so it can stop at the sampling threshold.
+    pub(super) fn fill(
+        &mut self,
+        keyspace: &Keyspace,
+        now_ms: u64,
+        mut may_continue: impl FnMut() -> bool,
+    ) {
+        while let Some((db, cursor)) = self.uncopied.take()
+            && db < keyspace.databases()
+        {
+            let cursor = keyspace.scan_while(db, cursor, |key| {
+                let hash = keyspace.seed.hash(key.name());
+                let id = key_id(db, hash);
                 if self.samples(id) {
                     let shape = self.shape(db, key, now_ms);
                     for cache in &mut self.caches {
@@ -157,10 +161,14 @@ impl Estimator {
                     }
                     self.limit_sample();
                 }
+                position(hash) <= position(self.threshold) && may_continue()
             });
-            if cursor == 0 || cursor > position(self.threshold) {
+
+            if cursor != 0 && cursor <= position(self.threshold) {
+                self.uncopied = Some((db, cursor));
                 return;
             }
+            self.uncopied = Some((db + 1, 0));
         }
     }
 

@@ -126,12 +126,22 @@ pub fn maintain(keyspace: &mut Keyspace, settings: &Settings, maxmemory: u64, pr
     keyspace.usage.estimator = match keyspace.usage.estimator.take() {
         _ if !evicts => None,
         Some(estimator) if estimator.is_valid_for(&model, keys) => Some(estimator),
-        _ => Some(Box::new(Estimator::new(
-            keyspace,
-            model,
-            keyspace.usage.now_ms,
-        ))),
+        _ => Some(Box::new(Estimator::new(keyspace, model))),
     };
+}
+
+/// Whether [`maintain`] has created an estimator that [`fill_estimator`] has not finished.
+pub fn is_filling_estimator(keyspace: &Keyspace) -> bool {
+    let estimator = keyspace.usage.estimator.as_ref();
+    estimator.is_some_and(|estimator| estimator.uncopied.is_some())
+}
+
+/// Copies existing keys into a new estimator, and asks `may_continue` after each.
+pub fn fill_estimator(keyspace: &mut Keyspace, may_continue: impl FnMut() -> bool) {
+    if let Some(mut estimator) = keyspace.usage.estimator.take() {
+        estimator.fill(keyspace, keyspace.usage.now_ms, may_continue);
+        keyspace.usage.estimator = Some(estimator);
+    }
 }
 
 /// Sets the cluster time that the usage tracking assumes for the mutations that are applied next.
@@ -218,7 +228,8 @@ fn estimate_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms
         return;
     };
     let id = key_id(db, keyspace.hash_of(db, key));
-    if estimator.samples(id) {
+    // A key that is not copied yet would count as a miss.
+    if estimator.samples(id) && estimator.uncopied.is_none() {
         let found = hit.then(|| keyspace.key(db, key)).flatten();
         estimator.read(id, db, found, now_ms);
     }

@@ -44,6 +44,9 @@ impl Cache {
     fn select(&mut self, policy: &str) {
         select(&mut self.keyspace, &mut self.settings, policy);
         maintain(&mut self.keyspace, &self.settings, self.maxmemory, true);
+        while is_filling_estimator(&self.keyspace) {
+            fill_estimator(&mut self.keyspace, || false);
+        }
     }
 
     fn apply(&mut self, mutation: Mutation<'_>) {
@@ -152,6 +155,9 @@ impl Cache {
     fn fail_over(&mut self) {
         self.keyspace = self.standby.take().unwrap().0;
         maintain(&mut self.keyspace, &self.settings, self.maxmemory, true);
+        while is_filling_estimator(&self.keyspace) {
+            fill_estimator(&mut self.keyspace, || false);
+        }
     }
 }
 
