@@ -108,17 +108,18 @@ pub struct Status {
     pub running_queries: u64,
     pub waiting_requests: u64,
     pub cursors: u64,
-    /// The memory of cursors, and of the documents that are preserved for running queries.
+    /// The memory of cursors, checkpoints, and the documents preserved for running queries.
     pub query_bytes: u64,
 }
 
 pub fn status(state: &EngineState) -> Status {
     let (cursors, cursor_bytes) = state.indexes.cursors.usage();
+    let checkpoint_bytes = state.indexes.queue.checkpoint_bytes;
     let mut status = Status {
         running_queries: state.indexes.queue.running() as u64,
         waiting_requests: state.indexes.queue.waiting() as u64,
         cursors: cursors as u64,
-        query_bytes: (cursor_bytes + snapshots::bytes(&state.ks)) as u64,
+        query_bytes: (cursor_bytes + checkpoint_bytes + snapshots::bytes(&state.ks)) as u64,
         bytes: state.indexes.bytes,
         lacks_memory: state.indexes.lacks_memory,
         ..Status::default()
