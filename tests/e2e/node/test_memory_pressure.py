@@ -116,7 +116,12 @@ def confined(tmp_path, request):
 @pytest.mark.long
 def test_a_million_tracked_names_are_counted_and_evict_no_data(confined):
     service = confined(memory=256).fill()
-    before = service.client.info()
+
+    def info_once_evicted():
+        info = service.client.info()
+        return info["used_memory"] - info["mem_not_counted_for_evict"] <= info["maxmemory"] and info
+
+    before = wait_for("the end of the eviction", info_once_evicted)
 
     service.client.execute_command("CLIENT", "TRACKING", "ON")
     for batch in range(990):
