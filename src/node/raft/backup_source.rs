@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::rt::WatchReceiver as _;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -212,11 +211,8 @@ pub(crate) async fn stream_entries(
 ) -> Result<Response<ResponseStream<LogEntries>>, Status> {
     // Stop at the applied index, not the commit index. Beyond the applied index, this log may still
     // hold a deposed leader's entries.
-    let applied = {
-        let metrics = group.raft.metrics();
-        let m = metrics.borrow_watched();
-        m.last_applied.as_ref().map_or(0, |id| id.index)
-    };
+    let applied = group.current_metrics().last_applied;
+    let applied = applied.map_or(0, |id| id.index);
     // Also read the engine's applied index. The engine replies to clients before Raft's metrics
     // advance, and long before if the store's backlog is full.
     let state = group.engine.lock_with_timeout().await;
