@@ -20,7 +20,7 @@ pub(crate) use entry::Entry;
 pub use entry::{Loan, State};
 
 use crate::commands::check_access;
-use crate::definition::{Definition, Kind};
+use crate::definition::{Definition, Kind, QUANTIZED_VERSION};
 use crate::host::{Host, NOT_READY, Scan};
 use crate::index::Index;
 use crate::schema::Schema;
@@ -99,7 +99,11 @@ impl Catalog {
         let entry = if older.is_some_and(|older| older.encoded == value) {
             previous.remove(name)?
         } else {
-            let schema = Schema::parse(&arguments).ok()?;
+            let mut schema = Schema::parse(&arguments).ok()?;
+            if value[0] == QUANTIZED_VERSION {
+                schema.quantize();
+            }
+
             if older.is_some_and(|older| schema.extends(older)) {
                 let mut entry = previous.remove(name)?;
                 entry.extend(schema.into());

@@ -9,6 +9,9 @@
 use pontoon_module::Args;
 
 const VERSION: u8 = 1;
+/// The same format, for an index whose HNSW fields keep 8-bit copies of their vectors. An index of
+/// version 1 never gets them, because it may have no room to grow.
+pub(crate) const QUANTIZED_VERSION: u8 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -56,7 +59,10 @@ pub(crate) fn encode(arguments: Args<'_>) -> Vec<u8> {
 }
 
 pub(crate) fn decode(value: &[u8]) -> Option<Vec<&[u8]>> {
-    let mut rest = value.strip_prefix(&[VERSION])?;
+    let (&(VERSION | QUANTIZED_VERSION), mut rest) = value.split_first()? else {
+        return None;
+    };
+
     let mut arguments = Vec::new();
     while !rest.is_empty() {
         let len = u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?);

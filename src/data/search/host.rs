@@ -103,6 +103,9 @@ pub trait Writer: Host + Scan {
     /// Fails unless every node has reached [`crate::CLUSTER_VERSION_OF_ADDITIONS`].
     fn check_upgraded(&mut self) -> Result<(), Error>;
 
+    /// Whether every node can load the definition of an index with 8-bit copies of its vectors.
+    fn supports_quantization(&self) -> bool;
+
     /// Fails if the indexes cannot grow by `bytes`.
     fn check_room(&self, bytes: usize) -> Result<(), Error>;
 

@@ -14,7 +14,7 @@ pub(crate) use field::{Field, FieldType, decode_elements};
 
 use crate::arguments::{self, Arguments};
 use crate::budget::Budget;
-use crate::definition;
+use crate::definition::{self, QUANTIZED_VERSION};
 use crate::expression::Expression;
 use crate::language::{Language, STOP_WORDS, lowercase};
 use crate::limits::{self, DEFINITION_LEN_MAX, FIELDS_MAX, IDLE_SECONDS_MAX, PREFIXES_MAX};
@@ -173,11 +173,31 @@ impl Schema {
         Ok(condition)
     }
 
+    /// Gives the HNSW fields, if there are any, 8-bit copies of their vectors.
+    pub(crate) fn quantize(&mut self) {
+        let vectors = self
+            .fields
+            .iter_mut()
+            .filter_map(|field| field.vector.as_mut());
+        for graph in vectors.filter_map(|vector| vector.graph.as_mut()) {
+            graph.is_quantized = true;
+            self.encoded[0] = QUANTIZED_VERSION;
+        }
+    }
+
+    pub(crate) fn has_graph(&self) -> bool {
+        let mut vectors = self.fields.iter().filter_map(|field| field.vector.as_ref());
+        vectors.any(|vector| vector.graph.is_some())
+    }
+
     /// Returns a copy of this schema with more fields.
     pub(crate) fn with_fields(&self, added: Args<'_>) -> Result<Schema, Error> {
         let mut args = definition::decode(&self.encoded).expect("the schema encoded this value");
         args.extend(added);
-        let schema = Schema::parse(&args)?;
+        let mut schema = Schema::parse(&args)?;
+        if self.encoded[0] == QUANTIZED_VERSION {
+            schema.quantize();
+        }
 
         if !schema.extends(self) {
             return Err(Error::new(
@@ -191,7 +211,8 @@ impl Schema {
     pub(crate) fn extends(&self, older: &Schema) -> bool {
         let is_same = |(new, old): (&Field, &Field)| new.argument_count == old.argument_count;
         self.fields.len() > older.fields.len()
-            && self.encoded.starts_with(&older.encoded)
+            && (self.encoded[0] == older.encoded[0] || !older.has_graph())
+            && self.encoded[1..].starts_with(&older.encoded[1..])
             && self.fields.iter().zip(&older.fields).all(is_same)
     }
 

@@ -164,6 +164,10 @@ impl Writer for Database {
         Ok(())
     }
 
+    fn supports_quantization(&self) -> bool {
+        !self.is_upgrading
+    }
+
     fn check_room(&self, bytes: usize) -> Result<(), Error> {
         if self.room.is_some_and(|room| bytes > room) {
             return Err(Error::new("OOM no room for this index"));

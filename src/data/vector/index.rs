@@ -28,6 +28,8 @@ pub struct GraphOptions {
     pub m: usize,
     /// The number of candidates from which a new node's neighbors are chosen.
     pub ef_construction: usize,
+    /// Whether nodes have 8-bit copies of their vectors, which take memory and speed up queries.
+    pub is_quantized: bool,
 }
 
 impl GraphOptions {
@@ -36,6 +38,15 @@ impl GraphOptions {
         Self {
             m,
             ef_construction: self.ef_construction.clamp(2 * m, EF_CONSTRUCTION_MAX),
+            ..self
+        }
+    }
+
+    fn copy_words(self, dimensions: usize) -> usize {
+        if self.is_quantized {
+            quantized::words(dimensions)
+        } else {
+            0
         }
     }
 }
@@ -61,12 +72,13 @@ impl VectorIndex {
     pub fn new(dimensions: usize, metric: Metric, graph: Option<GraphOptions>) -> Self {
         let graph = graph.map(GraphOptions::clamped);
         let m = graph.map_or(0, |graph| graph.m);
+        let copy_words = graph.map_or(0, |graph| graph.copy_words(dimensions));
         Self {
             dimensions: dimensions.max(1),
             metric,
             graph,
             owners: Owners::new(),
-            store: Arc::new(RwLock::new(Store::new(dimensions, m))),
+            store: Arc::new(RwLock::new(Store::new(copy_words, m))),
             documents: Table::new(),
             document_count: 0,
             vector_count: 0,
@@ -138,8 +150,10 @@ impl VectorIndex {
     pub fn bytes_per_vector(dimensions: usize, graph: Option<GraphOptions>) -> usize {
         // The upper levels and the entry in the set of linked nodes average six more words.
         let links = |graph: GraphOptions| (2 * graph.clamped().m + 6) * size_of::<u32>();
-        let copy = (quantized::words(dimensions) + Rows::OVERHEAD_WORDS) * size_of::<u32>();
-        let node = graph.map_or(0, |graph| size_of::<Node>() + copy + links(graph));
+        let node = graph.map_or(0, |graph| {
+            let copy = (graph.copy_words(dimensions) + Rows::OVERHEAD_WORDS) * size_of::<u32>();
+            size_of::<Node>() + copy + links(graph)
+        });
         let overhead = node + size_of::<Owned>() + BOOKKEEPING_BYTES;
         dimensions
             .saturating_mul(size_of::<f32>())

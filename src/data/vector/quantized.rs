@@ -109,7 +109,7 @@ pub(crate) fn words(dimensions: usize) -> usize {
     HEADER_WORDS + dimensions.next_multiple_of(BLOCK_LEN) / size_of::<u32>()
 }
 
-/// Writes the copy of a prepared vector into as many zeros as [`words`] returns.
+/// Writes the copy of a prepared vector into as many zeros as [`words`] returns, or into none.
 pub(crate) fn write(metric: Metric, vector: &[f32], copy: &mut [u32]) {
     let Some((header_words, code_words)) = copy.split_first_chunk_mut() else {
         return;

@@ -120,7 +120,9 @@ impl<'a> Search<'a> {
 
     pub(crate) fn start_first_walk(&mut self) -> Stage {
         let state = &mut *self.state;
-        state.estimator = Estimator::new(self.index.metric, &state.target);
+        if self.index.graph.is_some_and(|graph| graph.is_quantized) {
+            state.estimator = Estimator::new(self.index.metric, &state.target);
+        }
         if state.estimator.is_some()
             && let Goal::Nearest { k, .. } = state.goal
         {

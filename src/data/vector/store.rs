@@ -47,8 +47,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn new(dimensions: usize, m: usize) -> Self {
-        let copy_words = quantized::words(dimensions);
+    pub(crate) fn new(copy_words: usize, m: usize) -> Self {
         Self {
             nodes: Table::new(),
             rows: Rows::new(copy_words + 2 * m),

@@ -19,6 +19,7 @@ const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 const GRAPH: Option<GraphOptions> = Some(GraphOptions {
     m: 8,
     ef_construction: 40,
+    is_quantized: true,
 });
 
 impl Filter for BTreeSet<u32> {
@@ -426,4 +427,21 @@ fn memory_is_charged_and_freed_at_once() {
         );
     }
     assert!(model.index.store.read().nodes.slot(0).is_none());
+}
+
+#[test]
+fn a_graph_without_copies_works_in_the_memory_of_release_0_4() {
+    let graph = Some(GraphOptions {
+        m: 16,
+        ef_construction: 100,
+        is_quantized: false,
+    });
+    assert_eq!(VectorIndex::bytes_per_vector(384, graph), 1848);
+
+    let mut model = Model::new(Metric::L2, None, 0);
+    model.index = VectorIndex::new(32, Metric::L2, graph);
+    (0..2100).for_each(|document| model.set_random(document, 1));
+    model.link(usize::MAX);
+    model.check_recall(None);
+    assert_eq!(model.index.store.read().rows.get(0).unwrap().len(), 2 * 16);
 }

@@ -9,7 +9,7 @@ use pontoon_keyspace::hints::Hints;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{KeyRef, Keys};
+use pontoon_keyspace::{KeyRef, Keys, SystemTables};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_search::{Checkpoint, Cursors, Document, Host, Scan, Source, TIMED_OUT, Timer, Writer};
 
@@ -155,6 +155,10 @@ impl Writer for Request<'_> {
         self.ctx
             .require_cluster_version(version::INDEX_OPTIONS)
             .map_err(to_module_error)
+    }
+
+    fn supports_quantization(&self) -> bool {
+        self.ctx.ks.system.cluster_version() >= version::QUANTIZED_VECTORS
     }
 
     fn check_room(&self, bytes: usize) -> Result<(), Error> {

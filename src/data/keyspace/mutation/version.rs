@@ -45,6 +45,8 @@ pub const SHARDS: u32 = 4;
 
 /// From this version, a transaction can span shards. An older node would ignore its locks.
 pub const TRANSACTIONS: u32 = 5;
+/// From this version, a new HNSW index keeps 8-bit copies. An older node could not load its row.
+pub const QUANTIZED_VECTORS: u32 = 5;
 
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";

@@ -55,7 +55,12 @@ pub(super) fn create(
         "indexes in this database",
     )?;
 
-    let schema = Arc::new(Schema::parse(options.0)?);
+    let mut schema = Schema::parse(options.0)?;
+    if host.supports_quantization() {
+        schema.quantize();
+    }
+
+    let schema = Arc::new(schema);
     check_access(host, &schema, true)?;
     if schema.has_additions {
         host.check_upgraded()?;
@@ -95,7 +100,12 @@ pub(super) fn alter(
         ));
     }
 
-    let schema = Arc::new(index.schema.with_fields(options.0)?);
+    let mut schema = index.schema.with_fields(options.0)?;
+    if host.supports_quantization() && !index.schema.has_graph() {
+        schema.quantize();
+    }
+
+    let schema = Arc::new(schema);
     host.check_room(
         estimate_bytes(&schema, host).saturating_sub(estimate_bytes(&index.schema, host)),
     )?;

@@ -185,6 +185,7 @@ impl VectorOptions {
         let mut graph = GraphOptions {
             m: 16,
             ef_construction: 200,
+            is_quantized: false,
         };
         let mut ef_runtime = 10;
         let mut epsilon = 0.01;

@@ -16,9 +16,41 @@ fn the_stored_format_is_fixed() {
     ];
     assert_eq!(harness.database.rows(), rows);
 
-    harness.catalog.load(&[rows[1], (b"iz", b"\x02")]);
+    harness.catalog.load(&[rows[1], (b"iz", b"\x03")]);
     assert_eq!(harness.catalog.stats().indexes, 1);
     assert_eq!(harness.catalog.stats().failures, 1);
+}
+
+#[test]
+fn only_graphs_that_are_created_after_an_upgrade_take_memory_for_copies() {
+    const FIELD: &str = "v VECTOR HNSW 6 TYPE UINT8 DIM 64 DISTANCE_METRIC L2";
+    const COPY_BYTES: usize = 84;
+    const ROW_OF_0_4: &[u8] = b"\x01\x06\0\0\0SCHEMA\x01\0\0\0v\x06\0\0\0VECTOR\x04\0\0\0HNSW\
+        \x01\0\0\x006\x04\0\0\0TYPE\x05\0\0\0UINT8\x03\0\0\0DIM\x02\0\0\x0064\
+        \x0f\0\0\0DISTANCE_METRIC\x02\0\0\0L2";
+
+    let [old, new] = [true, false].map(|is_upgrading| {
+        let mut harness = Harness::default();
+        harness.database.is_upgrading = is_upgrading;
+        assert_eq!(harness.run(&format!("FT.CREATE x SCHEMA {FIELD}")), "OK");
+        assert_eq!(harness.database.rows()[0].1 == ROW_OF_0_4, is_upgrading);
+        harness.set_hash(&format!("key v {}", "a".repeat(64)));
+
+        harness.database.is_upgrading = false;
+        assert_eq!(harness.run("FT.ALTER x SCHEMA ADD t TAG"), "OK");
+
+        // A restart or a restore has only the rows.
+        harness.catalog = Default::default();
+        harness.catalog.load(&harness.database.rows());
+        harness.finish_building();
+        harness.catalog.bytes()
+    });
+    assert_eq!(new, old + COPY_BYTES);
+
+    let mut harness = Harness::default();
+    harness.run("FT.CREATE x SCHEMA t TAG");
+    harness.run(&format!("FT.ALTER x SCHEMA ADD {FIELD}"));
+    assert_eq!(harness.database.rows()[0].1[0], 2);
 }
 
 #[test]

@@ -62,6 +62,7 @@ fn estimates_lose_no_recall() {
     let graph = GraphOptions {
         m: 8,
         ef_construction: 16,
+        is_quantized: true,
     };
     let goal = Goal::Nearest { k: 10, ef: 30 };
 
