@@ -22,6 +22,9 @@ const DISK_SHARE: u64 = 16;
 const STEADY_SHARE: usize = 4;
 /// The bytes that the next buffer may take for each byte of a run, which holds coalesced changes.
 const PROGRESS_FACTOR: usize = 2;
+/// Once the data is no longer steady, the next buffer may take the run's bytes divided by this, so
+/// that the buffers return to their minimum.
+const SHRINKING_DIVISOR: usize = 4;
 
 /// The size of the data set in memory, and its limit. The default keeps the window at its minimum.
 #[derive(Debug, Clone, Copy, Default)]
@@ -55,9 +58,17 @@ impl Window {
 
     /// The bytes by which the window now exceeds its minimum.
     pub(crate) fn growth(&self, disk_room: u64) -> usize {
+        if self.is_steady {
+            self.growth_max(disk_room)
+        } else {
+            0
+        }
+    }
+
+    fn growth_max(&self, disk_room: u64) -> usize {
         // A restart replays the window, which should not take longer than loading the data.
         let wanted = self.bytes_max.min(self.data.bytes as usize);
-        if !self.is_steady || wanted <= self.bytes_min {
+        if wanted <= self.bytes_min {
             return 0;
         }
 
@@ -87,13 +98,24 @@ impl Window {
     /// Makes room for the next buffer after `bytes` more of a run were written. Clients that are
     /// faster than the store then wait in short steps, instead of until a large run is complete.
     pub(crate) fn record_progress(&mut self, bytes: usize, disk_room: u64) {
-        let raised = (self.borrowed + PROGRESS_FACTOR * bytes).min(2 * self.growth(disk_room));
+        let earned = if self.is_steady {
+            bytes * PROGRESS_FACTOR
+        } else {
+            bytes / SHRINKING_DIVISOR
+        };
+        let raised = (self.borrowed + earned).min(2 * self.growth_max(disk_room));
         self.set_borrowed(self.borrowed.max(raised));
     }
 
     /// Records that a buffer was freed, which has left `backlog` bytes.
-    pub(crate) fn record_flush(&mut self, backlog: usize, disk_room: u64) {
-        self.set_borrowed(self.loan_for(backlog, disk_room));
+    pub(crate) fn record_flush(&mut self, backlog: usize, backlog_limit: usize, disk_room: u64) {
+        // The next buffer may be large too. It keeps its loan, or writes would stop for its flush.
+        let kept = if backlog > backlog_limit {
+            self.borrowed.min(backlog.saturating_sub(self.bytes_min))
+        } else {
+            0
+        };
+        self.set_borrowed(kept.max(self.loan_for(backlog, disk_room)));
     }
 
     fn loan_for(&self, backlog: usize, disk_room: u64) -> usize {
@@ -154,7 +176,22 @@ mod tests {
         assert_eq!(window.borrowed(), 720);
         window.record_progress(790, ROOM);
         assert_eq!(window.borrowed(), 1400);
-        window.record_flush(200, ROOM);
+        window.record_flush(200, 300, ROOM);
         assert_eq!(window.borrowed(), 100);
+    }
+
+    #[test]
+    fn new_keys_end_the_loan_gradually() {
+        let mut window = steady(1000, 9000);
+        window.record_submit(700, 800, ROOM);
+        window.data.bytes += 200;
+        window.record_submit(200, 1000, ROOM);
+        window.record_progress(800, ROOM);
+        assert_eq!((window.growth(ROOM), window.borrowed()), (0, 900));
+
+        window.record_flush(400, 300, ROOM);
+        assert_eq!(window.borrowed(), 300);
+        window.record_flush(300, 300, ROOM);
+        assert_eq!(window.borrowed(), 0);
     }
 }

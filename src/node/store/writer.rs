@@ -396,7 +396,9 @@ impl Shared {
     fn reduce_backlog(&self, bytes: usize) {
         let mut queue = self.queue.lock();
         let backlog = self.backlog.fetch_sub(bytes, Ordering::Relaxed) - bytes;
-        queue.window.record_flush(backlog, (self.disk_room)());
+        queue
+            .window
+            .record_flush(backlog, self.backlog_limit, (self.disk_room)());
         drop(queue);
         self.room.notify_waiters();
     }
