@@ -1,8 +1,9 @@
 //! Disks that can lose power or fill up: each node's data is on its own ext4 file system, on a loop
 //! device. This needs root.
 //!
-//! Invariants: a power cut discards all unsynced data. The mounts are in this process's mount
-//! namespace (see `main.rs`), so none outlives it.
+//! Invariants: a power cut discards all unsynced data in the page cache. The log's direct writes
+//! survive it, so only the simulation and the log's own tests check that they are synced. The
+//! mounts are in this process's mount namespace (see `main.rs`), so none outlives it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -357,7 +357,7 @@ impl Log {
     }
 
     /// Like [`Log::append`], but does not wake the writer thread. The caller must then call
-    /// [`Log::write_queued`].
+    /// [`Log::write_queued`] or [`Log::wake_writer`].
     pub fn append_quietly(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         let max = self.entry_len();
         let mut cost = 0;
