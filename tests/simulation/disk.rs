@@ -19,7 +19,7 @@ use rand::{Rng, SeedableRng};
 use pontoon_common::background::SimulatedLatency;
 use pontoon_wal::disk::Disk;
 
-use crate::durable::Durable;
+use crate::durable::{Durable, EntryMarks};
 
 const SECTOR: u64 = 512;
 
@@ -134,6 +134,11 @@ impl SimDisk {
     /// Whether this log entry is durable on the disk.
     pub(crate) fn holds(&self, index: u64, term: u64) -> bool {
         self.0.lock().durable.holds(index, term)
+    }
+
+    /// Returns the entries that were written since the last call, synced or not.
+    pub(crate) fn take_written(&self) -> EntryMarks {
+        std::mem::take(&mut self.0.lock().durable.written)
     }
 
     /// Brings the disk back online when its node restarts, and cancels scheduled failures.

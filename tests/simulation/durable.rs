@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use pontoon_wal::record::apply_mask;
+
+use crate::invariants::marks;
+
 /// The offset of the first record in a segment.
 const FIRST_RECORD_OFFSET: u64 = 4096;
 const SECTOR: u64 = 512;
@@ -17,6 +21,9 @@ const ALIGN: u64 = 8;
 const ENTRY: u8 = 1;
 const TRUNCATE: u8 = 4;
 
+/// The marks in entries, by index and term.
+pub(crate) type EntryMarks = BTreeMap<(u64, u64), Vec<u64>>;
+
 /// The durable and the unsynced entries of one disk.
 #[derive(Default)]
 pub(crate) struct Durable {
@@ -24,6 +31,8 @@ pub(crate) struct Durable {
     unsynced: BTreeMap<PathBuf, Vec<(Range<u64>, Record)>>,
     /// The term of each durable entry, by its index.
     terms: BTreeMap<u64, u64>,
+    /// The entries that were written since the invariants last took them.
+    pub written: EntryMarks,
 }
 
 struct Record {
@@ -61,6 +70,14 @@ impl Durable {
                 term: read_u64(start + 16),
                 index: read_u64(start + 24),
             };
+            let body = bytes.get((start + HEADER_LEN) as usize..(end - offset) as usize);
+            if let Some(body) = body.filter(|_| record.kind == ENTRY) {
+                let mut body = body.to_vec();
+                apply_mask(&mut body, (read_u64(start + 32) >> 32) as u32);
+                let id = (record.index, record.term);
+                self.written.insert(id, marks(&body).collect());
+            }
+
             let unsynced = self.unsynced.entry(path.into()).or_default();
             unsynced.push((at..end, record));
             at = end;

@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::rt::WatchReceiver as _;
 
-use pontoon_wal::Log;
-
 use super::RunningNode;
 use crate::node::Node;
 
@@ -37,9 +35,6 @@ pub(super) struct Gate {
     uncommitted: BTreeMap<(u64, u64), Vec<u64>>,
     /// The last index and term of each node's log when it was last read.
     log_ends: BTreeMap<u64, (u64, u64)>,
-    /// The logs of the nodes that ran in the previous round. A single node can append an entry,
-    /// acknowledge it and crash within one round.
-    logs: BTreeMap<u64, Log>,
     /// The voter sets that any node had in the current round of the simulation and in the previous
     /// one. A leader uses the membership in its own log, so an entry counts as committed if it has
     /// a majority under any of these memberships.
@@ -87,11 +82,13 @@ impl Gate {
             ));
         }
 
-        let logs = running.iter().map(|n| (n.id, n.handles.group.log.clone()));
-        let mut recent_logs = std::mem::replace(&mut self.logs, logs.collect());
-        recent_logs.extend(self.logs.clone());
-        for (id, log) in &recent_logs {
-            self.read_new_entries(*id, log);
+        for node in running {
+            self.read_new_entries(node);
+        }
+        // Within one round, a single node can commit an entry and then purge it, or crash.
+        for (log_id, marks) in nodes.iter().flat_map(|node| node.disk.take_written()) {
+            self.entries.entry(log_id).or_insert_with(|| marks.clone());
+            self.uncommitted.entry(log_id).or_insert(marks);
         }
 
         let members = running.iter().map(|node| {
@@ -129,11 +126,12 @@ impl Gate {
 
     /// Reads the entries that were appended to a node's log since the last call, and records which
     /// writes they contain.
-    fn read_new_entries(&mut self, node: u64, log: &Log) {
+    fn read_new_entries(&mut self, node: &RunningNode) {
+        let log = &node.handles.group.log;
         let Some(last) = log.last() else {
             return;
         };
-        let before = self.log_ends.insert(node, (last.index, last.term));
+        let before = self.log_ends.insert(node.id, (last.index, last.term));
         if before == Some((last.index, last.term)) {
             return;
         }
