@@ -733,7 +733,7 @@ fn raft(out: &mut Families<'_>, stats: &RaftStats) -> fmt::Result {
     let syncs = stats.sync_us.as_ref().map(|us| Buckets::of(us, 1));
     out.histogram(
         "pontoon_log_sync_seconds",
-        "Duration of each fdatasync of the log.",
+        "Duration of each sync of the log, including its writes.",
         syncs.as_ref(),
     )?;
 
