@@ -29,6 +29,20 @@ FIND_BY_LABEL = """
 return [...document.querySelectorAll("a, button, summary")].find((e) =>
   [e.textContent.trim(), e.ariaLabel].includes(arguments[0]) && e.getClientRects().length);
 """
+# A live update can move a control just before it is clicked. This cancels a click that lands
+# elsewhere, and `aim` stays set until one hits.
+AIM = """
+window.aim = arguments[0];
+window.checkAim ??= (event) => {
+  if (!aim || aim.contains(event.target)) {
+    aim = null;
+  } else {
+    event.preventDefault();
+    event.stopPropagation();
+  }
+};
+addEventListener("click", checkAim, true);
+"""
 RUN_AXE = """
 axe.run({ preload: false, resultTypes: ["violations"] }).then(({ violations }) =>
   arguments[0](violations.flatMap(({ id, impact, nodes }) =>
@@ -159,8 +173,12 @@ class Browser:
         def click():
             control = self.script(FIND_BY_LABEL, label)
             assert control, "it is not on the page"
+            self.script(AIM, control)
             control.click()
-            return True
+
+            # An error from a page that is loading must not repeat the click.
+            [has_hit] = self.retry("the page", lambda: [self.script("return !window.aim")])
+            return has_hit
 
         self.retry(f"the control {label!r}", click)
 
