@@ -1,6 +1,6 @@
 """Compares the rate and the cost of GET and SET with those of Redis and Valkey.
 
-    tests/e2e/run --peer-bench                                  (four minutes)
+    tests/e2e/run --peer-bench                                  (several minutes)
     tests/e2e/run --peer-bench lone three-lone --system-calls
     tests/e2e/run --peer-bench get --variant /path/to/pontoon --variant "NAME=1 OTHER=2"
 
