@@ -111,8 +111,32 @@ async fn decrypt(
     let downloaded = repository.stream(part, side, sealed_out).await;
     let joined = decrypting.await;
     let (out, decrypted) = joined.map_err(|e| Error::Io(part.name.clone(), e.into()))?;
+    Ok((out, root_cause(downloaded, decrypted)))
+}
+
+/// Checks that one side of `part` is intact. That is several times faster than computing its hash
+/// on a processor without instructions for SHA-256.
+pub(crate) async fn authenticate(
+    repository: &Repository,
+    part: &Part,
+    side: Side,
+) -> Result<(), Error> {
+    let (sealed_out, sealed) = pipe::new(1);
+    let key = repository.key.clone();
+    let name = part.name.clone();
+    let checking = spawn_blocking(move || object::authenticate(&key, &name, sealed));
+
+    let downloaded = repository.stream(part, side, sealed_out).await;
+    let joined = checking.await;
+    let checked = joined.map_err(|e| Error::Io(part.name.clone(), e.into()))?;
+    root_cause(downloaded, checked)
+}
+
+/// Returns the error of the stage that failed first. A failed download also looks like a truncated
+/// file to the decryption.
+fn root_cause(downloaded: Result<(), Error>, decrypted: Result<(), Error>) -> Result<(), Error> {
     if downloaded.as_ref().is_err_and(is_broken_pipe) {
-        return Ok((out, decrypted.and(downloaded)));
+        return decrypted.and(downloaded);
     }
-    Ok((out, downloaded.and(decrypted)))
+    downloaded.and(decrypted)
 }

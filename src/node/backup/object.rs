@@ -150,11 +150,21 @@ impl<W: Write> Write for Sealer<'_, W> {
 
 /// Decrypts the object `name` into `out`. After an error, the output is authentic but incomplete,
 /// and the caller must discard it.
-pub fn open(
+pub fn open(key: &DataKey, name: &str, sealed: impl Read, out: impl Write) -> Result<(), Error> {
+    let zstd = zstd::stream::write::Decoder::new(out).map_err(|e| Error::Io(name.into(), e))?;
+    decrypt(key, name, sealed, zstd)
+}
+
+/// Checks that the object `name` is complete and unchanged, without decompressing it.
+pub(crate) fn authenticate(key: &DataKey, name: &str, sealed: impl Read) -> Result<(), Error> {
+    decrypt(key, name, sealed, io::sink())
+}
+
+fn decrypt(
     key: &DataKey,
     name: &str,
     mut sealed: impl Read,
-    out: impl Write,
+    mut compressed: impl Write,
 ) -> Result<(), Error> {
     let failed = |e| Error::Io(name.into(), e);
     let mut head = [0; 40];
@@ -168,7 +178,6 @@ pub fn open(
     }
 
     let cipher = Cipher::new(&key.derive(salt));
-    let mut zstd = zstd::stream::write::Decoder::new(out).map_err(failed)?;
     let mut chunk = vec![0; CHUNK_LEN + TAG_LEN];
     let mut next = vec![0; CHUNK_LEN + TAG_LEN];
     let mut len = read_full(&mut sealed, &mut chunk).map_err(failed)?;
@@ -194,9 +203,9 @@ pub fn open(
             });
         };
 
-        zstd.write_all(plain).map_err(failed)?;
+        compressed.write_all(plain).map_err(failed)?;
         if is_last {
-            return zstd.flush().map_err(failed);
+            return compressed.flush().map_err(failed);
         }
         std::mem::swap(&mut chunk, &mut next);
         len = next_len;
@@ -234,7 +243,9 @@ mod tests {
 
     fn opened(key: &DataKey, name: &str, sealed: &[u8]) -> Result<Vec<u8>, Error> {
         let mut out = Vec::new();
-        open(key, name, sealed, &mut out).map(|()| out)
+        let result = open(key, name, sealed, &mut out);
+        assert_eq!(authenticate(key, name, sealed).is_ok(), result.is_ok());
+        result.map(|()| out)
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::copies::{self, Side, split_damage};
 use super::{Repository, data_key};
 use crate::inventory::Inventory;
 use crate::manifest::{Kind, Manifest};
-use crate::{Error, events, findings, shards, writer};
+use crate::{Error, download, events, findings, shards, writer};
 
 /// After this time, a repair that delays the archiving of the log starts no further file.
 pub const TIME_SLICE: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ pub async fn scrub(
 
             // The verification has just read the full backup's original.
             if side == Side::Copy || file.number != base.number {
-                let read = repository.download(&file.part, side, &[], sink()).await;
+                let read = download::authenticate(repository, &file.part, side).await;
                 record_corruption(repository, &file.part.name, read).await?;
             }
         }
