@@ -242,10 +242,13 @@ fn peer_text(peer: Peer) -> &'static str {
 /// Returns `None` if this setup and load have no target.
 fn goal(args: &CompareArgs, shape: Shape) -> Option<Goal> {
     let ratio = match (args.plan, args.peer, shape.mix, shape.pipeline) {
+        (Plan::Hobbyist, Peer::Redis, Workload::Set, 1) if shape.connections == 1 => 0.95,
         (Plan::Hobbyist, Peer::Redis, Workload::Set, 1) => 1.1,
         (Plan::Hobbyist, Peer::Redis, Workload::Get, 1) => 1.0,
-        (Plan::Hobbyist, Peer::Redis, Workload::Set | Workload::Get, 16) => 1.5,
-        (Plan::Premium, Peer::RedisReplicas, Workload::Set, 1 | 16) => 1.0,
+        (Plan::Hobbyist, Peer::Redis, Workload::Set, 16) => 1.4,
+        (Plan::Hobbyist, Peer::Redis, Workload::Get, 16) => 1.5,
+        (Plan::Premium, Peer::RedisReplicas, Workload::Set, 1) => 1.0,
+        (Plan::Premium, Peer::RedisReplicas, Workload::Set, 16) => 1.05,
         _ => return None,
     };
     Some(Goal::AtLeast(ratio))

@@ -17,6 +17,7 @@ use pontoon_supervisor as supervisor;
 use pontoon_supervisor::self_exec::ours;
 use pontoon_term::{ExitStatus, print};
 
+use super::goal::Goal;
 use super::impact::{self, HalfLoad, OPERATION_TIMEOUT};
 use super::poll_until;
 use super::process::Process;
@@ -32,6 +33,8 @@ pub(crate) struct Args {
     impact: impact::ImpactArgs,
 }
 
+/// The target for the ratio that `P99_RATIO_MAX` limits.
+const GOAL: Goal = Goal::AtMost(2.0);
 /// Maximum acceptable ratio of the p99 write latency during a join to the p99 before it.
 const P99_RATIO_MAX: f64 = 3.0;
 /// The id of the first node that joins.
@@ -123,14 +126,17 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
                  \n\
                  {}\n\
                  p99 ratio (during / before): {}; all four digests matched each time: {digests_match}; \
-                 primary before: node {leader}, after: node {leader_after}",
+                 primary before: node {leader}, after: node {leader_after}\n\
+                 target for the p99 ratio, {}",
                 keys,
                 half_load.table("during the join", &pairs),
-                p99_ratio.text()
+                p99_ratio.text(),
+                GOAL.text(p99_ratio.median)
             )
         },
         || {
             let mut report = half_load.json(&pairs, p99_ratio);
+            report["target"] = GOAL.json(p99_ratio.median);
             report["keys"] = keys.into();
             report["purged"] = purged.into();
             report["same"] = digests_match.into();

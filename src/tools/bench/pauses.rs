@@ -18,11 +18,15 @@ use pontoon_term::{ExitStatus, print, table};
 use self::scenario::Scenario;
 use self::side::Side;
 use super::cluster::{self, Pontoon};
+use super::goal::Goal;
 use super::probe::Waits;
 use super::redis::Redis;
 use super::stats::Spread;
 use super::valkey_args::ValkeyArgs;
 use super::{fill, pairs};
+
+/// The target for the longest GET during eviction, as a ratio to Valkey's.
+const EVICTION_GOAL: Goal = Goal::AtMost(1.0);
 
 /// Compare the longest wait of other clients during background work with Valkey's
 ///
@@ -174,6 +178,13 @@ impl Row {
         ]
     }
 
+    /// Returns the target for the ratio of the GETs, if there is one, and the median ratio.
+    fn goal(&self) -> Option<(Goal, f64)> {
+        let [.., ratio] = self.spreads();
+        let median = ratio?.median;
+        (self.scenario == Scenario::Eviction).then_some((EVICTION_GOAL, median))
+    }
+
     fn json(&self) -> Value {
         let [get, set, valkey_get, valkey_set, ratio] = self.spreads().map(|s| s.map(|s| s.json()));
         json!({
@@ -182,6 +193,7 @@ impl Row {
             "pontoon": { "get_ms": get, "set_ms": set },
             "valkey": { "get_ms": valkey_get, "set_ms": valkey_set },
             "get_ratio": ratio,
+            "target": self.goal().map(|(goal, median)| goal.json(median)),
         })
     }
 }
@@ -195,11 +207,14 @@ fn waits_text(args: &Args, rows: &[Row]) -> String {
         "valkey GET",
         "valkey SET",
         "GET ratio",
+        "target",
     ];
     let mut cells = vec![header.map(String::from).to_vec()];
     for row in rows {
         let mut line = vec![row.scenario.name(), row.plan.name().to_string()];
         line.extend(row.spreads().map(|s| s.map_or("-".into(), |s| s.text())));
+        let verdict = row.goal().map(|(goal, median)| goal.text(median));
+        line.push(verdict.unwrap_or_default());
         cells.push(line);
     }
 

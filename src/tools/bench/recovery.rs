@@ -28,8 +28,9 @@ use super::workdir::{IoArgs, Scratch};
 use super::workload::value_of;
 use super::{join, poll_until};
 
-const GOAL: Goal = Goal::AtMost(4.0);
 const STEPS: [&str; 5] = ["copy", "backup", "verification", "restore", "new node"];
+/// The target for each step, as a multiple of the copy's time.
+const GOALS: [Option<f64>; STEPS.len()] = [None, Some(3.5), Some(4.0), Some(4.0), Some(4.0)];
 const VALUE_SIZE: u32 = 1024;
 const MIB: usize = 1 << 20;
 
@@ -101,7 +102,7 @@ fn report(args: &Args, rounds: &[[f64; STEPS.len()]]) -> anyhow::Result<ExitStat
         let ratio = Spread::of_ratios(rounds.iter().map(|round| (round[at], round[0])));
         let (seconds, ratio) = seconds.zip(ratio).context("nothing was measured")?;
 
-        let goal = (at > 0).then_some(GOAL);
+        let goal = GOALS[at].map(Goal::AtMost);
         let verdict = goal.map(|goal| goal.text(ratio.median)).unwrap_or_default();
         cells.push(vec![step.into(), seconds.text(), ratio.text(), verdict]);
         rows.push(json!({

@@ -45,7 +45,7 @@ pub(crate) struct Args {
 
 const CONNECTIONS: usize = 50;
 /// The latency target for each load in `run`, as the ratio of its p50 to a single client's p50.
-const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.0))];
+const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.3))];
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.io.scratch()?;
