@@ -36,7 +36,7 @@ const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If this many bytes of the log follow the snapshot, a new node waits this long for a newer one.
-const REPLAY_LEN_MAX: u64 = 16 << 20;
+pub(crate) const REPLAY_LEN_MAX: u64 = 16 << 20;
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a membership change that waits for its commit checks that there is still a majority.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use tonic::Request;
 mod direct;
 mod flush;
 mod lease;
+mod new_members;
 mod stalls;
 
 use pontoon_common::data_dir::claim;
