@@ -15,8 +15,9 @@ use pontoon_common::write_batch::{RowOp, WriteBatch};
 use super::large_rows::QueuedLargeRows;
 
 /// Batches of up to this many bytes are copied into a shared buffer instead of being kept
-/// separately.
-const SMALL_BATCH_LEN: usize = 4096;
+/// separately. A batch can have several times its length in spare capacity, which the backlog does
+/// not count. Its memory is also still in the CPU's cache if the next batch reuses it.
+const SMALL_BATCH_LEN: usize = 256 * 1024;
 /// The maximum size of a buffer into which small batches are copied, in bytes.
 const SHARED_BUFFER_LEN: usize = 1024 * 1024;
 
@@ -143,7 +144,8 @@ impl WriteBuffer {
         self.bytes += rows.weight();
         self.large_rows.add(&rows);
 
-        if rows.weight() > SMALL_BATCH_LEN {
+        let shares_values = rows.weight() > rows.len();
+        if shares_values || rows.len() > SMALL_BATCH_LEN {
             self.buffers.push(rows);
             self.last_is_shared = false;
             return;
@@ -151,6 +153,11 @@ impl WriteBuffer {
         match self.buffers.last_mut() {
             Some(last) if self.last_is_shared && last.len() + rows.len() <= SHARED_BUFFER_LEN => {
                 last.append(&rows)
+            }
+            Some(_) if self.last_is_shared => {
+                let mut next = WriteBatch::with_capacity(SHARED_BUFFER_LEN);
+                next.append(&rows);
+                self.buffers.push(next);
             }
             _ => {
                 self.buffers.push(rows);
@@ -400,13 +407,30 @@ mod tests {
         assert_eq!(buffer.buffers.len(), 1);
 
         let mut rows = WriteBatch::new();
-        rows.put(b"k", &[1; SMALL_BATCH_LEN]);
+        rows.put(b"k", &vec![1; SMALL_BATCH_LEN]);
         buffer.push(rows);
         let mut rows = WriteBatch::new();
         rows.put(b"k", b"last");
         buffer.push(rows);
         assert_eq!(buffer.buffers.len(), 3);
         assert_eq!(drain(&buffer).1, [(b"k".to_vec(), Some(b"last".to_vec()))]);
+    }
+
+    #[test]
+    fn the_batches_of_pipelines_fill_one_shared_buffer_after_another() {
+        let value = |number: u8| vec![number; SHARED_BUFFER_LEN / 10 - 100];
+        let mut buffer = WriteBuffer::default();
+        for number in 1..=21 {
+            let mut rows = WriteBatch::new();
+            rows.put(&[number], &value(number));
+            rows.put(b"last", &[number]);
+            buffer.push(rows);
+        }
+        assert_eq!(buffer.buffers.len(), 3);
+
+        let mut expected: Vec<_> = (1..=21).map(|n| (vec![n], Some(value(n)))).collect();
+        expected.push((b"last".to_vec(), Some(vec![21])));
+        assert_eq!(drain(&buffer).1, expected);
     }
 
     /// Some keys differ only after the bytes that the prefix passes cover, and some only by a
