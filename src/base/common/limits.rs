@@ -66,7 +66,7 @@ pub const LOG_BALLAST_LEN: u64 = 64 * 1024 * 1024;
 pub const STORE_WINDOW_BYTES: usize = 16 * 1024 * 1024;
 /// The store's write buffer can grow to this many times its configured size. A checkpoint, a
 /// shutdown and a request that needs the memory all wait until it is written.
-pub const STORE_WINDOW_FACTOR_MAX: usize = 8;
+pub const STORE_WINDOW_FACTOR_MAX: usize = 4;
 /// Maximum bytes of rows that wait to be written to the store. Above this, the primary waits before
 /// it proposes more batches (`Store::is_backlog_full`).
 pub const STORE_BACKLOG_BYTES: usize = 48 * 1024 * 1024;

@@ -209,11 +209,12 @@ keys! {
     /// Reserved disk space in MiB. It is released when the disk is nearly full, so that deletes and
     /// the log can continue. All writes are refused when less than a quarter of it is left.
     /// Unless this is 0, store_backlog_bytes is added, for the writes that were already accepted.
+    /// So is the growth of the store's buffers, at most six times store_window_bytes.
     disk_ballast_mib: u64, Number, limits::LOG_BALLAST_LEN >> 20, "";
     /// The size of the buffer that collects committed changes before they are written to the store
     /// as one sorted run, in bytes. A larger buffer coalesces more writes and costs twice its size
     /// in memory. Some nodes use up to a quarter less, so that they do not all flush at once.
-    /// While keys are overwritten, the buffer grows up to eightfold into unused `maxmemory`.
+    /// While keys are overwritten, the buffer grows up to fourfold into unused `maxmemory`.
     store_window_bytes: u64, Number, limits::STORE_WINDOW_BYTES as u64, "";
     /// Writes wait when this many bytes of changes have not yet reached the store, not counting the
     /// growth of its buffers beyond store_window_bytes.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use pontoon_common::limits::LOG_CAP;
+use pontoon_common::limits::{LOG_CAP, STORE_WINDOW_FACTOR_MAX};
 use pontoon_config as config;
 use pontoon_store::{Backend, Reserve, RocksWithReserve};
 use pontoon_wal::disk::{self, FreeEstimate, Quota};
@@ -17,6 +17,13 @@ use crate::env::{Env, SYSTEM_BACKEND};
 const DEFAULT_DISK_MIB: u64 = 4096;
 /// They are scaled down no further than for this disk, so that a segment holds the largest entry.
 const SCALED_DISK_MIB_MIN: u64 = 1024;
+/// The store's write buffer grows to at most the log's cap divided by this, because the log cannot
+/// be purged of buffered changes.
+const BUFFER_LOG_SHARE: u64 = 16;
+/// The buffer grows by at most the disk and the plan's memory divided by these, which keeps the
+/// ballast file of a small node small.
+const GROWTH_DISK_SHARE: u64 = 128;
+const GROWTH_MEMORY_SHARE: u64 = 16;
 
 /// Scales the default sizes down to the small disk of a node that is tiered or has the disk for it.
 /// They would otherwise leave the store no room for a compaction.
@@ -54,17 +61,41 @@ pub(crate) fn log_options(config: &config::Node, env: &dyn Env) -> (wal::Options
     let options = wal::Options {
         segment_len: config.log_segment_bytes as u32,
         space_low: config.disk_low_mib << 20,
-        ballast_len: match config.disk_ballast_mib {
-            0 => 0,
-            // Enlarge the ballast file by the store's maximum backlog, because those queued changes
-            // must be written before any later delete can free space.
-            mib => (mib << 20) + config.store_backlog_bytes,
-        },
+        ballast_len: ballast_bytes(config),
         disk,
         pace: env.simulated_latency(),
         ..Default::default()
     };
     (options, estimate)
+}
+
+/// The size of the ballast file. It includes the store's largest backlog, with two enlarged write
+/// buffers, because those changes must be written before any later delete can free space.
+fn ballast_bytes(config: &config::Node) -> u64 {
+    match config.disk_ballast_mib {
+        0 => 0,
+        mib => (mib << 20) + config.store_backlog_bytes + 2 * write_buffer_growth(config),
+    }
+}
+
+/// The size of the store's write buffer. It varies with the node id, so that nodes which share a
+/// machine and write the same rows do not flush and compact at the same time.
+pub(crate) fn write_buffer_bytes(config: &config::Node) -> u64 {
+    let eighths = 8 - config.node_id % 3;
+    config.store_window_bytes * eighths / 8
+}
+
+/// The bytes by which the store's write buffer may grow.
+pub(crate) fn write_buffer_growth(config: &config::Node) -> u64 {
+    let bytes = write_buffer_bytes(config);
+    let growth = (bytes * STORE_WINDOW_FACTOR_MAX as u64)
+        .min(config.log_disk_cap_bytes / BUFFER_LOG_SHARE)
+        .saturating_sub(bytes)
+        .min(capacity(config).unwrap_or(u64::MAX) / GROWTH_DISK_SHARE)
+        .min((config.memory_mib << 20) / GROWTH_MEMORY_SHARE);
+
+    let is_worthwhile = growth >= bytes && config.role != config::Role::Witness;
+    if is_worthwhile { growth } else { 0 }
 }
 
 /// Returns the store's backend. On a real machine, its compactions leave enough free disk space for
@@ -113,6 +144,24 @@ pub(crate) fn capacity(config: &config::Node) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_ballast_covers_the_growth_of_two_write_buffers() {
+        let sizes_mib = |memory_mib: u64, disk_mib: u64| {
+            let config = config::Node {
+                node_id: 3,
+                memory_mib,
+                disk_mib,
+                ..Default::default()
+            };
+            [write_buffer_growth(&config), ballast_bytes(&config)].map(|bytes| bytes >> 20)
+        };
+        assert_eq!(sizes_mib(1024, 16384), [48, 208]);
+        assert_eq!(sizes_mib(1024, 4096), [32, 176]);
+        assert_eq!(sizes_mib(256, 16384), [16, 144]);
+        assert_eq!(sizes_mib(64, 16384), [0, 112]);
+        assert_eq!(sizes_mib(256, 1024), [0, 112]);
+    }
 
     #[test]
     fn only_the_default_log_cap_follows_the_disk() {

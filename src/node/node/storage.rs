@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 use pontoon_common::background;
-use pontoon_common::limits::STORE_WINDOW_FACTOR_MAX;
 use pontoon_config as config;
 use pontoon_raft::force_recover::rules;
 use pontoon_raft::log_storage;
@@ -95,9 +94,10 @@ async fn open_store(
     fatal: FatalSender,
 ) -> anyhow::Result<(Arc<Store>, Option<Position>)> {
     let disk = server.disk.clone();
+    let window_bytes = disk_limits::write_buffer_bytes(config);
     let options = store::Options {
-        window_bytes: write_buffer_bytes(config),
-        window_bytes_max: write_buffer_bytes_max(config),
+        window_bytes: window_bytes as usize,
+        window_bytes_max: (window_bytes + disk_limits::write_buffer_growth(config)) as usize,
         backlog_bytes: config.store_backlog_bytes as usize,
         flush_interval: Duration::from_millis(config.store_flush_interval_ms),
         base: backend,
@@ -115,21 +115,6 @@ async fn open_store(
     let opening = background::blocking(move || Store::open(options, Box::new(on_fatal)));
     let (store, position) = opening.await??;
     Ok((Arc::new(store), position))
-}
-
-/// The size of the store's write buffer. It varies with the node id, so that nodes which share a
-/// machine and write the same rows do not flush and compact at the same time.
-fn write_buffer_bytes(config: &config::Node) -> usize {
-    let eighths = 8 - config.node_id % 3;
-    (config.store_window_bytes * eighths / 8) as usize
-}
-
-/// The size to which the write buffer may grow. The log cannot be purged of buffered changes, so
-/// they must stay far below its cap.
-fn write_buffer_bytes_max(config: &config::Node) -> usize {
-    const LOG_CAP_SHARE: u64 = 16;
-    let grown = write_buffer_bytes(config) * STORE_WINDOW_FACTOR_MAX;
-    grown.min((config.log_disk_cap_bytes / LOG_CAP_SHARE) as usize)
 }
 
 async fn open_client_port(

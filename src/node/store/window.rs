@@ -1,22 +1,28 @@
 //! Sizes the window: the bytes of changes that the write buffer collects before it is flushed.
 //!
-//! A window as large as the data coalesces a third of even uniformly random overwrites, and leaves
-//! fewer runs to compact. It gains nothing for new keys, so it grows only while the size of the
-//! data is steady.
+//! A window of half the data's size coalesces a fifth of even uniformly random overwrites, and
+//! leaves fewer runs to compact. It gains nothing for new keys, so it grows only while the size of
+//! the data is steady.
 //!
 //! Invariants:
 //!
 //! - The window grows only into the unused part of `maxmemory`, so it adds nothing to the memory of
 //!   a full service, and leaves clients at least as much as they have there.
+//! - The backlog's limit rises by at most twice the largest growth, which the ballast file covers.
 //! - A window that shrinks starts a flush, and lowers the backlog's limit only after it.
 
 use pontoon_common::memory::loan;
 
+/// The window is at most the data divided by this, because a restart replays it.
+const DATA_SHARE: u64 = 2;
+/// The window grows by at least its minimum divided by this, or not at all. A full cache always has
+/// a few unused bytes, which must not count as a loan.
+const GROWTH_MIN_SHARE: usize = 2;
 /// The window grows by at most the free memory divided by this. There are two buffers, and each
 /// needs more than its rows for spare capacity and for sorting.
 const MEMORY_SHARE: u64 = 4;
-/// The window grows by at most the free disk space divided by this. The ballast covers only the
-/// configured backlog, so the rest must be written long before the disk is full.
+/// The window grows by at most the free disk space divided by this, so that it is back at its
+/// minimum before the disk is full.
 const DISK_SHARE: u64 = 16;
 /// The data is steady if its size changes by less than the submitted bytes divided by this.
 const STEADY_SHARE: usize = 4;
@@ -66,8 +72,7 @@ impl Window {
     }
 
     fn growth_max(&self, disk_room: u64) -> usize {
-        // A restart replays the window, which should not take longer than loading the data.
-        let wanted = self.bytes_max.min(self.data.bytes as usize);
+        let wanted = self.bytes_max.min((self.data.bytes / DATA_SHARE) as usize);
         if wanted <= self.bytes_min {
             return 0;
         }
@@ -75,7 +80,11 @@ impl Window {
         let unused = self.data.limit_bytes.saturating_sub(self.data.bytes);
         let memory = unused.min(loan::available(self.borrowed) as u64);
         let room = (memory / MEMORY_SHARE).min(disk_room / DISK_SHARE);
-        (wanted - self.bytes_min).min(room as usize)
+        let growth = (wanted - self.bytes_min).min(room as usize);
+        if growth < self.bytes_min / GROWTH_MIN_SHARE {
+            return 0;
+        }
+        growth
     }
 
     pub(crate) fn borrowed(&self) -> usize {
@@ -148,19 +157,27 @@ mod tests {
 
     #[test]
     fn growth_is_limited_by_the_data_the_memory_and_the_disk() {
-        assert_eq!(steady(1000, 9000).growth(ROOM), 700);
-        assert_eq!(steady(300, 9000).growth(ROOM), 200);
+        assert_eq!(steady(2000, 9000).growth(ROOM), 700);
+        assert_eq!(steady(600, 9000).growth(ROOM), 200);
         assert_eq!(steady(30, 9000).growth(ROOM), 0);
         assert_eq!(steady(8600, 9000).growth(ROOM), 100);
         assert_eq!(steady(9001, 9000).growth(ROOM), 0);
-        assert_eq!(steady(1000, 0).growth(ROOM), 0);
-        assert_eq!(steady(1000, 9000).growth(160), 10);
+        assert_eq!(steady(2000, 0).growth(ROOM), 0);
+        assert_eq!(steady(2000, 9000).growth(960), 60);
+    }
+
+    #[test]
+    fn a_full_cache_lends_nothing() {
+        let mut window = steady(8990, 9000);
+        window.record_submit(100, 200, ROOM);
+        window.record_progress(100, ROOM);
+        assert_eq!(window.borrowed(), 0);
     }
 
     #[test]
     fn data_that_grows_or_shrinks_gets_the_smallest_window() {
-        for bytes in [1050, 500] {
-            let mut window = steady(1000, 9000);
+        for bytes in [2050, 1500] {
+            let mut window = steady(2000, 9000);
             window.data.bytes = bytes;
             window.record_submit(50, 150, ROOM);
             assert_eq!((window.growth(ROOM), window.borrowed()), (0, 0));
@@ -169,7 +186,7 @@ mod tests {
 
     #[test]
     fn the_next_buffer_gets_room_as_a_run_is_written() {
-        let mut window = steady(1000, 9000);
+        let mut window = steady(2000, 9000);
         window.record_submit(900, 1000, ROOM);
         assert_eq!(window.borrowed(), 700);
         window.record_progress(10, ROOM);
@@ -182,7 +199,7 @@ mod tests {
 
     #[test]
     fn new_keys_end_the_loan_gradually() {
-        let mut window = steady(1000, 9000);
+        let mut window = steady(2000, 9000);
         window.record_submit(700, 800, ROOM);
         window.data.bytes += 200;
         window.record_submit(200, 1000, ROOM);

@@ -396,11 +396,17 @@ impl Shared {
     fn reduce_backlog(&self, bytes: usize) {
         let mut queue = self.queue.lock();
         let backlog = self.backlog.fetch_sub(bytes, Ordering::Relaxed) - bytes;
-        queue
-            .window
-            .record_flush(backlog, self.backlog_limit, (self.disk_room)());
+        let disk_room = (self.disk_room)();
+        let window = &mut queue.window;
+        let has_shrunk = window.borrowed() > 0 && window.growth(disk_room) == 0;
+        window.record_flush(backlog, self.backlog_limit, disk_room);
         drop(queue);
         self.room.notify_waiters();
+
+        // The allocator would keep the freed pages for ten seconds, while the data takes others.
+        if has_shrunk && memory::is_planned() {
+            let _ = memory::purge();
+        }
     }
 
     /// Writes all submitted changes on the calling thread, instead of waiting for the writer.

@@ -4,7 +4,7 @@ use super::*;
 
 const ENTRIES: u64 = 3000;
 const DATA: DataSize = DataSize {
-    bytes: 1 << 20,
+    bytes: 2 << 20,
     limit_bytes: 1 << 30,
 };
 
