@@ -7,6 +7,7 @@ mod accounting;
 mod context;
 mod execute;
 mod internal;
+pub(crate) mod lent_memory;
 mod locks;
 mod parts;
 mod prerequisites;
@@ -358,6 +359,9 @@ impl Request<'_> {
     #[inline]
     fn check_admission(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
         postpone(Delay::DebugSleep, self.server.live.sleep_deadline())?;
+        if lent_memory::is_awaited(&mut self.session.attempts) {
+            return Err(Stop::Retry(lent_memory::postponed()));
+        }
         self.check_memory(flags, queues)?;
         self.check_writable(flags)?;
         self.check_subscriber()?;
@@ -554,7 +558,13 @@ fn queue(
         if checks_budget && exempt.is_some() {
             session.client.footprint.spare();
         }
-        (checks_budget && !memory::fits(2 * multi.bytes)).then_some(CommandError::NO_MEMORY)
+
+        let lacks_memory = checks_budget && !memory::fits(2 * multi.bytes);
+        if lacks_memory && lent_memory::recall_for(&mut session.attempts) {
+            multi.bytes = before;
+            return lent_memory::postponed();
+        }
+        lacks_memory.then_some(CommandError::NO_MEMORY)
     };
     if let Some(error) = refusal {
         multi.queue = Vec::new();

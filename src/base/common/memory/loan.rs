@@ -11,6 +11,10 @@ use parking_lot::Mutex;
 use super::{MARGIN, RESERVED, is_planned, plan, pressure};
 
 const RECALL_TIME: Duration = Duration::from_secs(30);
+/// The longest time that a write waits for the store to return the memory.
+pub const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a waiting write checks whether the memory has been returned.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static RECALLED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 static IS_OUTSTANDING: AtomicBool = AtomicBool::new(false);
@@ -30,15 +34,26 @@ pub fn available(borrowed: usize) -> usize {
     free.saturating_sub(MARGIN + RESERVED.load(Relaxed))
 }
 
-/// Records whether the store holds borrowed memory, for which a large read can wait.
+/// Records whether the store holds borrowed memory, for which a large request can wait.
 pub fn set_outstanding(is_outstanding: bool) {
     IS_OUTSTANDING.store(is_outstanding, Relaxed);
 }
 
-pub(super) fn is_outstanding() -> bool {
+/// Whether the store holds borrowed memory.
+pub fn is_outstanding() -> bool {
     is_planned() && IS_OUTSTANDING.load(Relaxed)
 }
 
-pub(super) fn recall() {
+/// Makes the store return the memory that it has borrowed.
+pub fn recall() {
     *RECALLED_AT.lock() = Some(Instant::now());
+}
+
+/// Recalls the loan, and waits until it is returned, or for [`RETURN_TIMEOUT`].
+pub(super) async fn recall_and_wait() {
+    recall();
+    let deadline = Instant::now() + RETURN_TIMEOUT;
+    while is_outstanding() && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -180,13 +180,13 @@ fn pause() {
 }
 
 /// Asks the server's memory guard to free memory for an allocation of `bytes` that cannot be
-/// refused. Waits until the guard has tried, or for `ROOM_TIMEOUT`.
+/// refused. Waits for the store's [`loan`], then until the guard has tried or for `ROOM_TIMEOUT`.
 pub async fn make_room(bytes: usize) {
     if plan().is_none_or(|plan| plan.resident() + bytes + CRITICAL <= plan.ceiling()) {
         return;
     }
 
-    loan::recall();
+    loan::recall_and_wait().await;
     DEMAND.store(bytes, Relaxed);
     let attempt = async {
         // Repeat until the memory guard has read `DEMAND`. A `Round` that was already running

@@ -15,7 +15,7 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
-use crate::dispatch::{self, Abort, Exec, Handler, slots};
+use crate::dispatch::{self, Abort, Exec, Handler, lent_memory, slots};
 use crate::session::Watch;
 use crate::{Server, Session, authorize};
 
@@ -101,9 +101,19 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         exec.core.tear();
     }
 
+    if exec.abort == Some(Abort::OutOfMemory) && lent_memory::recall_for(&mut exec.session.attempts)
+    {
+        exec.abort = Some(Abort::MemoryLent);
+    }
     let must_restart = matches!(
         exec.abort,
-        Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady | Abort::Locked)
+        Some(
+            Abort::SlowScript
+                | Abort::Strayed
+                | Abort::IndexNotReady
+                | Abort::Locked
+                | Abort::MemoryLent
+        )
     );
     let Exec { core, session, .. } = exec;
     session.execution.is_nested = false;

@@ -46,9 +46,13 @@ impl Exec<'_> {
 
         match abort {
             Some(Abort::OutOfMemory) => self.core.out_of_memory = true,
-            Some(Abort::SlowScript | Abort::Strayed | Abort::IndexNotReady | Abort::Locked) => {
-                self.session.overran = true
-            }
+            Some(
+                Abort::SlowScript
+                | Abort::Strayed
+                | Abort::IndexNotReady
+                | Abort::Locked
+                | Abort::MemoryLent,
+            ) => self.session.overran = true,
             None => {}
         }
         result

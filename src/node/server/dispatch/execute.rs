@@ -26,7 +26,9 @@ use pontoon_keyspace::locks::Locks;
 use pontoon_resp::ReplyBuffer;
 
 use super::accounting::Share;
-use super::{Abort, Blocked, Delay, DispatchResult, Exec, locks, search, slots, tally};
+use super::{
+    Abort, Blocked, Delay, DispatchResult, Exec, lent_memory, locks, search, slots, tally,
+};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, shards, wait};
@@ -276,8 +278,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Rolls back a command that must run again: a slow script, one that waits for an index, or a
-    /// read for whose reply there will soon be memory. Returns `None` for any other command.
+    /// Rolls back a command that must run again: a slow script, one that waits for an index, or
+    /// one for which there will soon be memory. Returns `None` for any other command.
     #[inline]
     fn roll_back_for_retry(
         &self,
@@ -312,6 +314,13 @@ impl<'a> Call<'a> {
                 search::wake_if_ready(core, session);
             }
             search::postponed()
+        } else if abort == Some(Abort::MemoryLent)
+            || exceeded.memory
+                && self.is_repeatable()
+                && lent_memory::recall_for(&mut session.attempts)
+        {
+            core.rollback(self.savepoint);
+            lent_memory::postponed()
         } else if exceeded.reply == Some(CommandError::NO_MEMORY_FOR_REPLY)
             && !self.is_nested
             && self.spec.has(Flags::READONLY)
@@ -333,6 +342,13 @@ impl<'a> Call<'a> {
         core.stats = self.stats.clone();
         out.truncate(self.reply_at);
         Some(retry)
+    }
+
+    /// Whether this is a whole request that a rollback undoes: a data command or a script. EXEC
+    /// decides for itself, because it must restore its queue.
+    fn is_repeatable(&self) -> bool {
+        let is_script = self.spec.has(Flags::NO_MANDATORY_KEYS);
+        !self.is_nested && (is_script || command::handler_of(self.spec).is_some())
     }
 
     /// Replaces the reply of a failed command with its error. A command that exceeded a limit is

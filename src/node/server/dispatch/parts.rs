@@ -23,7 +23,7 @@ use pontoon_resp::{ReplyBuffer, slot};
 
 use super::{
     Abort, Blocked, Delay, DispatchResult, Exec, REPLIED, Request, Stop, check_disk_space,
-    postpone, refuse, refuse_with,
+    lent_memory, postpone, refuse, refuse_with,
 };
 use crate::commands::transaction;
 use crate::shards::participant::wire::{self, Step, Then};
@@ -226,6 +226,14 @@ impl Request<'_> {
         });
         self.session.execution.is_nested = false;
         self.core.tick();
+
+        let lacks_memory = abort == Some(Abort::OutOfMemory)
+            || draft
+                .as_ref()
+                .is_err_and(|error| *error == CommandError::NO_MEMORY);
+        if lacks_memory && lent_memory::recall_for(&mut self.session.attempts) {
+            return Err(Stop::Retry(lent_memory::postponed()));
+        }
 
         let mut draft = match abort {
             None => draft?,

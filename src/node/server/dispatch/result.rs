@@ -117,6 +117,8 @@ pub enum Abort {
     Locked,
     /// It has reached a key of another shard, and restarts at the coordinator.
     Strayed,
+    /// It restarts once the store has returned the memory that it has borrowed.
+    MemoryLent,
     /// It fails.
     OutOfMemory,
 }

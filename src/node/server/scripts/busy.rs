@@ -101,8 +101,8 @@ pub fn answer(
             Ok(())
         }
         _ => {
-            dispatch::run(server, core, session, args, out);
-            return true;
+            let result = dispatch::run(server, core, session, args, out);
+            return !matches!(result, dispatch::DispatchResult::Postponed { .. });
         }
     };
 
