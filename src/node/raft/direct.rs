@@ -10,10 +10,12 @@
 //!   applied all of Raft's log.
 //! - Raft appends nothing else during a series. It grants no vote, because its lease cannot expire,
 //!   and whoever asks it for an entry first calls [`DirectCommits::suspend`].
+//! - Raft does not step down during a series; see [`VoteFilter`].
 //! - If Raft's log would still differ from the disk's, the node stops. It loses nothing, because a
 //!   restart reads only the disk.
 
 mod progress;
+mod vote_filter;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,6 +34,7 @@ use pontoon_engine::Proposal;
 use pontoon_wal as wal;
 
 pub(crate) use self::progress::Progress;
+pub(crate) use self::vote_filter::VoteFilter;
 use crate::codec;
 use crate::group::Group;
 use crate::state_machine::Applier;
@@ -53,6 +56,7 @@ pub(crate) struct DirectCommits {
     series: Mutex<Option<Series>>,
     suspensions: AtomicUsize,
     progress: Arc<Progress>,
+    vote_filter: Arc<VoteFilter>,
     /// The error for which a direct commit has stopped Raft.
     pub failure: OnceLock<String>,
 }
@@ -76,11 +80,12 @@ impl Drop for Suspension<'_> {
 }
 
 impl DirectCommits {
-    pub(crate) fn new(progress: Arc<Progress>) -> DirectCommits {
+    pub(crate) fn new(progress: Arc<Progress>, vote_filter: Arc<VoteFilter>) -> DirectCommits {
         DirectCommits {
             series: Mutex::new(None),
             suspensions: AtomicUsize::new(0),
             progress,
+            vote_filter,
             failure: OnceLock::new(),
         }
     }
@@ -95,6 +100,7 @@ impl DirectCommits {
         if !fault_injection::is("direct-commits-unreported") {
             self.progress.wait_for_report().await;
         }
+        self.vote_filter.end_series();
         suspension
     }
 
@@ -169,6 +175,9 @@ impl Group {
             .with_state_machine(move |sm| Box::pin(async move { sm.applier_after(last) }));
         let applier = applier.await.ok()??;
 
+        if !self.direct.vote_filter.start_series(last.leader_id.term) {
+            return None;
+        }
         self.direct.progress.start_after(last);
         Some(Series {
             base: last,

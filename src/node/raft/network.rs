@@ -19,7 +19,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend};
@@ -34,6 +34,7 @@ use pontoon_common::disk_space::Space;
 use pontoon_proto::{Frame, peer_client::PeerClient};
 
 use self::append_stream::{Session, request_frames};
+use super::direct::VoteFilter;
 use super::event_log::EventLog;
 use super::follower_delay::FollowerDelay;
 use super::lease::Lease;
@@ -78,6 +79,7 @@ struct Shared {
     round_trips: RoundTrips,
     follower_delay: Arc<FollowerDelay>,
     standby_progress: Tracker,
+    vote_filter: Arc<VoteFilter>,
     events: EventLog,
 }
 
@@ -99,6 +101,7 @@ impl Factory {
             round_trips: RoundTrips::default(),
             follower_delay: Arc::default(),
             standby_progress: Tracker::default(),
+            vote_filter: Arc::default(),
             events: EventLog::default(),
         }))
     }
@@ -118,6 +121,10 @@ impl Factory {
 
     pub(crate) fn standby_progress(&self) -> &Tracker {
         &self.0.standby_progress
+    }
+
+    pub(crate) fn vote_filter(&self) -> &Arc<VoteFilter> {
+        &self.0.vote_filter
     }
 
     /// Returns the disk-space state that a follower last reported, or `Space::Ok` if it has
@@ -294,7 +301,8 @@ impl RaftNetworkV2<Config> for Client {
         let reply = reply.and_then(|reply| {
             let impossible =
                 || Status::internal("invalid reply: a conflict before the first entry");
-            reply.into_result(&rpc).ok_or_else(impossible)
+            let result = reply.into_result(&rpc).ok_or_else(impossible)?;
+            self.shared.admit_reply(result)
         });
         let reply =
             reply.map_err(|status| self.rpc_error(RPCTypes::AppendEntries, &status, timeout))?;
@@ -451,6 +459,11 @@ impl RaftNetworkV2<Config> for Client {
         let reply = reply
             .and_then(|r| wire::decode_snapshot_reply(r.into_inner().body).map_err(invalid_reply));
         match reply {
+            Ok(reply) if reply.vote.leader_id.term > vote.leader_id.term => {
+                let admitted = self.shared.admit_higher_vote(&reply.vote);
+                admitted.map_err(|e| self.rpc_error(RPCTypes::InstallSnapshot, &e, timeout))?;
+                Ok(reply)
+            }
             Ok(reply) => Ok(reply),
             Err(status) => {
                 // If reading the snapshot failed here, the peer reports only that the stream ended
@@ -548,6 +561,22 @@ impl Shared {
             );
         }
         theirs_ms
+    }
+
+    /// Returns the reply to an append, unless Raft must not see it.
+    fn admit_reply(&self, reply: AppendResult<Config>) -> Result<AppendResult<Config>, Status> {
+        if let Err(AppendError::HigherVote(vote)) = &reply {
+            self.admit_higher_vote(vote)?;
+        }
+        Ok(reply)
+    }
+
+    fn admit_higher_vote(&self, vote: &Vote) -> Result<(), Status> {
+        if self.vote_filter.admit(vote.leader_id.term) {
+            Ok(())
+        } else {
+            Err(Status::unavailable("the node is no longer a member"))
+        }
     }
 
     fn note_memberships(&self, request: &AppendEntriesRequest<Config>) {

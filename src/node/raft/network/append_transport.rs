@@ -166,7 +166,8 @@ impl ReplyReader {
     fn record(&self, frame: Frame, promise_ms: u64) -> Result<AppendResult<Config>, Status> {
         let reply = wire::decode_stream_reply(frame.body).map_err(invalid_reply)?;
         self.session.record_reply(&reply, promise_ms);
-        Ok(reply.map_err(AppendError::from))
+        let result = reply.map_err(AppendError::from);
+        self.session.shared.admit_reply(result)
     }
 
     fn rpc_error(&self, status: &Status) -> RpcError {

@@ -37,6 +37,7 @@ use crate::types::{Entry, Member, Membership, Payload, StoredMembership};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 mod gateways;
+mod late_votes;
 mod links;
 mod snapshots;
 
@@ -52,6 +53,8 @@ struct MockRaft(Arc<Mutex<MockState>>);
 struct MockState {
     grant: bool,
     conflict_at: Option<u64>,
+    /// The vote with which appends and snapshots are answered.
+    higher_vote: Option<Vote>,
     heartbeat_delay: Duration,
     /// The number of append streams so far. A link counts as a new one.
     streams: u64,
@@ -63,6 +66,10 @@ struct MockState {
 
 impl MockRaft {
     fn handle_append(&self, request: &AppendEntriesRequest<Config>) -> StreamAppendResult<Config> {
+        if let Some(vote) = self.0.lock().higher_vote {
+            return Err(StreamAppendError::HigherVote(vote));
+        }
+
         let last = request
             .entries
             .last()
@@ -137,6 +144,7 @@ impl RaftHandle for MockRaft {
         let files = crate::snapshot_stream::list(&path).unwrap().into_iter();
         let files = files.map(|(name, _)| (name.clone(), std::fs::read(path.join(&name)).unwrap()));
         self.0.lock().installed.push(files.collect());
+        let vote = self.0.lock().higher_vote.unwrap_or(vote);
         Ok(SnapshotResponse::new(vote))
     }
 

@@ -56,7 +56,9 @@ fn direct_commits_alternate_with_everything_that_needs_raft() {
         wait_until("the reload", has_reloaded).await;
 
         write_directly(&group, &commits, "join").await;
+        assert!(!group.factory.vote_filter().admit(u64::MAX));
         let suspension = group.direct.suspend().await;
+        assert!(group.factory.vote_filter().admit(0));
         group.raft.add_learner(2, member(2), false).await.unwrap();
         drop(suspension);
         let before = commits.load(Ordering::SeqCst);

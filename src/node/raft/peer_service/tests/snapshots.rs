@@ -4,7 +4,7 @@ use pontoon_store::Rocks;
 
 use super::*;
 
-fn snapshot_of(dir: &std::path::Path) -> Snapshot {
+pub(super) fn snapshot_of(dir: &std::path::Path) -> Snapshot {
     let meta = SnapshotMeta {
         last_log_id: Some(id(9)),
         last_membership: group(),
