@@ -10,7 +10,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
 use anyhow::{Context, bail};
-use rand::Rng;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 use pontoon_engine::command::table;
 
@@ -40,13 +41,18 @@ struct Sequence {
 
 pub(super) fn run(worker: &mut Worker<'_>, resp: u8) -> anyhow::Result<()> {
     let grammar = Grammar::new(PEER, None)?;
+    // How far the worker's own generator has advanced depends on the timing of the faults.
+    let mut rng = StdRng::seed_from_u64(worker.rng.random());
+
     let mut active: Vec<Sequence> = Vec::new();
     let mut ended = Vec::new();
     worker.retry(|worker| {
         let mut client = worker.connect(resp)?;
         while worker.is_running() {
             ended.extend(active.extract_if(.., |sequence| sequence.has_ended()));
-            active.resize_with(SEQUENCES_AT_ONCE, || Sequence::new(&grammar, worker));
+            active.resize_with(SEQUENCES_AT_ONCE, || {
+                Sequence::new(&grammar, &worker.new_key(), &mut rng)
+            });
             run_pipeline(worker, &mut client, &mut active)?;
         }
         Ok(())
@@ -123,18 +129,17 @@ fn with_probe(request: Request) -> impl Iterator<Item = Request> {
 }
 
 impl Sequence {
-    fn new(grammar: &Grammar, worker: &mut Worker<'_>) -> Sequence {
-        let prefix = worker.new_key();
+    fn new(grammar: &Grammar, prefix: &str, rng: &mut StdRng) -> Sequence {
         let mut keys = BTreeSet::new();
-        let drawn = grammar.sequence(&mut worker.rng).into_iter();
-        let mut requests = drawn.filter_map(|request| adapt(request, &prefix, &mut keys));
+        let drawn = grammar.sequence(rng).into_iter();
+        let mut requests = drawn.filter_map(|request| adapt(request, prefix, &mut keys));
 
         let mut unsent = VecDeque::new();
         while let Some(first) = requests.next() {
             // A transaction keeps a request together with its probe.
             let mut unit: Unit = with_probe(first).collect();
-            if unit.len() > 1 || worker.rng.random_ratio(1, 6) {
-                let others = requests.by_ref().take(worker.rng.random_range(0..4));
+            if unit.len() > 1 || rng.random_ratio(1, 6) {
+                let others = requests.by_ref().take(rng.random_range(0..4));
                 unit.extend(others.flat_map(with_probe));
                 unit = transaction(unit);
             }
