@@ -45,6 +45,9 @@ class Writer(threading.Thread):
         try:
             if self.client.hexpire(f"key:{number}", 3600, "field") == [1]:
                 self.expiring.append(number)
+        except redis.exceptions.ClusterDownError as error:
+            # redis-py removes the codes that it knows from the message.
+            self.errors.add(f"CLUSTERDOWN {error}")
         except redis.ResponseError as error:
             self.errors.add(str(error))
 
