@@ -48,7 +48,8 @@ def pytest_runtest_setup(item):
 def node_settings(markers):
     """Tests that overlap can stall each other's nodes for longer than the default lease."""
     lease = LONG_LEASE if "long_lease" in markers else STEADY
-    if markers & {"alone", "quiet"}:
+    # Quiet scripts, which are `separate`, and long quiet tests cover the default settings.
+    if "alone" in markers or ("quiet" in markers and markers & {"long", "separate"}):
         return lease if lease is LONG_LEASE else []
 
     writes_much = "long" in markers or ("heavy" in markers and "console" not in markers)
