@@ -4,6 +4,7 @@ Everything listens on loopback, keeps its files in the test's directory, and is 
 fixture in ../conftest.py that started it.
 """
 
+import contextlib
 import fcntl
 import http.client
 import json
@@ -41,6 +42,7 @@ PEERS = {
 }
 
 TRANSIENT = (AssertionError, OSError, LookupError, ValueError, redis.RedisError)
+SUPERVISOR_START_TIMEOUT = 10
 
 
 def wait_for(what, probe, seconds=60):
@@ -262,8 +264,23 @@ class Console:
         """Stops the console first, so that it restarts nothing, and then its services."""
         if self.process:
             stop_process(self.process)
-        for directory in self.dir.glob("services/*"):
-            Service(directory).stop_nodes()
+
+        # A supervisor that the console has just started cannot be stopped until it holds its lock.
+        started = time.monotonic()
+        while True:
+            for directory in self.dir.glob("services/*"):
+                Service(directory).stop_nodes()
+            if not self.has_supervisors() or time.monotonic() > started + SUPERVISOR_START_TIMEOUT:
+                return
+            pause_since(started)
+
+    def has_supervisors(self):
+        arguments = f"cluster\0start\0--dir\0{self.dir}/services/".encode()
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if arguments in (process / "cmdline").read_bytes():
+                    return True
+        return False
 
 
 def peer_binary(name):
