@@ -140,6 +140,7 @@ def test_a_connection_outlives_the_restart_of_another_shard(service):
     assert client.get(KEYS[1]) == b"kept"
     wait_for("the shard", lambda: client.mget(KEYS) == [b"kept"] * 3)
     assert client.client_id() == identity
+    service.wait_linked()
 
 
 def unique_script():

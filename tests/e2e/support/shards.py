@@ -111,6 +111,24 @@ class Sharded(Cluster):
         self.set_count(count)
         return result
 
+    def start(self):
+        is_new = not (self.dir / "cluster.json").exists()
+        super().start()
+        if is_new and len(self.shards) > 1:
+            self.wait_linked()
+
+    def wait_linked(self):
+        """Waits until each shard has its slot map and reaches the others. PING needs neither."""
+
+        def is_linked(shard):
+            with shard.client() as client:
+                info = client.info("cluster")
+            # Release 0.4.0 has neither field.
+            return info.get("cluster_slots_version") != 0 and "cluster_missing_shards" not in info
+
+        for shard in self.shards:
+            wait_for("the slot map and the other shards", lambda shard=shard: is_linked(shard))
+
     def wait_healthy(self):
         for shard in self.shards:
             shard.wait_healthy()
