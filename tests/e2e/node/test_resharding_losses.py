@@ -30,7 +30,9 @@ def status(shard):
 
 
 def reported_keys(shard):
-    return int(re.search(r"^pontoon_keys\b\S* (\d+)", metrics(shard.primary()), re.M)[1])
+    """The first scrape lacks this metric if the engine's lock is busy."""
+    pattern = re.compile(r"^pontoon_keys\b\S* (\d+)", re.M)
+    return int(wait_for("the metric", lambda: pattern.search(metrics(shard.primary())))[1])
 
 
 def hold_move(service, count, source):
@@ -144,10 +146,16 @@ def test_a_move_does_not_bring_back_deleted_code(launch):
 
     # A deletion reaches the target before the checkpoint, and the source after it.
     first.command("FUNCTION", "DELETE", "lib")
-    epoch = hold_move(service, 1, second)
+    hold_move(service, 1, second)
     second.command("FUNCTION", "DELETE", "lib")
-    second.command("DEBUG", "SHARD", "ARCHIVED", epoch)
-    wait_for("the handover", lambda: len(status(first)["map"]["runs"]) == 1)
+
+    def is_handed_over():
+        # After a slow handover, the move starts again with another epoch.
+        if moving := status(second)["moving"]:
+            second.command("DEBUG", "SHARD", "ARCHIVED", moving["epoch"])
+        return len(status(first)["map"]["runs"]) == 1
+
+    wait_for("the handover", is_handed_over)
     assert client.function_list() == []
 
     # A shard without slots misses these changes, and then gets slots again.

@@ -67,7 +67,7 @@ def test_a_pipeline_runs_although_its_client_closes_without_reading(service, con
     send(connection, requests * 20)
     connection.close()
     client = service.client()
-    wait_for("the whole pipeline", lambda: client.get(FAR) == b"20", seconds=20)
+    wait_for("the whole pipeline", lambda: client.get(FAR) == b"20")
 
 
 def test_requests_are_forwarded_while_a_script_holds_the_lock(service, connection):

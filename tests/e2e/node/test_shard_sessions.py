@@ -88,4 +88,4 @@ def test_shards_connect_after_their_ca_is_replaced(service, tmp_path):
     # Each change of a setting opens new sessions.
     second = service.shards[1]
     wait_for("a change", lambda: second.command("CONFIG", "SET", "timeout", 300))
-    assert "300" in service.command("CONFIG", "GET", "timeout")
+    assert "300" in wait_for("shard 0", lambda: service.command("CONFIG", "GET", "timeout"))
