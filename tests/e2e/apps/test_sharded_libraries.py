@@ -16,7 +16,7 @@ import pytest
 from environments import node_modules, python, variables
 
 from harness import wait_for
-from shards import Sharded
+from shards import UNDER_LOAD, Sharded
 
 pytestmark = [
     pytest.mark.compat,
@@ -67,6 +67,9 @@ class Library:
             "NODE_EXTRA_CA_CERTS": status["ca"],
             "SSL_CERT_FILE": status["ca"],
         }
+        if self.name in ("django", "rq"):
+            # On a busy disk, a transaction across shards can exceed redis-py's five seconds.
+            self.variables["REDIS_URL"] += "&socket_timeout=60"
         self.variables["RQ_REDIS_URL"] = self.variables["REDIS_URL"]
         if not COMMANDS[self.name][0].startswith("python"):
             self.variables["REDIS_URL"] = status["uri"]
@@ -112,7 +115,7 @@ def wait_for_jobs(libraries, lost_max=0):
         def has_caught_up(library=library, jobs=jobs):
             return library.has_finished(len(jobs), 5) and len(library.unfinished(jobs)) <= lost_max
 
-        wait_for(f"the jobs of {library.name}", has_caught_up, 90)
+        wait_for(f"the jobs of {library.name}", has_caught_up, 240)
     return {library: len(library.unfinished(jobs)) for library, jobs in earlier.items()}
 
 
@@ -126,7 +129,7 @@ def wait_for_jobs(libraries, lost_max=0):
 def test_libraries_run_unchanged(names, launch, tmp_path, record_property):
     if "sidekiq" in names and not shutil.which("sidekiq"):
         pytest.skip("install Debian's ruby-sidekiq")
-    service = launch(Sharded, "business", 2)
+    service = launch(Sharded, "business", 2, UNDER_LOAD)
     service.wait_spread()
     libraries = [launch(Library, service, directory=tmp_path / name) for name in names.split("-")]
 

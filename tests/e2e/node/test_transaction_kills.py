@@ -10,7 +10,7 @@ import pytest
 
 from bank import Bank, Transaction, check_order
 from harness import wait_for
-from shards import Sharded
+from shards import UNDER_LOAD, Sharded
 
 pytestmark = [pytest.mark.chaos, pytest.mark.heavy]
 
@@ -34,7 +34,7 @@ def assert_intact(service, bank, record_property):
 
 
 def test_the_primary_of_each_shard_is_killed(launch, record_property):
-    service = launch(Sharded, "business", 2)
+    service = launch(Sharded, "business", 2, UNDER_LOAD)
     service.wait_spread()
     with Bank(service) as bank:
         bank.wait_for_commits()

@@ -16,6 +16,13 @@ from suspension import suspend
 # A key of each of three shards.
 KEYS = ["b", "d", "a"]
 CLUSTER_PROTOCOL = "--set=redirect=true"
+# For a heavy test that allows only its own failovers. An election needs a stall of about three
+# seconds. With longer timeouts, a failover through the witness would make its shard unavailable.
+UNDER_LOAD = [
+    "--set=election_timeout_min_ms=1400",
+    "--set=election_timeout_max_ms=1500",
+    f"--set=log_segment_bytes={8 << 20}",
+]
 
 
 def free_ports_in_a_row(count):

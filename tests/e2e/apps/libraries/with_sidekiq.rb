@@ -3,6 +3,9 @@ require "sidekiq"
 
 QUEUES = %w[high default low mail].freeze
 
+# After a timeout, which a busy disk can cause, the driver would send a job again.
+Sidekiq.redis = { network_timeout: 60 }
+
 def report(event, detail)
   File.write(ENV.fetch("EVENTS"), "#{event} #{detail}\n", mode: "a")
 end
