@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from harness import pontoon
+from harness import pontoon, wait_for
 from ports import free_port
 from release_data import (
     RELEASES,
@@ -38,7 +38,13 @@ def assert_tiered_data(cluster, expected):
     assert read_rules(cluster) == expected["rules"]
 
 
+def wait_serving(service):
+    """A shard answers PING before it has heard from the others. DBSIZE needs all of them."""
+    wait_for("all shards", lambda: all(shard.client().dbsize() for shard in service.shards))
+
+
 def assert_move_finishes(service, expected):
+    wait_serving(service)
     assert read_data(service, has_shards=True) == expected["data"]
     assert service.own_keys() == expected["own_keys"]
 
@@ -86,6 +92,7 @@ def test_shards_restore_to_a_time_before_their_move(release, launch, tmp_path):
     points = unpack(release, "shards-backups", tmp_path / "archive")
     flags = ["--port", free_ports_in_a_row(3), "--time", points["before"]["time"]]
     service = launch(Sharded, "hobbyist", 2, directory=restore(tmp_path, points, *flags))
+    wait_serving(service)
     assert read_data(service, has_shards=True) == points["before"]["data"]
 
 
