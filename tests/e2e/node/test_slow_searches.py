@@ -39,7 +39,8 @@ def client(node):
     client = node.client()
     client.response_callbacks.clear()
     client.flushall()
-    client.config_set("search-timeout-max", 30000)
+    # In a transaction, the limit also counts the time in which the node waits for a core.
+    client.config_set("search-timeout", 5000, "search-timeout-max", 30000)
 
     pipeline = client.pipeline(transaction=False)
     run(pipeline, "FT.CREATE accounts PREFIX 1 account: SCHEMA owner TAG note TEXT")
@@ -102,7 +103,7 @@ def test_other_clients_work_until_a_query_is_cancelled(node, client, connect):
 
 
 def test_a_setting_limits_timeout(client):
-    client.config_set("search-timeout-max", 600)
+    client.config_set("search-timeout", 500, "search-timeout-max", 600)
     with pytest.raises(redis.ResponseError, match="Timeout limit"):
         run(client, f"{ENDLESS} TIMEOUT 600000")
 
