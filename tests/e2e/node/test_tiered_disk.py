@@ -14,7 +14,7 @@ import redis
 from cache_load import value
 from harness import BIN, wait_for
 from suspension import suspend
-from tiered_data import batches, fill, keys_for, tiering, wait_tiered
+from tiered_data import batches, fill, keys_for, tiering, wait_indexed, wait_tiered
 
 DOCUMENTED_DISK_MIB = {64: 1408, 256: 4096}
 
@@ -150,6 +150,7 @@ def test_sorting_reads_cold_documents_and_counts_them(new_cache, count):
     command = client.execute_command
     command("FT.CREATE", "pages", "SCHEMA", "title", "TEXT", "SORTABLE")
     write(client, count, lambda n: ["HSET", n, "title", f"t{count - n:06}", *fields(n, 12, 1000)])
+    wait_indexed(client)
     cool_all(client)
     client.config_resetstat()
 

@@ -20,6 +20,7 @@ from tiered_data import (
     local_client,
     name,
     tiering,
+    wait_indexed,
     wait_tiered,
 )
 
@@ -234,6 +235,7 @@ def test_a_search_reads_its_documents_without_the_lock(new_tiered):
     bodies = [content(n) for n in range(30)] + [content(30) * 100]
     for number, body in enumerate(bodies):
         client.hset(f"page:{number}", mapping={"number": number, "body": body})
+    wait_indexed(client)
     client.config_set("debug-cool-values", "idle")
     wait_for("cold documents", lambda: tiering(client)["keys_on_disk"] == len(bodies))
 

@@ -53,6 +53,16 @@ def wait_tiered(service):
     wait_for("the service to be tiered", lambda: tiering(service.client())["tiered"])
 
 
+def wait_indexed(client):
+    """The indexer would read a document under the lock if it had left memory first."""
+
+    def is_idle():
+        info = client.info("search")
+        return info["search_indexes_building"] == info["search_backlog"] == 0
+
+    wait_for("the indexer", is_idle)
+
+
 def assert_within_memory(client):
     memory = client.info("memory")
     assert memory["used_memory"] < 1.05 * memory["maxmemory"]
