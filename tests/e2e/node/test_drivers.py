@@ -161,6 +161,7 @@ def test_drivers_follow_the_primaries_of_shards_with_an_unchanged_map(launch):
     assert service.shards[1].client().execute_command("CLUSTER SLOTS") == slots
 
 
+@pytest.mark.long_lease
 def test_every_node_of_a_cluster_delivers_messages(new_cluster):
     service = new_cluster("premium", "--set=redirect=true")
     nodes = service.status()["nodes"]

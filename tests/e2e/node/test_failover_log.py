@@ -6,6 +6,8 @@ import re
 import signal
 from pathlib import Path
 
+import pytest
+
 from harness import wait_for
 from suspension import suspend
 
@@ -126,6 +128,7 @@ def test_a_standby_without_a_majority_names_the_unreachable_peers(new_cluster):
         wait_for("the gateway's warning", lambda: "no primary available" in gateway.read_text())
 
 
+@pytest.mark.long_lease
 def test_a_primary_does_not_wait_for_a_switchover_to_standbys_that_have_exited(new_cluster):
     cluster = new_cluster("premium")
     primary, _ = wait_for_promotion(cluster)

@@ -73,6 +73,7 @@ def test_the_tarball_has_the_same_binary(packages, installed):
     )
 
 
+@pytest.mark.long_lease
 def test_the_installed_binary_starts_three_nodes(installed, tmp_path):
     service = Service(tmp_path / "cluster")
     command = [installed / "usr/bin/pontoon", "cluster", "start", "--dir", service.dir]

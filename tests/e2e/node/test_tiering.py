@@ -143,6 +143,7 @@ def test_tiering_can_be_turned_on_and_off_again(new_cluster):
     assert_filled(cluster.client(), few)
 
 
+@pytest.mark.long_lease
 def test_a_promoted_standby_is_warm(new_tiered):
     cluster = new_tiered("business")
     client = cluster.client()
