@@ -104,7 +104,10 @@ def test_one_wrong_clock_moves_nothing(clocks, new_cluster, plan):
         change()
         wait_for("a write", lambda: cluster.client().set("probe", 1))
         assert lock.check(cluster.client(), tolerance_ms=100)
-    assert abs(cluster.admin("correct-clock")["step_ms"]) < 500
+
+    # Two nodes suffice for a write, but a correction needs both of those with a right clock.
+    correction = wait_for("a majority of the clocks", lambda: cluster.admin("correct-clock"))
+    assert abs(correction["step_ms"]) < 500
     assert_ahead(cluster.client(), 0)
 
 
@@ -189,6 +192,7 @@ def test_absolute_times_agree_after_a_correction(clocks, new_cluster, new_peer, 
     write_absolute_times(client, "old:", old_at)
     wait_for("the replica", lambda: absolute_times(replica.client(), "old:") == {old_at})
     clocks.step(cluster, max(ahead_s, 0))
+    wait_for("the error", lambda: abs(client.info("pontoon")["cluster_time_error_ms"]) > 60_000)
     step_ms = cluster.admin("correct-clock")["step_ms"]
     assert abs(step_ms / 1000 - ahead_s) < 1
     assert_ahead(client, max(ahead_s, 0))
