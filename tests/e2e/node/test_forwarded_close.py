@@ -35,6 +35,8 @@ def admin(cluster, connections):
     admin = connections.open(cluster.primary())
     assert admin.call("FLUSHALL") == "+OK"
     assert admin.call("ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all") == "+OK"
+    # A standby may still enforce the previous test's allow-list or limits.
+    assert admin.call("WAIT", 2, 0) == ":2"
     return admin
 
 
