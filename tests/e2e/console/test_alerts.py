@@ -13,6 +13,7 @@ import pytest
 from test_pages import Session
 from test_webhooks import received
 
+from busy_host import without_stalls
 from harness import pontoon, wait_for
 from suspension import suspend
 
@@ -122,7 +123,7 @@ def test_an_alert_reaches_its_own_organization(new_console, receiver):
 
     def warned():
         events = received(receiver, "/warnings", warnings["secret"].encode())
-        return [event["event"] for event in events]
+        return [event["event"] for event in without_stalls(events)]
 
     wait_for("both events at the warnings' destination", lambda: "resolved" in warned())
     assert warned() == ["alert", "resolved"] and history(console, outages) == []

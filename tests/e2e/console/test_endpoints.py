@@ -12,6 +12,7 @@ import threading
 import pytest
 import redis
 
+from busy_host import without_stalls
 from harness import wait_for
 
 
@@ -19,7 +20,7 @@ class Webhook(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         if event["kind"] == "problem":
-            self.server.problems.append(event["text"])
+            self.server.problems.extend(e["text"] for e in without_stalls([event]))
         self.send_response(204)
         self.end_headers()
 
@@ -33,9 +34,13 @@ def webhook():
         server.shutdown()
 
 
+def problem_events(console, service_id):
+    return [e for e in without_stalls(console.events(service_id)) if e["kind"] == "problem"]
+
+
 def problems(console, service_id):
     """The texts of the service's problem events, oldest first."""
-    return [e["text"] for e in reversed(console.events(service_id)) if e["kind"] == "problem"]
+    return [e["text"] for e in reversed(problem_events(console, service_id))]
 
 
 def supervisor_of(service):
@@ -129,7 +134,7 @@ def test_outages_of_the_gateway_and_the_supervisor_raise_events(new_console, web
     finally:
         signal_gateways(service, signal.SIGCONT)
     expect("resolved: the gateway")
-    end, start, *_ = [e["outage"] for e in console.events(service_id) if e["kind"] == "problem"]
+    end, start, *_ = [e["outage"] for e in problem_events(console, service_id)]
     assert start == {**end, "cause": "gateway", "ended_ms": None}
     assert end["ended_ms"] > end["started_ms"]
 

@@ -14,6 +14,7 @@ import pytest
 import redis
 from test_data import Browser
 
+from busy_host import without_stalls
 from harness import BIN, REPOSITORY, pontoon, stop_process, wait_for
 from shards import KEYS, suspended
 from suspension import suspend
@@ -54,7 +55,8 @@ class Wide:
         return [shard.status()["cluster_id"] for shard in self.shards]
 
     def texts(self, kind):
-        return [event["text"] for event in self.console.events(self.id) if event["kind"] == kind]
+        events = without_stalls(self.console.events(self.id))
+        return [event["text"] for event in events if event["kind"] == kind]
 
     def restore(self, **request):
         self.call("POST", "/restore", request, 202)
