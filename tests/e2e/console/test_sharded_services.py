@@ -29,7 +29,7 @@ class Wide:
         self.console, self.id = console, service_id
         self.ids = [service_id, f"{service_id}-shard-1", f"{service_id}-shard-2"]
         self.shards = [console.service(shard) for shard in self.ids]
-        console.wait_running(service_id)
+        self.wait_connected()
 
     @classmethod
     def create(cls, console, plan, *flags):
@@ -44,6 +44,12 @@ class Wide:
 
     def client(self):
         return self.shards[0].client()
+
+    def wait_connected(self):
+        """A shard refuses requests for one that has started late, until it has found that one."""
+        self.console.wait_running(self.id)
+        for shard in self.shards[: len(self.call("GET")["shards"])]:
+            wait_for("the other shards", lambda s=shard: s.client(s.primary()).dbsize() >= 0)
 
     def write(self, value):
         self.client().mset(dict.fromkeys(KEYS, value))
@@ -64,7 +70,7 @@ class Wide:
 
     def wait_restored(self):
         wait_for("the restore", lambda: not self.call("GET")["service"]["restore"], 120)
-        self.console.wait_running(self.id)
+        self.wait_connected()
 
 
 def sign_in(console):
@@ -259,7 +265,7 @@ def test_a_shard_that_loses_its_disk_is_restored_alone(new_console):
 
     (restore,) = wait_for("the restore", lambda: service.texts("restore"), 120)
     assert restore.startswith("shard 0: ")
-    console.wait_running(service.id)
+    service.wait_connected()
     assert wait_for("all shards to reach it", service.values) == ["later", "meanwhile", "later"]
     assert service.cluster_ids()[1:] == before[1:]
     service.call("POST", "/users", {"name": "app", "preset": "all"}, 201)

@@ -199,6 +199,7 @@ def test_the_number_of_shards_changes_in_place(console, tofu):
     tofu.write(wide.format("shards = 2"))
     tofu.apply()
     client = client_of(tofu.resources()["pontoon_service.wide"])
+    wait_for("the other shard", lambda: client.dbsize() == 0)
     assert client.mset({"a": 1, "b": 2}) and client.info()["cluster_shards"] == 2
     tofu.assert_settled()
 
