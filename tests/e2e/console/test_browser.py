@@ -26,6 +26,7 @@ from chromium import DESKTOP, PHONE, Browser, node_modules
 from harness import REPOSITORY, Console, wait_for
 from ports import free_port
 from shards import unavailable_archive
+from suspension import suspend
 
 pytestmark = [
     pytest.mark.browser,
@@ -126,6 +127,12 @@ def connect(me):
     return redis.Redis.from_url(me.copy("URI"), ssl_ca_certs=download_ca(me), socket_timeout=60)
 
 
+def power_off(console, *paths):
+    """Idle services would take much of the CPU time that the console needs for later tests."""
+    for path in paths:
+        assert console.api("PATCH", path, {"power": "off"})[0] == 200
+
+
 def test_sizes_and_prices_follow_the_tier_and_the_region(me):
     me.follow("Create a service")
     me.click("[name=tier][value=premium]")
@@ -190,12 +197,22 @@ def test_the_password_is_read_only_when_it_is_shown_or_copied(me, console, premi
 def test_a_failover_is_shown_without_a_reload_and_marked_in_the_charts(me, console, premium):
     me.follow("sessions")
     me.script("window.isSameDocument = true")
-    old = console.service(premium).kill_primary()
-    me.sees("was promoted to primary", "#events")
+    service = console.service(premium)
+    old = service.primary()
+
+    # If the supervisor restarted the node at once, the node could win the election.
+    supervisor = int((service.dir / "lock").read_text())
+    suspend(supervisor)
+    try:
+        os.kill(old["pid"], signal.SIGKILL)
+        me.sees("was promoted to primary", "#events")
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+    console.wait_running(premium)
     me.sees_status("running")
 
     def shows_new_primary():
-        new = console.service(premium).primary()["id"]
+        new = service.primary()["id"]
         label = me.attribute("svg.cluster", "aria-label")
         return new != old["id"] and f"Clients connect to node {new}, the primary" in label
 
@@ -245,8 +262,9 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
     me.follow("Backups", "Back up now")
     me.sees("A full backup was taken", "[role=status].success")
 
+    client.set("k", "x")
     moment = (int(time.time()) + 1) // step * step + step
-    before, after, numbers = set(), set(), itertools.count()
+    before, after, numbers = {b"k"}, set(), itertools.count()
 
     def write():
         key, started = b"k%d" % next(numbers), time.time()
@@ -261,7 +279,7 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
 
     def holds_the_moment():
         held = set(connect(me).keys("k*"))
-        return before and before <= held and not after & held
+        return before <= held and not after & held
 
     utc = datetime.fromtimestamp(moment, UTC)
     me.fill("#fork-name", f"{name} as it was")
@@ -269,6 +287,7 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
     me.follow("Fork", "Services", f"{name} as it was")
     me.sees_status("running")
     assert holds_the_moment()
+    power_off(me.console, me.path)
 
     me.follow("Services", name, "Backups")
     local = utc + timedelta(hours=2)
@@ -288,6 +307,7 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
     wait_for("the restore", is_done, 120)
     me.sees_status("running")
     assert holds_the_moment()
+    power_off(me.console, me.path)
 
 
 def check_layout(me, name):
@@ -315,7 +335,7 @@ def test_a_service_gets_shards_and_is_forked_with_the_slider(me, console):
         me.sees("Keys\n900\n", "#summary")
         check_layout(me, "resharding")
     me.sees_status("running")
-    assert me.text(".resharding") == ""
+    me.retry("the progress bar to disappear", lambda: me.text(".resharding") == "")
 
     me.follow("Metrics")
     assert me.text("[aria-label=Shard] [aria-current]") == "All shards"
@@ -334,9 +354,7 @@ def test_a_service_gets_shards_and_is_forked_with_the_slider(me, console):
     me.follow("Services", "before its keys")
     me.sees_status("running")
     assert connect(me).dbsize() == 0 and me.text("#shards") == ""
-
-    for created in (me.path, path):
-        assert console.api("PATCH", created, {"power": "off"})[0] == 200
+    power_off(console, me.path, path)
 
 
 def test_a_service_is_resized_deleted_and_undeleted(me, console):
@@ -357,17 +375,18 @@ def test_a_service_is_resized_deleted_and_undeleted(me, console):
     me.fill("#confirm", "something else")
     me.follow("Delete service")
     me.sees("nothing was deleted", ".field-error")
-    assert console.api("GET", f"/services/{service_id}")[1]["health"] == "running"
+    console.wait_running(service_id)
     me.fill("#confirm", "carts")
     me.follow("Delete service")
     me.sees("carts", "#deleted")
-    assert "carts" not in me.text("#now")
+    me.retry("the list without the service", lambda: "carts" not in me.text("#now"))
     assert console.api("GET", f"/services/{service_id}")[0] == 404
 
     me.follow("Restore carts", "Restore service", "Services", "carts")
     me.sees_status("running")
     assert "Startup-2" in me.text("#summary")
     assert connect(me).get("last") == b"write"
+    power_off(console, me.path)
 
 
 def test_a_service_is_restricted_renamed_and_powered_off_and_on(me, console):
@@ -418,6 +437,9 @@ def test_a_service_is_restricted_renamed_and_powered_off_and_on(me, console):
     me.sees_status("off")
     me.follow("Power on")
     me.sees_status("running")
+
+    power_off(console, f"/services/{service.dir.name}")
+    wait_for("the stop", lambda: not service.status()["running"])
 
 
 @pytest.mark.parametrize("fault", ["stops", pytest.param("hangs", marks=pytest.mark.long)])

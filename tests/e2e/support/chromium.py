@@ -180,7 +180,7 @@ class Browser:
             [has_hit] = self.retry("the page", lambda: [self.script("return !window.aim")])
             return has_hit
 
-        self.retry(f"the control {label!r}", click)
+        self.retry(f"the control {label!r}", click, 120)
 
     def navigate(self, action, *args):
         """Performs an action that leads to another page, and waits until that has loaded."""
