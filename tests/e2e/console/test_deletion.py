@@ -8,6 +8,7 @@ import signal
 import pytest
 from test_pages import Session
 
+from damage import exchange
 from harness import pontoon, stop_process, wait_for
 from suspension import suspend
 
@@ -36,14 +37,13 @@ def cli(console, *args, **options):
 @contextlib.contextmanager
 def broken_store(console, looks_empty=False):
     store, moved = console.dir / "archive", console.dir / "archive-moved"
-    store.rename(moved)
     if looks_empty:
-        store.mkdir()
+        moved.mkdir()
     else:
-        store.write_text("not a directory")
+        moved.write_text("not a directory")
+    exchange(store, moved)
     yield
-    store.rename(console.dir / "archive-broken")
-    moved.rename(store)
+    exchange(store, moved)
 
 
 def destroy(nodes):

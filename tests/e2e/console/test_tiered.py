@@ -9,6 +9,7 @@ from test_metrics import history
 from test_pages import Session
 from test_workloads import cli, settings
 
+from damage import replaced_by_a_file
 from harness import wait_for
 from tiered_data import assert_filled, fill, keys_for
 
@@ -85,20 +86,17 @@ def test_the_old_node_stays_until_its_log_is_archived(console):
     shop.archive_log()
     wait_for("a purge", lambda: shop.service.admin("snapshot") and old_node()["purged"], 60)
 
-    away = shop.archive.rename(shop.archive.with_name("away"))
-    shop.archive.write_text("not a directory")
-    shop.command("SET", "key", "early")
-    early = old_node()["applied"]
-    shop.command("SET", "key", "late")
-    shop.service.admin("snapshot")
+    with replaced_by_a_file(shop.archive):
+        shop.command("SET", "key", "early")
+        early = old_node()["applied"]
+        shop.command("SET", "key", "late")
+        shop.service.admin("snapshot")
 
-    # The larger disk needs a new node.
-    shop.cli("settings", "--set", "tiered=yes")
-    wait_for("the removal to wait", lambda: shop.problems("once its log is archived"), 120)
-    assert node_ids() == [1, 2]
+        # The larger disk needs a new node.
+        shop.cli("settings", "--set", "tiered=yes")
+        wait_for("the removal to wait", lambda: shop.problems("once its log is archived"), 120)
+        assert node_ids() == [1, 2]
 
-    shop.archive.unlink()
-    away.rename(shop.archive)
     wait_for("the old node to leave", lambda: node_ids() == [2], 120)
     assert status(console, shop.id)["max_data_bytes"] == 512 << 20
     shop.restore("--index", early)

@@ -1,8 +1,12 @@
 """Damages the files of archives and stores."""
 
 import contextlib
+import ctypes
 import os
 from pathlib import Path
+
+AT_FDCWD = -100
+RENAME_EXCHANGE = 2
 
 
 def flip_bit(path, at=None):
@@ -11,6 +15,25 @@ def flip_bit(path, at=None):
     with path.open("r+b") as file:
         byte = os.pread(file.fileno(), 1, at) or b"\0"
         os.pwrite(file.fileno(), bytes([byte[0] ^ 1]), at)
+
+
+def exchange(first, second):
+    """Swaps two paths at once. Between two renames, a running backup would create the directory."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.renameat2(AT_FDCWD, bytes(first), AT_FDCWD, bytes(second), RENAME_EXCHANGE) != 0:
+        raise OSError(ctypes.get_errno(), f"cannot exchange {first} and {second}")
+
+
+@contextlib.contextmanager
+def replaced_by_a_file(directory):
+    away = directory.with_name("away")
+    away.write_text("not a directory")
+    exchange(directory, away)
+    try:
+        yield
+    finally:
+        exchange(directory, away)
+        away.unlink()
 
 
 def both_copies(path):

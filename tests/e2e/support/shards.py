@@ -9,6 +9,7 @@ import socket
 
 from redis.cluster import RedisCluster
 
+from damage import replaced_by_a_file
 from harness import Cluster, Service, pontoon, wait_for
 from ports import given
 from suspension import suspend
@@ -75,17 +76,9 @@ def suspended(shard, nodes=None):
         shard.wait_healthy()
 
 
-@contextlib.contextmanager
 def unavailable_archive(console):
     """Makes a console's backups fail, so a move copies its keys and then waits."""
-    archive = console.dir / "archive"
-    away = archive.rename(archive.with_name("away"))
-    archive.write_text("not a directory")
-    try:
-        yield
-    finally:
-        archive.unlink()
-        away.rename(archive)
+    return replaced_by_a_file(console.dir / "archive")
 
 
 class Shard(Service):
