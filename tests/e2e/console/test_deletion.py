@@ -56,6 +56,7 @@ def destroy(nodes):
 
 
 @pytest.mark.broken_disk
+@pytest.mark.long_lease
 def test_a_service_without_a_majority_is_archived_from_its_disk(new_console):
     console = new_console()
     service_id = console.create("premium")
@@ -114,9 +115,7 @@ def test_a_user_can_accept_the_loss(new_console, interface):
 
     with broken_store(console):
         console.api("DELETE", path)
-        wait_for(
-            "the blocked deletion", lambda: console.api("GET", path)[1]["deletion_blocked"], 30
-        )
+        wait_for("the blocked deletion", lambda: console.api("GET", path)[1]["deletion_blocked"])
 
         if interface == "page":
             user = Session(console)
@@ -135,6 +134,7 @@ def test_a_user_can_accept_the_loss(new_console, interface):
 
 
 @pytest.mark.broken_disk
+@pytest.mark.long_lease
 def test_a_write_that_only_the_witness_still_has_is_archived(new_cluster, backup, tmp_path):
     cluster = new_cluster("business")
     primary, standby = cluster.primary(), cluster.standby()

@@ -210,7 +210,7 @@ def test_input_survives_a_power_off(service):
     earlier = service.open()
     service.console.api("PATCH", f"/services/{service.id}", {"power": "off"})
     wait_for("the node to stop", lambda: service.console.api("GET", service.path)[0] == 409)
-    assert "powered off" in service.open().page.text
+    wait_for("the page to say so", lambda: "powered off" in service.open().page.text)
     assert service.open().save({"service-name": "idle"}).page.result == "Saved. Name: idle."
 
     refused = earlier.save({"timeout": "44", "backup-hour": "11"})

@@ -98,6 +98,6 @@ def test_the_old_node_stays_until_its_log_is_archived(console):
         assert node_ids() == [1, 2]
 
     wait_for("the old node to leave", lambda: node_ids() == [2], 120)
-    assert status(console, shop.id)["max_data_bytes"] == 512 << 20
+    assert wait_for("a sample", lambda: status(console, shop.id))["max_data_bytes"] == 512 << 20
     shop.restore("--index", early)
     assert shop.command("GET", "key") == b"early"

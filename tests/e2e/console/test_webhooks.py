@@ -63,8 +63,10 @@ def test_a_switchover_is_told_from_a_failover(new_console, receiver):
     def changes():
         return [e for e in received(receiver, "/json", secret) if e["kind"] == "failover"]
 
+    first = service.primary()["id"]
     wait_for("a switchover", lambda: console.api("POST", path + "/switchover", {})[0] == 200)
     wait_for("its webhook", changes)
+    wait_for("the supervisor to see it", lambda: service.primary()["id"] != first)
     service.wait_healthy()
     primary = service.primary()["pid"]
     # A node that hangs still looks healthy for a moment.
