@@ -312,11 +312,10 @@ impl Backups {
         let request = self.restore_request(id, &timeline, &RestoreTarget::NEWEST)?;
         args.extend(request.to_args());
         args.push(format!("--scratch={}", self.archives.verify_dir.display()));
-        args.extend(
-            self.store
-                .shard_number(id)?
-                .map(|number| format!("--shard={number}")),
-        );
+        // The archive may list shards that the service no longer has. One that lists none counts as
+        // shard 0.
+        let (_, number) = pontoon_control::shards::split(id);
+        args.push(format!("--shard={number}"));
 
         let output = watched(&args, stalled).await?;
         let output = serde_json::from_slice(&output).unwrap_or(serde_json::Value::Null);

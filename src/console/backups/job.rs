@@ -1,7 +1,7 @@
 //! Runs a backup job for a service, and records its result in the console's database.
 
 use std::io::ErrorKind;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
@@ -32,8 +32,14 @@ impl Backups {
         }
 
         let _guard = self.locks.of(id).await;
-        ensure_on(&self.services.service(id)?)?;
+        self.ensure_running(id)?;
         self.archive(id, base).await
+    }
+
+    /// Fails if the service is powered off, or is being deleted or restored.
+    pub(crate) fn ensure_running(&self, id: &str) -> Result<(), Error> {
+        ensure_on(&self.services.service(id)?)?;
+        self.ensure_not_restoring(id)
     }
 
     /// Like [`Backups::back_up`], for a caller that already holds the service's backup lock.
@@ -68,6 +74,7 @@ impl Backups {
             was_due: false,
         };
         let result = job.run(&mut recorder, log_permit).await;
+        self.ensure_current(id, cluster)?;
 
         // Record the archived log files even if the full backup that followed them failed.
         if !recorder.added.is_empty() || matches!(result, Ok(true)) {
@@ -148,20 +155,17 @@ impl Recorder<'_> {
         }
         store.set(&format!("archived/{id}"), started_ms)
     }
-}
 
-#[async_trait]
-impl Owner for Recorder<'_> {
-    type Error = Error;
-
-    async fn sources(&self) -> Result<Vec<Client>, Error> {
+    /// Waits until a data node is reported as reachable, and connects to all that are.
+    async fn connect(&self) -> Result<Vec<Client>, Error> {
         let deployment = self.deployment;
         let services = &self.backups.services;
         let mut changes = services.changes.subscribe();
         let attempts = async {
             loop {
-                // Stop waiting if the service was deleted.
+                // Stop waiting if the service was deleted, or its nodes are being replaced.
                 services.service(self.id)?;
+                self.backups.ensure_not_restoring(self.id)?;
                 let attempts: Vec<_> = rank_nodes(&services.nodes(self.id))
                     .into_iter()
                     .filter_map(|id| deployment.nodes.iter().find(|node| node.id == id))
@@ -182,6 +186,25 @@ impl Owner for Recorder<'_> {
         let attempts = attempts.unwrap_or(Ok(Vec::new()))?;
         connect_sources(attempts).await.map_err(Error::Conflict)
     }
+}
+
+#[async_trait]
+impl Owner for Recorder<'_> {
+    type Error = Error;
+
+    async fn sources(&self) -> Result<Vec<Client>, Error> {
+        let deadline = Instant::now() + SOURCE_TIMEOUT;
+        loop {
+            let started = Instant::now();
+            let result = self.connect().await;
+
+            // A node that is only slow gets another attempt. One that has stopped refuses at once.
+            let was_slow = started.elapsed() >= admin_client::CONNECT_TIMEOUT;
+            if result.is_ok() || !was_slow || Instant::now() >= deadline {
+                return result;
+            }
+        }
+    }
 
     async fn record_log(&mut self, log: Option<Manifest>, _started_ms: u64) -> Result<(), Error> {
         self.added.extend(log);
@@ -198,11 +221,7 @@ impl Owner for Recorder<'_> {
     }
 
     fn confirm_due(&mut self) -> Result<bool, Error> {
-        // If the service was deleted while the job ran, do not record the job's files in the
-        // database.
-        let service = self.backups.services.service(self.id);
-        let service = service.inspect_err(|_| self.added.clear())?;
-
+        let service = self.backups.services.service(self.id)?;
         self.was_due = self.backups.is_base_due(&service)?;
         Ok(self.was_due)
     }

@@ -10,6 +10,7 @@ mod choice;
 mod damage;
 mod database;
 pub mod deletion;
+mod interruptions;
 mod job;
 pub mod pending_forks;
 pub mod quorum_loss;

@@ -23,6 +23,7 @@ use pontoon_supervisor::replaced::{self, ReplacedCluster};
 use pontoon_supervisor::self_exec::watched;
 
 use crate::backups::Backups;
+use crate::interruptions::JobStart;
 use crate::schedule::POLL_INTERVAL;
 
 const FAILURE: &str = "cannot archive the last writes of the nodes that a restore replaced";
@@ -192,6 +193,8 @@ impl Backups {
 
         let chain = self.inventory(id, timeline, 0).await?.manifests;
         let newest = chain.last().context("the disks hold no data")?;
+        // If the shard was removed meanwhile, a later one with its ID would inherit the timeline.
+        self.services.service(id)?;
         self.store.insert_timeline(id, timeline, &later)?;
         self.store.archived(id, timeline, newest.number)?;
         let text = format!("archived the last writes of the replaced timeline {timeline}");
@@ -202,24 +205,31 @@ impl Backups {
 
 /// Periodically archives the last writes of nodes that a restore replaced, until the service is
 /// deleted.
-pub(crate) async fn keep_archived(backups: &Backups, id: &str) {
+pub(crate) async fn keep_archived(backups: &Backups, original: &Service) {
+    let id = original.id.as_str();
     let mut failures = TaskFailures::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let service = match backups.store.service(id) {
+        let service = match backups.services.reread(original) {
             Ok(Some(service)) => service,
             Ok(None) => return,
             Err(_) => continue,
         };
         // Do not archive during a restore: an interrupted restore is repeated, and must find the
         // archive unchanged.
-        if !service.restore.is_empty() || service.wanted == DesiredState::Gone {
+        let is_restoring = !service.restore.is_empty() || backups.is_restoring(id);
+        if is_restoring || service.wanted == DesiredState::Gone {
             continue;
         }
 
         let started = std::time::Instant::now();
+        let job = JobStart::now(backups, &service);
         let result = backups.archive_replaced(&service, None).await;
         let has_failed = result.is_err();
+        if has_failed && job.was_interrupted() {
+            continue;
+        }
+
         if let Some(text) = failures.record(FAILURE, result) {
             backups.events.note(Some(id), "problem", &text);
         }

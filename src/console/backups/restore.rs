@@ -128,6 +128,9 @@ impl Backups {
     pub async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
         let id = service.id.as_str();
         let shards = self.store.restored_with(id)?;
+        // No further backup starts during the restore, so the locks need not be held.
+        drop(self.pause_backups(&shards).await);
+
         let ids: Vec<String> = shards.iter().map(|shard| shard.id.clone()).collect();
         let clusters: Vec<_> = ids.iter().map(|id| self.services.cluster_of(id)).collect();
         let started_ms = now_ms();

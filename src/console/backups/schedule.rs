@@ -20,6 +20,7 @@ use pontoon_console_service_admin::users::Users;
 use pontoon_control::model::{DesiredState, Overview, Service};
 
 use crate::backups::{Backups, UNVERIFIED};
+use crate::interruptions::JobStart;
 use crate::replaced;
 use crate::retention::REMOVED_SHARD;
 
@@ -83,9 +84,18 @@ pub async fn schedule(backups: Arc<Backups>, users: Arc<Users>) {
 
 /// Takes and verifies the scheduled backups of a service, until the service is deleted.
 pub async fn keep(backups: Arc<Backups>, id: String) {
+    let service = loop {
+        match backups.store.service(&id) {
+            Ok(Some(service)) => break service,
+            Ok(None) => return,
+            Err(error) => tracing::warn!(service = id, %error, "cannot start the backups yet"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+
     let rules = backups.rules.clone();
-    let service_id = id.clone();
-    tokio::spawn(async move { rules.keep_copied(&service_id).await });
+    let copied = service.clone();
+    tokio::spawn(async move { rules.keep_copied(&copied).await });
 
     if let Err(error) = backups.remove_unfinished(&id).await {
         // A warning is enough: pruning removes unfinished files once they are a day old, and the
@@ -95,21 +105,21 @@ pub async fn keep(backups: Arc<Backups>, id: String) {
 
     // These run concurrently, so that a slow verification does not delay archiving.
     tokio::join!(
-        keep_archived(&backups, &id),
-        keep_verified(&backups, &id),
+        keep_archived(&backups, &service),
+        keep_verified(&backups, &service),
         backups.repair_archives(&id),
-        replaced::keep_archived(&backups, &id)
+        replaced::keep_archived(&backups, &service)
     );
 
     backups.locks.forget(&id);
     backups.locks.forget(&replaced::lock_name(&id));
 }
 
-async fn keep_archived(backups: &Backups, id: &str) {
+async fn keep_archived(backups: &Backups, original: &Service) {
     let mut backoff = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match backups.store.service(id) {
+        match backups.services.reread(original) {
             Ok(Some(service)) if service.wanted == DesiredState::On => {
                 poll_schedule(backups, &service, &mut backoff).await;
             }
@@ -119,16 +129,16 @@ async fn keep_archived(backups: &Backups, id: &str) {
     }
 }
 
-async fn keep_verified(backups: &Backups, id: &str) {
+async fn keep_verified(backups: &Backups, original: &Service) {
     let mut failure = None;
     loop {
-        match backups.store.service(id) {
+        match backups.services.reread(original) {
             // Skip a service that is being deleted: its nodes are about to be removed, and its
             // backups are not pruned during the grace period.
             Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
             Ok(Some(service)) => {
                 verify_and_prune(backups, &service, &mut failure).await;
-                prune_if_due(backups, id).await;
+                prune_if_due(backups, &service.id).await;
             }
             Ok(None) => return,
             Err(_) => {}
@@ -170,12 +180,14 @@ async fn poll_schedule(
 
     let started = Instant::now();
     let is_backing_off = backoff.as_ref().is_some_and(|(_, until)| started < *until);
+    let job = JobStart::now(backups, service);
     match run_due_job(backups, service, &overview, is_backing_off).await {
+        Err(_) if job.was_interrupted() => *backoff = None,
         // During a backoff, a job only archives the log, so its result does not show whether full
         // backups work again.
         _ if is_backing_off => {}
         Ok(()) => *backoff = None,
-        // A planned stop or a change of plan may have removed the node that the backup was reading
+        // A restart or a change of plan may have removed the node that the backup was reading
         // from. Retry without a backoff, and report a problem only if the retry fails too.
         Err(Error::Conflict(_)) if backoff.is_none() => {
             *backoff = Some((LastFailure::default(), started));
@@ -287,6 +299,7 @@ async fn verify_and_prune(
 
     // Pruning is safe after a failure too, because it relies only on verified backups. It also
     // reports the damage that the verification has found, and makes a new full backup due.
+    let job = JobStart::now(backups, service);
     let pruned = backups.prune(id).await;
 
     // A full backup that was taken meanwhile still needs its own verification.
@@ -297,14 +310,15 @@ async fn verify_and_prune(
     // If verification and pruning both failed, they have the same cause, so only the verification
     // failure is reported.
     let (context, result) = match verified {
+        // Unlike a verification, pruning needs the service's directory.
+        Ok(()) if job.was_interrupted() => return,
         Ok(()) => (events::PRUNE_FAILED, pruned),
         failed => (events::VERIFY_FAILED, failed),
     };
     let Err(error) = result else {
         return;
     };
-    // The service was deleted meanwhile.
-    if matches!(backups.store.service(id), Ok(None)) {
+    if backups.services.is_gone(service) {
         return;
     }
 
@@ -326,6 +340,8 @@ async fn run_due_job(
     is_backing_off: bool,
 ) -> Result<(), Error> {
     let id = service.id.as_str();
+    // Decide under the lock, because a backup that is running may leave nothing due.
+    let _guard = backups.locks.of(id).await;
     let now = now_ms().cast_unsigned();
     let situation = Situation {
         now,
@@ -344,7 +360,8 @@ async fn run_due_job(
         return Ok(());
     };
 
-    let added = backups.back_up(id, base).await?;
+    backups.ensure_running(id)?;
+    let added = backups.archive(id, base).await?;
     if added.iter().any(|file| file.kind == "base") {
         backups.store.set(&format!("base/{id}"), &now.to_string())?;
     }
@@ -399,7 +416,10 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
 mod tests {
     use futures_util::FutureExt;
 
+    use pontoon_console_provisioning::service::unobserved;
+    use pontoon_console_service_state::status_cache::CachedStatus;
     use pontoon_console_service_state::webhooks::KINDS;
+    use pontoon_control::model::Node;
 
     use super::*;
     use crate::testing::backups_with_one;
@@ -431,6 +451,39 @@ mod tests {
         let base = unverified_backup(&backups, "s-1");
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
         assert!(KINDS.contains(&"problem"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_backup_of_a_shard_that_was_removed_meanwhile_is_no_problem() {
+        let dir = tempfile::tempdir().unwrap();
+        let backups = backups_with_one(dir.path());
+        let store = &backups.store;
+        let added = store.begin_restore("s-1", "newest", 2, |_| Ok(Some(7101)));
+        let shard = backups.services.service(&added.unwrap()[0]).unwrap();
+        let mut overview = unobserved(shard.clone());
+        overview.nodes.push(Node {
+            role: "primary".into(),
+            ..Node::default()
+        });
+        backups.services.status_cache.publish(CachedStatus {
+            overview,
+            is_restoring: false,
+        });
+
+        store.remove_shards("s-1", 1, 0).unwrap();
+        poll_schedule(&backups, &shard, &mut None).await;
+        assert_eq!(backups.events.counts_of("main").get("problem"), None);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn jobs_do_not_go_on_for_a_later_shard_with_the_same_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let backups = backups_with_one(dir.path());
+        let mut service = backups.services.service("s-1").unwrap();
+        assert!(keep_verified(&backups, &service).now_or_never().is_none());
+
+        service.created_ms -= 1;
+        assert!(keep_verified(&backups, &service).now_or_never().is_some());
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -64,6 +64,10 @@ impl Backups {
         let results = join_all(ids.iter().map(|id| self.back_up(id, base))).await;
         let mut added = Vec::new();
         for (number, result) in results.into_iter().enumerate() {
+            // A shard that was removed meanwhile is no part of the service any more.
+            if number > 0 && matches!(result, Err(Error::NoService(_))) {
+                continue;
+            }
             added.extend(result.map_err(|error| of_shard(number, ids.len(), error))?);
         }
         Ok(added)

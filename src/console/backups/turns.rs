@@ -41,9 +41,12 @@ impl Turns {
         base_permit(&self.bases, wanted).await
     }
 
-    /// Drops the lock of a deleted service.
+    /// Drops the lock of a deleted service, unless a later shard with the same ID is using it.
     pub(crate) fn forget(&self, id: &str) {
-        self.services.lock().remove(id);
+        let mut locks = self.services.lock();
+        if locks.get(id).map(Arc::strong_count) == Some(1) {
+            locks.remove(id);
+        }
     }
 }
 
@@ -57,6 +60,7 @@ mod tests {
     async fn backups_are_limited_per_service_and_full_backups_in_total() {
         let locks = Turns::default();
         let guard = locks.of("a").await;
+        locks.forget("a");
         assert!(locks.of("a").now_or_never().is_none());
         assert!(locks.of("b").now_or_never().is_some());
         drop(guard);

@@ -77,6 +77,8 @@ impl Task {
         let mut failures = TaskFailures::default();
         while let Some(change) = self.current() {
             let result = async { self.step(change?).await }.await;
+            // A power-off or a deletion stops the nodes in the middle of a step.
+            let result = if self.is_stopped() { Ok(()) } else { result };
             let mut delay = POLL_INTERVAL;
             if let Err(error) = &result {
                 self.report(format!("retrying after: {error:#}"));
@@ -101,6 +103,11 @@ impl Task {
             running.remove(&self.id);
         }
         change
+    }
+
+    fn is_stopped(&self) -> bool {
+        let stored = self.context.store.service(&self.id);
+        stored.is_ok_and(|service| service.is_none_or(|s| s.wanted != DesiredState::On))
     }
 
     fn report(&self, doing: String) {
@@ -185,6 +192,8 @@ impl Task {
             }
             Step::MarkMoved => context.store.mark_slots_moved(&self.id, change)?,
             Step::Unlist => {
+                let removed = shards.get(usize::from(change.goal)..).unwrap_or_default();
+                let _paused = context.backups.pause_backups(removed).await;
                 resize::shrink(&root, change.goal)?;
                 forget_shards(&context, shards, change.goal)?;
             }

@@ -17,6 +17,7 @@ use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in, may_replace};
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_console_service_state::{EventLog, Services};
+use pontoon_control::model::Service;
 use pontoon_resp::Value;
 use pontoon_settings::SETTINGS;
 
@@ -196,13 +197,15 @@ impl RulesCopier {
 
     /// Polls the service's users and settings until the service is deleted, so that the saved copy
     /// includes changes that were not made through the console.
-    pub async fn keep_copied(&self, id: &str) {
+    pub async fn keep_copied(&self, service: &Service) {
+        let id = service.id.as_str();
         let mut session = None;
         let mut failures = TaskFailures::default();
-        while !matches!(self.services.store.service(id), Ok(None)) {
+        while !matches!(self.services.reread(service), Ok(None)) {
             match self.poll(id, &mut session).await {
                 // A missing primary is not reported: without one, the users and settings cannot change.
                 Err(Error::Conflict(_) | Error::NoService(_)) => {}
+                Err(_) if self.services.is_gone(service) => {}
                 result => {
                     let what =
                         "cannot copy the users and settings, so a restore could undo changes";

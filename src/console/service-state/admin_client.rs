@@ -7,7 +7,7 @@ use pontoon_console_provisioning::provider::Deployment;
 use pontoon_net::tls::peer::Credentials;
 
 /// How long a node may take to accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for an admin request to the primary.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -63,6 +63,19 @@ impl Services {
         self.store.existing_service(id)
     }
 
+    /// Reads the desired state of `service` again. Returns `None` if it no longer exists, even if
+    /// a later shard has the same ID.
+    pub fn reread(&self, service: &Service) -> anyhow::Result<Option<Service>> {
+        let stored = self.store.service(&service.id)?;
+        Ok(stored.filter(|stored| stored.created_ms == service.created_ms))
+    }
+
+    /// Whether `service` has been removed, or is being deleted.
+    pub fn is_gone(&self, service: &Service) -> bool {
+        self.reread(service)
+            .is_ok_and(|now| now.is_none_or(|now| now.wanted == DesiredState::Gone))
+    }
+
     /// A service's nodes, as they were last observed.
     pub fn nodes(&self, id: &str) -> Vec<Node> {
         let overview = self.status_cache.overview(id);
