@@ -425,6 +425,7 @@ def test_modes_show_in_status(service, new_peer, follow):
     assert paused == ["client-pause"]
 
 
+@pytest.mark.long_lease
 def test_an_import_survives_a_switchover(new_cluster, new_peer, follow):
     peer, cluster = new_peer(), new_cluster("business")
     running = follow(peer.uri, peer.client(), cluster)

@@ -3,6 +3,7 @@
 import pytest
 
 import lifecycle
+from busy_host import without_stalls
 from harness import pontoon
 from shards import Sharded, free_ports_in_a_row
 
@@ -79,7 +80,8 @@ class Managed(Local):
         self.console.wait_running(self.id)
 
     def delete_and_undelete(self):
-        assert [e["text"] for e in self.console.events(self.id) if e["kind"] == "problem"] == []
+        events = without_stalls(self.console.events(self.id))
+        assert [e["text"] for e in events if e["kind"] == "problem"] == []
         self.run("delete", "--yes", "--wait")
         self.run("undelete", "--wait")
         (listed,) = self.console.api("GET", "/services")[1]

@@ -12,6 +12,12 @@ from harness import wait_for
 OVERDUE = "no full backup has been taken and verified for 30 hours"
 
 
+def is_verification_pending(console, service_id):
+    with contextlib.closing(sqlite3.connect(console.dir / "console.db", timeout=60)) as database:
+        sql = "SELECT 1 FROM settings WHERE name = ?"
+        return bool(database.execute(sql, [f"unproven/{service_id}"]).fetchall())
+
+
 def backdate_verifications(console, service_id, hours):
     name = f"verifications/{service_id}"
     with contextlib.closing(sqlite3.connect(console.dir / "console.db")) as database, database:
@@ -37,6 +43,8 @@ def test_an_overdue_full_backup_raises_an_alert(new_console):
         return backups and backups[-1]["verification"] == "verified"
 
     wait_for("the first verification", is_verified, 120)
+    # A console that is stopped before it has pruned verifies the backup again.
+    wait_for("the pruning", lambda: not is_verification_pending(console, service_id))
     console.process.terminate()
     console.process.wait()
     backdate_verifications(console, service_id, 31)

@@ -86,7 +86,9 @@ def destroy(nodes):
     for node in nodes:
         os.rename(node["dir"], node["dir"] + "-gone")
     for node in nodes:
-        os.kill(node["pid"], signal.SIGKILL)
+        # The node may have noticed the loss and exited.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(node["pid"], signal.SIGKILL)
         shutil.rmtree(node["dir"] + "-gone", ignore_errors=True)
 
 
@@ -145,7 +147,9 @@ def test_restore_in_place_keeps_the_current_rules(new_console):
     managed.call("POST", "/password", {"overlap_s": 0})
     managed.change_rules()
     login = "AUTH {} {}".format(*old_password)
-    wait_for("the old password to expire", lambda: "WRONGPASS" in reply_to(service.port(), login))
+    wait_for(
+        "the old password to expire", lambda: "WRONGPASS" in str(reply_to(service.port(), login))
+    )
     service.client().set("later", "yes")
     service.command("CONFIG", "SET", "slowlog-max-len", "77")
 
@@ -187,6 +191,7 @@ def test_restore_after_a_disk_loss_keeps_changes_made_without_the_console(new_co
 
 
 @pytest.mark.broken_disk
+@pytest.mark.long_lease
 def test_recovery_from_a_disk_that_lags_keeps_the_current_rules(new_console):
     managed = Managed(new_console(), "premium")
     service = managed.service

@@ -33,10 +33,12 @@ def state(service):
 
 
 def has_slots(service):
-    """A service has a slot map from the start of its first move."""
+    """Whether the log has a slot map, as it does from the start of the first move."""
     try:
         with service.client() as client:
-            return client.info("cluster").get("cluster_slots_version", 0) > 0
+            version = client.info("cluster").get("cluster_slots_version", 0)
+            # INFO shows a map before its log entry has a time. A write waits for that entry.
+            return version > 0 and client.set(KEYS[0], "during")
     except redis.RedisError:
         return False
 
