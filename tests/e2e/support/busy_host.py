@@ -2,8 +2,8 @@
 
 import re
 
-# A single slow fsync is reported, and a status that the console reads late looks like a slow clock.
-STALL = re.compile(r"node \d+: (resolved: )?(slow disk: an fsync took|clock is \d s behind)")
+# The console rightly reports a single slow fsync, which the writes of other tests can cause.
+STALL = re.compile(r"node \d+: (resolved: )?slow disk: an fsync took")
 
 
 def without_stalls(events):
