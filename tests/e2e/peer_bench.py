@@ -9,7 +9,9 @@ and 100-byte values. The peers sync their log before they reply, and never rewri
 take turns, and a ratio is the median of the turns' ratios, with the lowest and the highest.
 
 For pipelined GET, valkey-benchmark needs about as much CPU as a server, and so limits the rate.
-A store merges fewer writes in short turns; `--seconds 10` shows its cost under a steady load.
+Pontoon's stores are flushed after each turn, so that they do not write during a peer's. That counts
+toward the cost of SET from many clients, but not toward its rate. A store merges fewer writes in
+short turns; `--seconds 10` shows the rate and the cost under a steady load.
 """
 
 import argparse
@@ -21,6 +23,8 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from statistics import mean, median
 from typing import Any, NamedTuple
@@ -57,6 +61,7 @@ ROWS = {
     "plain": Row("hobbyist", SET, 50, 1),
     "set": Row("hobbyist", SET, 50, 16, 1.5),
     "three-lone": Row("premium", SET, 1, 1, 0.5),
+    "three-plain": Row("premium", SET, 50, 1),
     "three": Row("premium", SET, 50, 16, 2.5),
 }
 
@@ -121,6 +126,7 @@ class Server:
         with spawned(*self.generator, *flags) as process:
             assert process.wait() == 0, "the load generator has failed"
         assert self.client.dbsize() == OPTIONS.keys
+        self.flush()
         self.settle()
 
     def requests(self) -> int:
@@ -128,6 +134,9 @@ class Server:
 
     def usage(self) -> list[Counter[str]]:
         return [usage_of(pid) for pid in self.pids]
+
+    def flush(self) -> None:
+        """Completes deferred writes. A peer has none."""
 
     def settle(self) -> None:
         """Waits for background work, which would slow down the next server's turn."""
@@ -154,6 +163,8 @@ class Server:
             wait_for("the load", lambda: process.poll() is not None or self.requests() > warm)
             yield process.pid
             assert process.poll() is None, "the load generator has failed"
+        if row.command == SET:
+            self.flush()
         self.settle()
 
     def samples(self, row: Row) -> Iterator[Sample]:
@@ -170,10 +181,10 @@ class Server:
                 cpu = (cpu_microseconds(generator) - cpu) / (last[0] - first[0])
             written = (disk_bytes() - written) / (self.requests() - requests)
 
-            # A store defers much of its work, so heavy writes are also charged for what happens
-            # between their turns. For a light load, that would mostly be the cost of idling.
-            if row.command == SET and row.pipeline > 1:
-                first = settled
+            # Heavy writes are also charged for the flush, and pipelined ones for purging the log
+            # between their turns. For a lighter load, those would mostly be fixed costs.
+            if row.command == SET and row.connections > 1:
+                first = settled if row.pipeline > 1 else first
                 last = settled = self.requests(), self.usage()
             usage = [now - then for now, then in zip(last[1], first[1], strict=True)]
             yield Sample(rate, last[0] - first[0], usage, cpu, written)
@@ -190,7 +201,21 @@ class Server:
             return int(counter.communicate()[1].split(b",")[0]) / requests
 
 
-def start_pontoon(stack: contextlib.ExitStack, plan: str, variant: str) -> tuple[Server, Cluster]:
+class Pontoon(Server):
+    def __init__(self, name: str, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.nodes = [cluster.primary(), *cluster.nodes("standby")]
+        pids = [node["pid"] for node in self.nodes]
+        super().__init__(name, cluster.port(self.nodes[0]), cluster.status(), pids)
+
+    def flush(self) -> None:
+        # A snapshot flushes the store, whose own timer would take ten seconds.
+        with ThreadPoolExecutor() as pool:
+            ids = [node["id"] for node in self.nodes]
+            list(pool.map(partial(self.cluster.admin, "snapshot", "--node"), ids))
+
+
+def start_pontoon(stack: contextlib.ExitStack, plan: str, variant: str) -> Pontoon:
     variables = dict(word.split("=", 1) for word in variant.split() if "=" in word)
     program = next((word for word in variant.split() if "=" not in word), harness.BIN)
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -198,10 +223,7 @@ def start_pontoon(stack: contextlib.ExitStack, plan: str, variant: str) -> tuple
         cluster = Cluster(directory / "service", plan, ["--unrestricted", "--memory", 2048])
         stack.callback(cluster.stop)
         cluster.start()
-
-    nodes = [cluster.primary(), *cluster.nodes("standby")]
-    pids = [node["pid"] for node in nodes]
-    return Server(variant or "Pontoon", cluster.port(nodes[0]), cluster.status(), pids), cluster
+    return Pontoon(variant or "Pontoon", cluster)
 
 
 def start_peer(stack: contextlib.ExitStack, name: str, like: Cluster, logs: list[str]) -> Server:
@@ -262,7 +284,7 @@ def measure(row: Row, own: list[Server], peers: list[Server]) -> None:
         for other in peers if server is own[0] else own[:1] * (server in own):
             pairs = list(zip(samples, results[other], strict=True))
             print(f"    / {other.name}: rate {spread([a.rate / b.rate for a, b in pairs])}")
-            for node, role in roles if row.pipeline > 1 else []:
+            for node, role in roles if row.connections > 1 else []:
                 ratios = [cost([a], node) / cost([b], node) for a, b in pairs]
                 # A median hides work that falls into few turns, such as a compaction.
                 total = cost(samples, node) / cost(results[other], node)
@@ -291,10 +313,9 @@ def main() -> None:
     }
     for plan in dict.fromkeys(ROWS[name].plan for name in OPTIONS.rows):
         with contextlib.ExitStack() as stack:
-            started = [start_pontoon(stack, plan, variant) for variant in ["", *OPTIONS.variant]]
-            own = [server for server, _ in started]
+            own = [start_pontoon(stack, plan, variant) for variant in ["", *OPTIONS.variant]]
             wanted = [] if OPTIONS.no_peers else setups[plan]
-            peers = [start_peer(stack, name, started[0][1], logs) for name, logs in wanted]
+            peers = [start_peer(stack, name, own[0].cluster, logs) for name, logs in wanted]
             for server in own + peers:
                 server.fill()
 
@@ -304,8 +325,8 @@ def main() -> None:
                     load = f"connections: {row.connections}, pipeline: {row.pipeline}"
                     print(f"{name}: {row.command[0]} ({load})", flush=True)
                     measure(row, own, peers)
-            for server, cluster in started:
-                assert cluster.primary()["pid"] == server.pids[0], "the primary has changed"
+            for server in own:
+                assert server.cluster.primary()["pid"] == server.pids[0], "the primary has changed"
 
 
 if __name__ == "__main__":
