@@ -83,6 +83,8 @@ pub(crate) struct Setup {
     /// The name of the bug to inject. Both this and `failpoint` need the feature `planted-bugs`.
     pub bug: Option<&'static str>,
     pub failpoint: Option<&'static str>,
+    /// Whether the nodes' own disks, if any, have write caches. That makes their syncs slower.
+    pub has_write_caches: bool,
 }
 
 /// A running cluster.

@@ -468,7 +468,11 @@ impl FaultInjector<'_> {
             .collect::<anyhow::Result<Vec<_>>>()?;
 
         let in_flight = self.in_flight()?;
-        let flag = self.rng.random_range(1..=2);
+        let flag = match which {
+            // This fault must expose a missing sync, and flag 1 would flush the write caches.
+            Victims::All if disks.have_write_caches() => 2,
+            _ => self.rng.random_range(1..=2),
+        };
         // Keep the supervisor from restarting the nodes before their disks are remounted.
         signal(self.cluster.supervisor(), Signal::STOP);
         let injected_at = self.load.clock.now();

@@ -149,6 +149,7 @@ fn run_rounds(
     let setup = Setup {
         bug,
         failpoint: case.failpoint,
+        has_write_caches: true,
         ..Setup::default()
     };
     let mut testbed = Testbed::open(bin, &setup, disks)?;

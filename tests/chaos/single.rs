@@ -193,7 +193,11 @@ pub(crate) fn run_power_cuts(
     rng: &mut StdRng,
 ) -> anyhow::Result<()> {
     ensure!(disk::can_mount(), "power cuts need root");
-    let mut testbed = Testbed::open(bin, setup, true)?;
+    let setup = Setup {
+        has_write_caches: true,
+        ..setup.clone()
+    };
+    let mut testbed = Testbed::open(bin, &setup, true)?;
     let mut done = 0;
     let mut ineffective = 0;
     let mut lost = 0;

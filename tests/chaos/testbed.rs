@@ -33,7 +33,7 @@ impl Testbed {
         std::fs::create_dir_all(&home)?;
 
         let disks = if with_disks {
-            Some(Disks::create(&home, dir.path(), 3)?)
+            Some(Disks::create(&home, dir.path(), 3, setup.has_write_caches)?)
         } else {
             None
         };

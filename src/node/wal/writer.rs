@@ -93,9 +93,8 @@ impl Writer {
         if fault_injection::last_page_forgotten() {
             last_page.fill(0);
         }
-        // A simulated disk reads from the file at any alignment. The power cuts of the chaos tests
-        // discard only the page cache, so direct writes would hide a missing sync from them.
-        let tries_direct = shared.options.pace.is_none() && !fault_injection::reply_before_sync();
+        // A simulated disk reads from the file at any alignment.
+        let tries_direct = shared.options.pace.is_none();
 
         Writer {
             shared,
