@@ -91,6 +91,14 @@ impl Window {
         self.borrowed
     }
 
+    /// Whether the pages that a flush frees should be released at once: the loan is ending,
+    /// or the data is filling the last quarter of its limit. Otherwise the next buffer reuses them.
+    pub(crate) fn should_release_pages(&self, disk_room: u64) -> bool {
+        let DataSize { bytes, limit_bytes } = self.data;
+        let is_filling_up = !self.is_steady && limit_bytes > 0 && bytes > limit_bytes / 4 * 3;
+        is_filling_up || self.borrowed > 0 && self.growth(disk_room) == 0
+    }
+
     /// Records that `bytes` were submitted, which has brought the backlog to `backlog`.
     pub(crate) fn record_submit(&mut self, bytes: usize, backlog: usize, disk_room: u64) {
         self.submitted_bytes += bytes;
@@ -172,6 +180,20 @@ mod tests {
         window.record_submit(100, 200, ROOM);
         window.record_progress(100, ROOM);
         assert_eq!(window.borrowed(), 0);
+    }
+
+    #[test]
+    fn pages_are_released_only_when_new_data_needs_the_memory() {
+        for (bytes, backlog, releases) in [(2000, 100, false), (2000, 500, true), (8000, 100, true)]
+        {
+            let mut window = steady(bytes, 9000);
+            window.record_submit(50, backlog, ROOM);
+            assert!(!window.should_release_pages(ROOM));
+
+            window.data.bytes += 50;
+            window.record_submit(50, backlog + 50, ROOM);
+            assert_eq!(window.should_release_pages(ROOM), releases);
+        }
     }
 
     #[test]

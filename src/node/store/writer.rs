@@ -398,13 +398,13 @@ impl Shared {
         let backlog = self.backlog.fetch_sub(bytes, Ordering::Relaxed) - bytes;
         let disk_room = (self.disk_room)();
         let window = &mut queue.window;
-        let has_shrunk = window.borrowed() > 0 && window.growth(disk_room) == 0;
+        let releases_pages = window.should_release_pages(disk_room);
         window.record_flush(backlog, self.backlog_limit, disk_room);
         drop(queue);
         self.room.notify_waiters();
 
         // The allocator would keep the freed pages for ten seconds, while the data takes others.
-        if has_shrunk && memory::is_planned() {
+        if releases_pages && memory::is_planned() {
             let _ = memory::purge();
         }
     }
