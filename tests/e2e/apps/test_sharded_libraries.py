@@ -29,7 +29,8 @@ pytestmark = [
 COMMANDS = {
     "celery": [
         "python produce.py with_celery",
-        "python -m celery -A with_celery worker -c 1 -Q high,default,low,mail",
+        # After a reconnection, the default pool can hold the tasks that it receives forever.
+        "python -m celery -A with_celery worker -P solo -c 1 -Q high,default,low,mail",
     ],
     "rq": [
         "python produce.py with_rq",
