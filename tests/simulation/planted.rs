@@ -85,7 +85,7 @@ const CASES: [Case; 53] = [
         "expiry-by-local-clock",
         &["expiry", "linearizable", "clock"],
     ),
-    case("time-by-own-clock", &["expiry", "linearizable"]),
+    case("time-by-own-clock", &["expiry", "linearizable", "clock"]),
     case("fast-slew", &["clock"]),
     case("torn-transaction", &["whole"]),
     case("stale-standby", &["fresh"]),
