@@ -121,7 +121,7 @@ keys! {
         "[{ id = 1, peer_addr = \"db1:7379\", client_addr = \"db1:6379\", announced = \"db1.example:6379\" }]";
     /// Set to true on exactly one node. That node creates the cluster once all members are
     /// reachable and their logs are empty; the others wait for it. If it is the only member, it
-    /// first waits two seconds for contact from an existing cluster.
+    /// first waits six election timeouts for contact from an existing cluster.
     bootstrap: bool, Switch, false, "";
 
     /// The password of the user `default`. Prefer password_file, because other processes may be

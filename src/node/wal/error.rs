@@ -9,8 +9,8 @@ pub enum Error {
     /// Data that was once durable is corrupt. The node must not start, because it could have
     /// forgotten a vote or an acknowledged write.
     #[error(
-        "{} is corrupt at byte {offset}: {what}. Replace this node with one that has a new id; \
-         a node with an incomplete log must not vote",
+        "{} is corrupt at byte {offset}: {what}. Replace this node with one that has a new id, \
+         or restore a backup if it is the only one; a node with an incomplete log must not vote",
         file.display()
     )]
     Damage {
