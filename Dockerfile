@@ -57,9 +57,13 @@ WORKDIR /src
 # The dependencies come first, so that a change to the source does not compile RocksDB again.
 COPY --from=manifests /manifests .
 RUN cargo build --release --locked --no-default-features
+# Profile-guided optimization doubles the time of the next step. `--build-arg PONTOON_PGO=no` skips
+# it, and so does a toolchain for which rustup cannot add the component.
+ARG PONTOON_PGO=yes
+RUN [ "$PONTOON_PGO" = no ] || rustup component add llvm-tools || true
 COPY . .
 RUN find proto src -name '*.rs' -exec touch {} + \
-    && cargo build --release --locked --no-default-features \
+    && cluster/build-release --no-default-features \
     && install -D target/release/pontoon /out/pontoon
 
 FROM base AS runtime

@@ -45,6 +45,8 @@ services:
       args:
         BASE: "${PONTOON_BASE:-debian:bookworm-slim}"
         RUST: "${PONTOON_RUST:-rust:1-bookworm}"
+        # Profile-guided optimization would delay the first start.
+        PONTOON_PGO: "${PONTOON_PGO:-no}"
     entrypoint: [sh, -euc]
     # Nodes listen at the address by which containers reach this host.
     command:
