@@ -238,6 +238,12 @@ keys! {
     /// The IP addresses and CIDR blocks that may connect, separated by spaces, until CONFIG SET
     /// allow-list overrides them. Empty = all.
     allow_list: String, Text, String::new();
+    /// Also serves Upstash's REST protocol on the client port. Use the same value on every node.
+    /// CONFIG SET overrides it.
+    http: bool, Switch, false;
+    /// Allows ROLE and serves reads at the replica endpoint without READONLY, as Sentinel clients
+    /// expect. Use the same value on every node. CONFIG SET overrides it.
+    sentinel: bool, Switch, false;
     /// The host:port at which clients reach the primary through a gateway. SENTINEL reports it.
     /// Empty = the primary's announced address.
     service_endpoint: String, Text, String::new();

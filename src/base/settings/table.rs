@@ -222,6 +222,16 @@ pub const SETTINGS: &[Setting] = &[
         ..PONTOON
     },
     Setting {
+        name: "http",
+        kind: Bool,
+        default: "no",
+        group: CONNECTIONS,
+        label: "Redis over HTTP",
+        about: "Also serve Upstash's REST protocol on the client port, for serverless and edge \
+                functions",
+        ..PONTOON
+    },
+    Setting {
         name: "search-timeout",
         kind: Number(1, 5000, Milliseconds),
         default: "500",
@@ -247,7 +257,17 @@ pub const SETTINGS: &[Setting] = &[
         group: COMMANDS,
         label: "Reported Redis version",
         about: "The Redis version that INFO and HELLO report, which is 7.4.0 in a new service; \
-                some libraries use hash field expiry only with 7.4.0 or later",
+                some libraries use newer commands only with a later version, such as 8.4.0",
+        ..PONTOON
+    },
+    Setting {
+        name: "sentinel",
+        kind: Bool,
+        default: "no",
+        group: COMMANDS,
+        label: "Sentinel clients",
+        about: "Allow ROLE, which many Sentinel clients send, and let standbys answer reads at \
+                the replica URI without READONLY",
         ..PONTOON
     },
     Setting {

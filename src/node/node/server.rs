@@ -18,7 +18,7 @@ use pontoon_net::tls::proxy::Key;
 use pontoon_server::endpoints::{self, Endpoints};
 use pontoon_server::{
     Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,
-    metrics, replicaof, replicas, shards, staleness, wait,
+    metrics, replicaof, replicas, runtime_config, shards, staleness, wait,
 };
 
 use crate::bridge::{self, GroupDialer, GroupSlot};
@@ -70,6 +70,7 @@ pub(crate) fn create(
     });
 
     server.live.timeout_s.store(config.idle_timeout_s, Relaxed);
+    runtime_config::set_protocols(&server.live, extras.http, extras.sentinel);
     let allow = extras.allow_list.parse::<Allow>();
     let allow = allow.map_err(|error| anyhow::anyhow!("allow_list: {error}"))?;
     server.live.allow.store(Arc::new(allow));

@@ -108,6 +108,8 @@ pub struct RuntimeConfig {
     /// The `run_id` of INFO: 40 random hexadecimal digits, generated at each start.
     pub run_id: String,
     pub(crate) ordered_writes: AtomicBool,
+    pub(crate) http: AtomicBool,
+    pub(crate) sentinel: AtomicBool,
     /// Counts the changes of the users and of the write mode, from which routers cache conclusions.
     pub(crate) policy_version: AtomicU64,
     pub(crate) endpoints: OnceLock<Endpoints>,
@@ -138,6 +140,8 @@ impl RuntimeConfig {
             debug_in_scripts: AtomicBool::new(false),
             run_id: hex::encode(id),
             ordered_writes: AtomicBool::new(false),
+            http: AtomicBool::new(false),
+            sentinel: AtomicBool::new(false),
             policy_version: AtomicU64::new(0),
             endpoints: OnceLock::new(),
             shards: OnceLock::new(),
@@ -173,6 +177,16 @@ impl RuntimeConfig {
         self.ordered_writes.load(Relaxed)
     }
 
+    /// Whether the client port also serves Upstash's REST protocol.
+    pub(crate) fn serves_http(&self) -> bool {
+        self.http.load(Relaxed)
+    }
+
+    /// Whether the service behaves as Sentinel clients expect.
+    pub(crate) fn acts_as_sentinel(&self) -> bool {
+        self.sentinel.load(Relaxed)
+    }
+
     /// Whether subscribers are disconnected by a failover.
     pub fn closes_subscribers(&self) -> bool {
         self.close_subscribers.load(Relaxed)
@@ -202,6 +216,13 @@ impl RuntimeConfig {
         self.asleep_until.store(0, Relaxed);
         None
     }
+}
+
+/// Applies the node's configuration keys `http` and `sentinel`, which the released [`Options`]
+/// cannot hold.
+pub fn set_protocols(live: &RuntimeConfig, http: bool, sentinel: bool) {
+    live.http.store(http, Relaxed);
+    live.sentinel.store(sentinel, Relaxed);
 }
 
 #[cfg(test)]

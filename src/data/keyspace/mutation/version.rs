@@ -47,6 +47,9 @@ pub const SHARDS: u32 = 4;
 pub const TRANSACTIONS: u32 = 5;
 /// From this version, a new HNSW index keeps 8-bit copies. An older node could not load its row.
 pub const QUANTIZED_VECTORS: u32 = 5;
+/// From this version, `http` and `sentinel` can be turned on. An older node would ignore them, so
+/// a failover would lock their clients out.
+pub const CLIENT_PROTOCOLS: u32 = 5;
 
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";

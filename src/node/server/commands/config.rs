@@ -24,7 +24,7 @@ use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::mutation::version::{ASYNC_WRITES, S3FIFO, TIERING};
+use pontoon_keyspace::mutation::version::{ASYNC_WRITES, CLIENT_PROTOCOLS, S3FIFO, TIERING};
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
@@ -268,6 +268,9 @@ fn parse_set(
         }
         if parameter.name == tiering::SETTING && value == "yes" && exec.leading() {
             exec.core.ctx(0).require_cluster_version(TIERING)?;
+        }
+        if matches!(parameter.name, "http" | "sentinel") && value == "yes" && exec.leading() {
+            exec.core.ctx(0).require_cluster_version(CLIENT_PROTOCOLS)?;
         }
         parsed.push((parameter, value));
     }

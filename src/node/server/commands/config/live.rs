@@ -302,6 +302,19 @@ pub(super) static ROWS: &[Row] = &[
         |ctx, value| ctx.server.live.redirect.store(value == "yes", Relaxed),
     ),
     row(
+        "http",
+        |ctx| yes_no(ctx.server.live.serves_http()),
+        |ctx, value| {
+            ctx.server.live.http.store(value == "yes", Relaxed);
+            ctx.server.clients.wake_all();
+        },
+    ),
+    row(
+        "sentinel",
+        |ctx| yes_no(ctx.server.live.acts_as_sentinel()),
+        |ctx, value| ctx.server.live.sentinel.store(value == "yes", Relaxed),
+    ),
+    row(
         "restricted-commands",
         |ctx| ctx.server.live.restricted.names().join(" "),
         |ctx, value| restrict(ctx, value.split_whitespace().map(str::to_string)),
