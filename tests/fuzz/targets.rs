@@ -25,6 +25,7 @@ pub(crate) type Target = fn(&[u8]);
 )]
 pub(crate) const ALL: &[(&str, Target)] = &[
     ("resp", resp),
+    ("rest", pontoon_rest::fuzz::exchange),
     ("dump", dump),
     ("rdb_file", rdb_file),
     ("glob", globs),
