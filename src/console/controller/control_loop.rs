@@ -76,6 +76,7 @@ impl LoopContext {
         self.monitoring.remove(id);
         self.services.durabilities.set(id, None);
         self.services.tierings.set(id, None);
+        self.services.http.set(id, false);
         self.services.changes.notify();
     }
 }

@@ -45,6 +45,7 @@ use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_service_admin::browser::{Keys, Slow};
 use pontoon_console_service_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::http::HttpAccess;
 use pontoon_control::model::{DesiredState, Overview, Principal, Role, Service};
 use pontoon_control::shards::{self, service_of};
 use pontoon_control::tiering::TieringStatus;
@@ -72,6 +73,10 @@ const EVICTION_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct DetailedOverview {
     #[serde(flatten)]
     pub overview: Overview,
+    /// The URL and token for Upstash's SDKs; null if `connection` is.
+    pub http: Option<HttpAccess>,
+    /// Whether the setting `http` is on, sampled every 5 seconds; false until it is known.
+    pub http_enabled: bool,
     /// The durability mode and the lag, sampled every 5 seconds; null without a primary.
     pub durability: Option<DurabilityStatus>,
     /// Both limits and the reads from disk, sampled every 5 seconds; null unless the service is
@@ -209,8 +214,11 @@ impl Operations {
         let id = &overview.service.id;
         let firing = self.console.firing_alerts(id).into_iter();
         let firing: BTreeSet<_> = firing.map(|(_, alert)| alert.metric).collect();
+        let connection = overview.connection.as_ref();
 
         DetailedOverview {
+            http: connection.map(|c| HttpAccess::new(&c.host, c.port, &c.password)),
+            http_enabled: self.console.services.http.is_enabled(service_of(id)),
             deletion_protection: self.is_protected(service_of(id)).unwrap_or(true),
             firing_alerts: firing.into_iter().collect(),
             shards: self.console.shards(id),

@@ -20,6 +20,7 @@ use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_control::clock::ClockStatus;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::http;
 use pontoon_control::tiering::TieringStatus;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::Value;
@@ -222,6 +223,8 @@ pub struct Sampler {
     pub(crate) durability: Option<DurabilityStatus>,
     /// The tiering status from the last INFO reply.
     pub(crate) tiering: Option<TieringStatus>,
+    /// Whether the last INFO reply says that the service answers HTTP requests.
+    pub(crate) serves_http: bool,
     /// The state of cluster time in the last INFO reply.
     clock: Option<ClockStatus>,
 }
@@ -258,6 +261,7 @@ impl Sampler {
         self.unapplied.observe(&info);
         self.durability = DurabilityStatus::from_info(&info);
         self.tiering = TieringStatus::from_info(&info);
+        self.serves_http = http::is_enabled(&info);
         self.clock = ClockStatus::from_info(&info);
         let before = self.before.take();
         self.before = Snapshot::parse(Instant::now(), &info, histogram);

@@ -74,6 +74,7 @@ impl Monitoring {
         if let Some(status) = sampler.durability.take() {
             self.services.durabilities.set(id, Some(status));
             self.services.tierings.set(id, sampler.tiering.take());
+            self.services.http.set(id, sampler.serves_http);
         }
 
         if let Some((sample, reading)) = measured {

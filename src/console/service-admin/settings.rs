@@ -15,6 +15,7 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::rules::SavedRules;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::Services;
+use pontoon_control::http;
 use pontoon_settings::SETTINGS;
 
 use crate::rules::RulesCopier;
@@ -146,6 +147,10 @@ impl Settings {
 
         let mut session = self.services.admin_session(id).await?;
         execute(&mut session, &words).await?;
+
+        if let Some((_, value)) = changes.iter().find(|(name, _)| name == http::SETTING) {
+            self.services.http.set(id, value == "yes");
+        }
         self.services.durabilities.refresh(id, &mut session).await;
         self.rules.copy_change_if_local(id).await;
         Ok(())

@@ -7,6 +7,7 @@ pub mod admin_client;
 mod changes;
 mod durability;
 pub mod events;
+mod http;
 pub mod remote;
 pub mod services;
 pub mod status_cache;

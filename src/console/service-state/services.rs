@@ -17,6 +17,7 @@ use pontoon_net::tls::peer::Credentials;
 
 use crate::changes::Changes;
 use crate::durability::Durabilities;
+use crate::http::HttpServices;
 use crate::remote::Remotes;
 use crate::status_cache::StatusCache;
 use crate::tiering::Tierings;
@@ -34,6 +35,7 @@ pub struct Services {
     pub status_cache: Arc<StatusCache>,
     pub durabilities: Durabilities,
     pub tierings: Tierings,
+    pub http: HttpServices,
     pub changes: Changes,
 }
 
@@ -53,6 +55,7 @@ impl Services {
             status_cache: Arc::new(StatusCache::new(changes.clone())),
             durabilities: Durabilities::new(store.clone(), changes.clone()),
             tierings: Tierings::new(store.clone(), changes.clone()),
+            http: HttpServices::new(changes.clone()),
             store,
             changes,
         }

@@ -8,6 +8,7 @@ pub mod colocation;
 pub mod deletion;
 pub mod durability;
 pub mod events;
+pub mod http;
 pub mod legacy_keys;
 pub mod model;
 pub mod plan;

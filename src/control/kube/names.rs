@@ -201,7 +201,7 @@ impl Names<'_> {
     }
 
     /// The Secret for clients: `uri`, `replica-uri`, `fallback-uri`, `host`, `port`, `username`,
-    /// `password` and `ca.crt`.
+    /// `password`, `ca.crt`, and the two variables of Upstash's SDKs.
     pub fn connection(&self) -> String {
         self.with("connection")
     }

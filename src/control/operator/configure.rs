@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use kube::ResourceExt;
 
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_control::http::HttpAccess;
 use pontoon_kube::names::{CLIENT_PORT, reason, request};
 use pontoon_kube::spec::PASSWORD_OVERLAP_SECONDS;
 use pontoon_net::tls::peer::Credentials;
@@ -123,6 +124,9 @@ impl Pass<'_> {
             "fallback-uri",
             uri(password, &names.host(&names.fallback())),
         );
+        for (name, value) in HttpAccess::new(&host, CLIENT_PORT, password).variables() {
+            secret.set(name, value);
+        }
         secret.set("host", host);
         secret.set("port", CLIENT_PORT);
         secret.set("username", "default");

@@ -12,6 +12,8 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use pontoon_admin_client::Topology;
+use pontoon_common::input;
+use pontoon_control::http::{self, HttpAccess};
 use pontoon_net::uri::service_uri;
 
 use super::cluster_dir::ClusterDir;
@@ -39,6 +41,9 @@ pub struct StatusFile {
     /// The port of the replica endpoint; `None` if an earlier release wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_port: Option<u16>,
+    /// The URL and token for HTTP clients, if the cluster was started with `--set http=yes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<HttpAccess>,
     /// The file of the CA's certificate.
     pub ca: PathBuf,
     pub plan: String,
@@ -190,6 +195,7 @@ impl StatusFile {
             uri: uri(port),
             replica_uri: Some(uri(spec.replica_port)),
             replica_port: Some(spec.replica_port),
+            http: starts_with_http(cluster_dir).then(|| HttpAccess::new(&host, port, password)),
             host,
             port,
             user: "default".into(),
@@ -299,19 +305,38 @@ impl StatusFile {
             quoted(&self.ca.display().to_string()),
             self.uri,
         );
-        text + &console
+        text + &self.http_text() + &console
     }
 
     /// Like [`StatusFile::text`], for the first of `count` shards.
     pub fn text_for_shards(&self, count: usize) -> String {
         let ca = self.ca.display().to_string();
         format!(
-            "  plan        {} for each of {count} shards\n  URI         {uri}\n  CA          {ca}\n  redis-cli   redis-cli -c --cacert {} -u {uri}",
+            "  plan        {} for each of {count} shards\n  URI         {uri}\n  CA          {ca}\n  redis-cli   redis-cli -c --cacert {} -u {uri}{}",
             self.plan,
             quoted(&ca),
+            self.http_text(),
             uri = self.uri,
         )
     }
+
+    /// The lines for HTTP clients, each preceded by a line break.
+    fn http_text(&self) -> String {
+        let Some(access) = &self.http else {
+            return String::new();
+        };
+
+        let assignment = |(name, value): (&str, &str)| format!("{name}={}", quoted(value));
+        let [url, token] = access.variables().map(assignment);
+        let curl = access.curl(&quoted(&self.ca.display().to_string()));
+        format!("\n  HTTP        {url}\n              {token}\n  curl        {curl}")
+    }
+}
+
+fn starts_with_http(cluster_dir: &ClusterDir) -> bool {
+    let mut settings = cluster_dir.settings.iter();
+    let last = settings.rfind(|(key, _)| key == http::SETTING);
+    last.is_some_and(|(_, value)| input::switch(value) == Ok(true))
 }
 
 /// Quotes a path for a shell, if necessary.

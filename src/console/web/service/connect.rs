@@ -9,10 +9,12 @@ use axum::response::IntoResponse;
 use maud::{Markup, html};
 
 use pontoon_console_provisioning::Error;
+use pontoon_control::http::HttpAccess;
 use pontoon_control::model::{Connection, Health, Overview, Role, Service};
 
 use crate::layout::{PageResult, copy_button, error_response};
 use crate::snippets;
+use crate::tabs::Tab;
 use crate::user::SessionUser;
 
 const MASK: &str = "••••••••";
@@ -52,8 +54,18 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
         .services
         .shard_count(id)
         .is_ok_and(|count| count > 1);
-    let examples = snippets::all(connection, &ca_file).into_iter();
-    let examples = examples.zip(snippets::all(&masked, &ca_file));
+
+    let serves_http = caller.console().services.http.is_enabled(id);
+    let http = HttpAccess::new(&connection.host, connection.port, &connection.password);
+    let masked_http = HttpAccess::new(&connection.host, connection.port, MASK);
+    let variables = http.variables().into_iter().zip(masked_http.variables());
+
+    let examples_of = |connection: &Connection, http: &HttpAccess| {
+        let curl = serves_http.then(|| ("curl", http.curl(&ca_file)));
+        snippets::all(connection, &ca_file).into_iter().chain(curl)
+    };
+    let examples = examples_of(connection, &http).zip(examples_of(&masked, &masked_http));
+
     let text = |name: &str, real: &str, masked: &str| {
         html! {
             @if real == masked { (real) } @else {
@@ -102,6 +114,16 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
                     (copy_button(&connection.ca, "the contents of the CA certificate"))
                 }
             }
+            @if serves_http {
+                h3 { "Redis over HTTP" }
+                p.hint { "Upstash's SDKs read these variables. Edge runtimes need a public CA." }
+                dl.connection {
+                    @for ((name, real), (_, masked)) in variables {
+                        dt { (name) }
+                        dd { code { (text(name, real, masked)) } (copy(name, real, masked)) }
+                    }
+                }
+            }
             h3 { "Test the connection" }
             div.snippets {
                 @for (i, ((name, real), (_, masked))) in examples.enumerate() {
@@ -116,6 +138,12 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
                 }
             }
             p.hint { "Run an example in the directory that contains the downloaded certificate." }
+            @if !serves_http {
+                p.hint {
+                    "For serverless functions and Upstash's SDKs, "
+                    a href={ (Tab::Settings.path(id)) "#http" } { "turn on Redis over HTTP" } "."
+                }
+            }
         }
     }
 }

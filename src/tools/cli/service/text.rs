@@ -5,6 +5,7 @@ use serde_json::Value as Json;
 use pontoon_common::time::stamp;
 use pontoon_console_provisioning::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::http::HttpAccess;
 use pontoon_control::tiering::TieringStatus;
 use pontoon_term::table;
 
@@ -165,6 +166,19 @@ fn format_shards(overview: &Json) -> String {
     )
 }
 
+/// Formats the details for HTTP clients, if the service answers them.
+fn format_http(overview: &Json, id: &str) -> String {
+    let access = serde_json::from_value::<HttpAccess>(overview["http"].clone()).ok();
+    let Some(access) = access.filter(|_| overview["http_enabled"] == true) else {
+        return String::new();
+    };
+
+    let variables = access.variables();
+    let lines = variables.map(|(name, value)| format!("{name}  {value}\n"));
+    let curl = access.curl(&format!("{id}-ca.pem"));
+    format!("{}Test HTTP  {curl}\n", lines.concat())
+}
+
 /// Formats one service: its connection details, recovery `window`, nodes, problems and current
 /// operation.
 pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
@@ -209,6 +223,7 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
         let id = str_field(service, "id");
         facts += &format!("CA  pontoon service ca {id} > {id}-ca.pem\n");
         facts += &format!("Connect  pontoon service connect {id}\n");
+        facts += &format_http(overview, id);
     }
     if let Some(mib) = service["memory_mib"].as_u64() {
         facts += &format!("Memory  {} per node\n", mib_text(mib));
