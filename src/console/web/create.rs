@@ -9,6 +9,7 @@ use pontoon_console_controller::operations::CreateOptions;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::Runtime;
 use pontoon_console_provisioning::names::checked_name;
+use pontoon_control::http;
 use pontoon_control::model::{Create, Role, Service};
 use pontoon_control::shards::{SHARDS_MAX, checked_count};
 use pontoon_control::workload::Workload;
@@ -19,6 +20,14 @@ use super::notice::redirect_with_notice;
 use super::plans::{Picker, Place};
 use super::tabs::Tab;
 use super::user::SessionUser;
+
+const VERSION_SETTING: &str = "reported-version";
+/// The offered versions and their labels. A new service reports the first by itself.
+const VERSIONS: [(&str, &str); 3] = [
+    ("7.4.0", "7.4 (default)"),
+    ("8.4.0", "8.4: HGETEX, DELEX, FT.HYBRID"),
+    ("8.8.0", "8.8: also INCREX, XNACK"),
+];
 
 pub(crate) async fn show(caller: SessionUser) -> PageResult {
     let allowed = caller.operations.may(Role::Operator);
@@ -65,11 +74,17 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                 (form.checkbox("tiered", "tiered", "Keep rarely used values on disk (data tiering)")
                     .hint("The service stores up to four times its memory in data. This pays for \
                            values of about 1 KiB or more, if most of them are rarely read."))
+                (form.checkbox("http", http::SETTING, "Also serve Redis over HTTP")
+                    .hint("For serverless and edge functions that use Upstash's SDKs."))
                 div.fields {
                     (form.select("shards", "shards", "Shards", (1..=SHARDS_MAX).map(|n| (n, n)))
                         .hint("Each shard has the plan's nodes and memory. With more than one, \
                                there is no search and only database 0. You can change \
                                the number later."))
+                    (form.select("version", VERSION_SETTING, "Reported Redis version", VERSIONS)
+                        .hint("The commands are always the same, but libraries such as coredis \
+                               and redisvl use newer ones only with version 8. Some of Redis 8's \
+                               types, such as time series, are missing."))
                 }
             }
             div.card { (Picker::for_new(caller.console(), chosen).render(form)) }
@@ -193,7 +208,24 @@ fn create(caller: &SessionUser, fields: &Fields) -> Result<Service, FieldError> 
         workload,
         is_tiered: field(fields, "tiered") == "yes",
         shards,
+        settings: initial_settings(fields)?,
         ..CreateOptions::default()
     };
     caller.operations.create_with(&request, &options).at("plan")
+}
+
+/// Returns the chosen settings. It leaves out defaults, because an older release may lack them.
+fn initial_settings(fields: &Fields) -> Result<Vec<(String, String)>, FieldError> {
+    let mut settings = Vec::new();
+    if field(fields, http::SETTING) == "yes" {
+        settings.push((http::SETTING.into(), "yes".into()));
+    }
+
+    let versions = VERSIONS.map(|(version, _)| version);
+    let chosen = input::trim(field(fields, VERSION_SETTING));
+    if !chosen.is_empty() && chosen != versions[0] {
+        let chosen = input::choice("version", chosen, &versions).at(VERSION_SETTING)?;
+        settings.push((VERSION_SETTING.into(), chosen.into()));
+    }
+    Ok(settings)
 }

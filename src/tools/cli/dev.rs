@@ -13,6 +13,9 @@ use super::cluster::{Manage, Start};
 /// The first start creates the directory with a CA, certificates, a password and ports. Later
 /// starts resume the cluster with the same URI, password, CA and data. Ctrl-C stops all processes
 /// in order. The subcommands are those of `pontoon cluster`.
+///
+/// A new cluster reports Redis 7.4.0. For libraries that check for a later version, run `pontoon
+/// admin command --dir DIR CONFIG SET reported-version 8.4.0` once.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -25,6 +28,7 @@ Examples:
       --set durability=async --set maxmemory-policy=allkeys-s3fifo
   pontoon dev --dir ./large --memory 1GB --tiered           hold 4 GiB of data
   pontoon dev --dir ./wide --port 7000 --shards 3           ports 7000 to 7002
+  pontoon dev --dir ./cluster --set http=yes                serve HTTP too
   pontoon dev reshard 3 --dir ./cluster                     add shards online
   pontoon dev status --dir ./cluster
   pontoon dev stop --dir ./cluster"

@@ -142,6 +142,7 @@ struct NewService {
     #[schema(minimum = 1, maximum = 16)]
     shards: Option<u64>,
     /// Initial settings by name. They are in force before the service's password is returned.
+    /// For example, `reported-version` chooses the Redis version, which is 7.4.0 by default.
     settings: Option<BTreeMap<String, String>>,
     /// The addresses that may connect, from the service's start. By default, all may.
     allow_list: Option<Addresses>,

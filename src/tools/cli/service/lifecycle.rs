@@ -33,6 +33,8 @@ Examples:
   pontoon service create --name sessions --plan premium --wait --dir ./console
   pontoon service create --name pages --plan business --workload cache \\
       --dir ./console
+  pontoon service create --name agents --plan startup \\
+      --set reported-version=8.4.0 --dir ./console
   pontoon service create --name carts --plan startup-4 --region eu-central-1 \\
       --dir ./console")]
     Create {
@@ -56,7 +58,9 @@ Examples:
         #[arg(long, value_name = "N", default_value_t = 1)]
         #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
         shards: u16,
-        /// Initial setting, such as allow-list=10.0.0.0/8; repeat for more
+        /// Initial setting, such as allow-list=10.0.0.0/8 or http=yes; repeat for more. The service
+        /// reports Redis 7.4.0; with reported-version=8.4.0, libraries such as coredis and redisvl
+        /// also use its newer commands
         #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
         set: Vec<(String, String)>,
         #[command(flatten)]
