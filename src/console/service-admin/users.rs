@@ -53,11 +53,11 @@ impl Preset {
     }
 
     /// MODULE LIST is in `@dangerous`, but libraries send it to detect search, and it lists only
-    /// the built-in modules.
+    /// the built-in modules. So is ROLE, with which Sentinel clients verify an address.
     fn rules(self) -> &'static [&'static str] {
         match self {
             Preset::All => &["~*", "&*", "+@all"],
-            Preset::NoDangerous => &["~*", "&*", "+@all", "-@dangerous", "+module|list"],
+            Preset::NoDangerous => &["~*", "&*", "+@all", "-@dangerous", "+module|list", "+role"],
             Preset::ReadOnly => &[
                 "%R~*",
                 "&*",
@@ -67,8 +67,18 @@ impl Preset {
                 "+@transaction",
                 "-@dangerous",
                 "+module|list",
+                "+role",
             ],
         }
+    }
+
+    /// Whether `rules` are this preset's. Those of release 0.4.0 lack ROLE.
+    fn matches(self, rules: &[&str]) -> bool {
+        let own = self.rules();
+        rules == own
+            || own
+                .strip_suffix(&["+role"])
+                .is_some_and(|older| rules == older)
     }
 }
 
@@ -388,5 +398,13 @@ mod tests {
             assert_eq!(serde_json::from_value::<Preset>(typed).unwrap(), preset);
         }
         assert!("ReadOnly".parse::<Preset>().is_err());
+    }
+
+    #[test]
+    fn a_preset_is_recognized_with_and_without_role() {
+        let rules = ["~*", "&*", "+@all", "-@dangerous", "+module|list", "+role"];
+        assert!(Preset::NoDangerous.matches(&rules));
+        assert!(Preset::NoDangerous.matches(&rules[..5]));
+        assert!(!Preset::NoDangerous.matches(&rules[..3]));
     }
 }

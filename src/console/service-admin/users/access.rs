@@ -29,7 +29,7 @@ impl Access {
         let rules = access_rules(user);
         match Preset::ALL
             .into_iter()
-            .find(|preset| rules == preset.rules())
+            .find(|preset| preset.matches(&rules))
         {
             Some(preset) => Some(Access::Preset(preset)),
             None => Permissions::from_rules(&rules).map(Access::Limited),
