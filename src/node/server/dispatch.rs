@@ -593,11 +593,17 @@ pub fn check_restricted(
     }
     session.last_command = spec.full_name;
     authorize::log_denied_command(server, core, session, spec, args, Denied::COMMAND);
-    Some(authorize::denial_error(Denied::COMMAND, session, spec))
+
+    let error = authorize::denial_error(Denied::COMMAND, session, spec);
+    if spec.has_property(Properties::ROLE_CHECK) {
+        let advice = "Sentinel clients need the service setting 'sentinel'";
+        return Some(CommandError::text(format!("{}; {advice}", error.as_str())));
+    }
+    Some(error)
 }
 
 /// Whether the configuration denies a command to all users. Redirect mode always allows COMMAND and
-/// the read-only subcommands of CLUSTER.
+/// the read-only subcommands of CLUSTER, and the setting `sentinel` allows ROLE.
 pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     let top = spec.container.map_or(spec, |id| id.spec());
     let is_disabled = spec.has_property(Properties::NEEDS_SCRIPTING)
@@ -609,6 +615,9 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
 
     if !server.live.restricted.contains(spec) {
         return false;
+    }
+    if spec.has_property(Properties::ROLE_CHECK) {
+        return !server.live.acts_as_sentinel();
     }
     // Outside redirect mode, let CLUSTER through to its handler, which refuses with the error of a
     // standalone Redis. Clients probe for that error, and treat NOPERM as fatal.

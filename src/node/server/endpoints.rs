@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::Server;
+use crate::clients::Client;
 use crate::commands::cluster::split;
 use crate::dispatch::Exec;
 
@@ -68,12 +69,18 @@ pub fn set(server: &Server, endpoints: Endpoints) {
     let _ = server.live.endpoints.set(endpoints);
 }
 
+/// Whether a client's session starts as if it had sent READONLY, which Sentinel clients never do.
+pub(crate) fn starts_readonly(server: &Server, client: &Client) -> bool {
+    server.live.acts_as_sentinel() && client.uses_replica_endpoint.load(Relaxed)
+}
+
 /// For a client of the replica endpoint, returns the address to report for its primary. A
-/// cluster driver needs each node's own role, so this is `None` in redirect mode.
+/// cluster driver needs each node's own role, so this is `None` in redirect mode, unless Sentinel
+/// clients verify the endpoint's role.
 pub(crate) fn primary_of_replica_client<'a>(exec: &Exec<'a>) -> Option<&'a str> {
     let live = &exec.server.live;
-    let is_replica =
-        exec.session.client.uses_replica_endpoint.load(Relaxed) && !live.standbys_redirect();
+    let reports_own_role = live.standbys_redirect() && !live.acts_as_sentinel();
+    let is_replica = exec.session.client.uses_replica_endpoint.load(Relaxed) && !reports_own_role;
     is_replica.then(|| live.endpoints().service.as_str())
 }
 

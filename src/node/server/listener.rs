@@ -527,6 +527,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
         .store(origin.is_replica_endpoint, Relaxed);
     client.is_guest.store(origin.is_guest, Relaxed);
     let mut session = Session::new(client);
+    session.readonly = crate::endpoints::starts_readonly(&server, &session.client);
     // Use the server's copy of the users: waiting for the engine lock would stall this whole
     // thread.
     let is_open = || server.users.load().open();

@@ -233,6 +233,9 @@ bits! {
         AWAITS_STANDBYS "",
         /// Cluster clients need it, so the configuration cannot restrict it in redirect mode.
         DISCOVERY "",
+        /// Sentinel clients verify an address with it, so the setting `sentinel` lifts its
+        /// restriction.
+        ROLE_CHECK "",
         /// Waits for the shard's slot map to be confirmed, although it touches no data.
         NEEDS_SLOT_MAP "",
         /// Any shard can answer it for a cluster client that has meant to reach shard 0.

@@ -254,6 +254,7 @@ fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     }
     super::pubsub::end_subscriptions(exec);
     exec.session.reset(&exec.server.hub);
+    exec.session.readonly = crate::endpoints::starts_readonly(exec.server, &exec.session.client);
 
     exec.core.refresh_users();
     exec.session.set_user(Bytes::from_static(b"default"));

@@ -119,7 +119,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.8.12",
         flags: NOSCRIPT | LOADING | STALE | FAST,
         categories: ADMIN | DANGEROUS,
-        properties: LOCAL | REPEATABLE,
+        properties: LOCAL | REPEATABLE | ROLE_CHECK,
     },
     command! {
         name: "save",
