@@ -82,7 +82,10 @@ def test_the_quick_start_leads_to_a_first_write(kube, bare_namespace, tmp_path):
     assert row.split()[:4] == ["sessions", "premium", "Running", "3/3"]
     assert column(status, "machine") == list(kube.machines)
     assert column(status, "zone") == ["z1", "z2", "z3"]
-    assert set(cache.connection()) >= {"uri", "replica-uri", "host", "port", "password", "ca.crt"}
+    secret = cache.connection()
+    assert set(secret) >= {"uri", "replica-uri", "host", "port", "password", "ca.crt"}
+    assert secret["UPSTASH_REDIS_REST_URL"] == f"https://{secret['host']}:{secret['port']}"
+    assert secret["UPSTASH_REDIS_REST_TOKEN"] == secret["password"]
 
     # On EKS, an egress rule for the pods admits only a Service whose selector has their labels.
     selector = bare_namespace.get("services", "sessions")["spec"]["selector"]
