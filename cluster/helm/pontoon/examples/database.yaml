@@ -9,3 +9,5 @@ spec:
   settings:
     durability: sync
     maxmemoryPolicy: noeviction
+    # Libraries such as coredis and redisvl use newer commands only with 8.4.0.
+    reportedVersion: 7.4.0
