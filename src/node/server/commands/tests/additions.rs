@@ -284,6 +284,22 @@ fn a_rule_names_an_addition_only_once_every_node_knows_it() {
 }
 
 #[test]
+fn http_and_sentinel_can_be_turned_on_only_once_every_node_knows_them() {
+    for name in ["http", "sentinel"] {
+        let mut shell = Shell::new();
+        shell.server.engine.lock().ks.set_cluster_version(4);
+        let reply = shell.run(&format!("config set {name} yes"));
+        assert!(reply.contains("newer cluster version"), "{name}: {reply}");
+        assert_eq!(shell.run(&format!("config set {name} no")), "OK");
+
+        shell.server.engine.lock().ks.set_cluster_version(5);
+        assert_eq!(shell.run(&format!("config set {name} yes")), "OK");
+        assert_eq!(shell.server.live.serves_http(), name == "http");
+        assert_eq!(shell.server.live.acts_as_sentinel(), name == "sentinel");
+    }
+}
+
+#[test]
 fn replicas_get_the_string_additions_as_commands_of_redis_7_2() {
     let server = server(|_| {});
     let mut writer = Shell::of(&server);
