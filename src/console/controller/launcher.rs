@@ -9,6 +9,7 @@ use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::provider::sharding_of;
 use pontoon_control::model::{DesiredState, Service};
+use pontoon_control::shards::service_of;
 use pontoon_supervisor::shards::resize;
 
 use crate::control_loop::LoopContext;
@@ -85,8 +86,20 @@ impl Launcher {
 
     fn start_shard(self: &Arc<Self>, shard: Service) -> anyhow::Result<()> {
         let LoopContext {
-            store, services, ..
+            store,
+            services,
+            monitoring,
+            ..
         } = &*self.context;
+
+        // The shard may be newer than the service's alert rules.
+        let service = service_of(&shard.id);
+        if service != shard.id
+            && let Err(error) = monitoring.thresholds.copy_rules(service, &shard.id)
+        {
+            tracing::warn!(service = shard.id, %error, "cannot copy the alert rules");
+        }
+
         if store.is_in_kubernetes(&shard.id)? {
             self.kubernetes()?.start_monitor(shard);
             return Ok(());

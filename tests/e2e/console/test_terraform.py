@@ -205,7 +205,13 @@ def test_the_number_of_shards_changes_in_place(console, tofu):
 
     tofu.write(wide.format(""))
     tofu.assert_settled()
+    (wide_id,) = service_ids(console)
+    rules = {"set": [{"metric": "memory", "threshold": 80}]}
+    assert console.api("PATCH", f"/services/{wide_id}/alerts", rules)[0] == 200
+
     tofu.write(wide.format("shards = 3"))
     tofu.apply()
+    alerts = console.api("GET", f"/services/{wide_id}-shard-2/alerts")[1]["alerts"]
+    assert alerts[0]["threshold"] == 80
     assert client.mget("a", "b") == [b"1", b"2"] and client.info()["cluster_shards"] == 3
     tofu.assert_settled()

@@ -265,6 +265,17 @@ impl Thresholds {
         Ok(changes)
     }
 
+    /// Gives a `shard` the rules of its `service`.
+    pub fn copy_rules(&self, service: &str, shard: &str) -> Result<(), Error> {
+        let shared = self.alert_state(service, Instant::now())?;
+        let trackers = shared.lock().rules.trackers.clone();
+        let change = AlertChange {
+            set: trackers.values().map(|tracker| tracker.rule).collect(),
+            ..AlertChange::default()
+        };
+        self.change_alerts(shard, &change).map(drop)
+    }
+
     /// Applies a service's rules to a new sample. With or without a sample, resolves the alerts of
     /// a service that is powered off or being deleted.
     pub fn check(&self, id: &str, reading: Option<Reading>) {
