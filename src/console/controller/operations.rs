@@ -8,6 +8,7 @@
 
 mod accounts;
 mod bulk;
+mod change_check;
 mod clock;
 mod create;
 mod data;
@@ -41,7 +42,7 @@ use pontoon_console_monitoring::alerts::rule::AlertMetric;
 use pontoon_console_monitoring::metrics_history::Sample;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::Backup;
-use pontoon_console_provisioning::names::checked_name;
+use pontoon_console_provisioning::names::{checked_name, member_name};
 use pontoon_console_service_admin::browser::{Keys, Slow};
 use pontoon_console_service_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
@@ -53,6 +54,7 @@ use pontoon_proto::transfer_request;
 
 use crate::console::Console;
 use crate::shards::{ReshardProgress, ShardStatus};
+pub use change_check::ChangeCheck;
 pub use create::CreateOptions;
 pub use idempotency::RequestKey;
 pub use plan_change::PlanChange;
@@ -638,17 +640,6 @@ fn role_with_article(role: Role) -> &'static str {
     }
 }
 
-fn member_name(name: &str) -> Result<String, Error> {
-    let name = name.trim();
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
-    if (1..=64).contains(&name.len()) && name.chars().all(is_allowed) {
-        return Ok(name.to_string());
-    }
-    Err(Error::Invalid(format!(
-        "invalid name {name:?}: use 1 to 64 letters, digits and @ . _ + -"
-    )))
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
@@ -700,16 +691,5 @@ mod tests {
         let typed = with_suggestion("s-012345689", &own);
         assert_eq!(typed, "s-012345689 (did you mean s-0123456789?)");
         assert_eq!(with_suggestion("s-77777777", &own), "s-77777777");
-    }
-
-    #[test]
-    fn names_of_members_need_no_escaping() {
-        assert_eq!(
-            member_name(" ada@example.com ").ok().as_deref(),
-            Some("ada@example.com")
-        );
-        for wrong in ["", "a b", "a/b", "a<b", &"a".repeat(65)] {
-            assert!(member_name(wrong).is_err(), "{wrong}");
-        }
     }
 }

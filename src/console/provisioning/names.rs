@@ -25,7 +25,35 @@ pub fn checked_name(name: &str) -> Result<String, Error> {
     Ok(name.to_string())
 }
 
+/// Trims and checks the name of a member, or of a service's user.
+pub fn member_name(name: &str) -> Result<String, Error> {
+    let name = name.trim();
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
+    if (1..=64).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(name.to_string());
+    }
+    Err(Error::Invalid(format!(
+        "invalid name {name:?}: use 1 to 64 letters, digits and @ . _ + -"
+    )))
+}
+
 /// Hashes a random secret for storage, with SHA-256.
 pub fn hashed(secret: &str) -> String {
     hex::encode(Sha256::digest(secret))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_members_need_no_escaping() {
+        assert_eq!(
+            member_name(" ada@example.com ").ok().as_deref(),
+            Some("ada@example.com")
+        );
+        for wrong in ["", "a b", "a/b", "a<b", &"a".repeat(65)] {
+            assert!(member_name(wrong).is_err(), "{wrong}");
+        }
+    }
 }

@@ -22,6 +22,7 @@ use pontoon_console_provisioning::{Error, limits, now_ms};
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::Service;
 use pontoon_control::shards::service_of;
+use pontoon_resp::Value;
 
 use crate::rules::RulesCopier;
 use crate::session::{CommandError, execute, texts};
@@ -244,20 +245,13 @@ impl Users {
 
         let mut session = self.services.admin_session(id).await?;
         let user = execute(&mut session, &["ACL", "GETUSER", &published.user]).await?;
-        let user = user.as_slice().unwrap_or_default();
-        let hashes = user
-            .iter()
-            .skip_while(|v| v.as_bytes() != Some(b"passwords"))
-            .nth(1);
 
         let reset_setting = format!("{STALE_PASSWORDS}/{id}");
         let must_reset = self
             .store
             .setting(&reset_setting)?
             .is_some_and(|v| v == "yes");
-        let is_accepted = hashes
-            .map(texts)
-            .is_some_and(|h| h.contains(&hashed(&published.password)));
+        let is_accepted = field_of(&user, "passwords").contains(&hashed(&published.password));
         if is_accepted && !must_reset {
             return Ok(());
         }
@@ -367,6 +361,19 @@ impl Users {
         found.ok_or_else(|| Error::Missing(format!("user {name:?} not found")))
     }
 
+    /// Whether a user is enabled and has this password.
+    pub async fn has_password(&self, id: &str, name: &str, password: &str) -> Result<bool, Error> {
+        let mut session = self.services.admin_session(id).await?;
+        let user = execute(&mut session, &["ACL", "GETUSER", name]).await?;
+        let flags = field_of(&user, "flags");
+        if flags.is_empty() {
+            return Err(Error::Missing(format!("user {name:?} not found")));
+        }
+
+        let is_enabled = flags.iter().any(|flag| flag == "on");
+        Ok(is_enabled && field_of(&user, "passwords").contains(&hashed(password)))
+    }
+
     /// Removes a user, and disconnects it.
     pub async fn remove(&self, id: &str, name: &str) -> Result<(), Error> {
         let mut session = self.services.admin_session(id).await?;
@@ -381,6 +388,13 @@ impl Users {
             }
         }
     }
+}
+
+/// Returns one of the lists in a reply to ACL GETUSER.
+fn field_of(user: &Value, name: &str) -> Vec<String> {
+    let parts = user.as_slice().unwrap_or_default().iter();
+    let mut rest = parts.skip_while(|part| part.as_bytes() != Some(name.as_bytes()));
+    rest.nth(1).map(texts).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -25,13 +25,14 @@ use pontoon_console_controller::Console;
 use pontoon_console_controller::deleted::DeletedService;
 use pontoon_console_controller::forks::Undelete;
 use pontoon_console_controller::operations::recovery::{Restorable, RestoreAccepted};
-use pontoon_console_controller::operations::{DetailedOverview, PlanChange};
+use pontoon_console_controller::operations::{ChangeCheck, DetailedOverview, PlanChange};
 use pontoon_console_controller::operations::{ReshardRequest, ReshardResult};
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::{Backup, Forked};
 use pontoon_console_provisioning::catalog::{Catalog, Cloud, Plan, Region, Runtime};
 use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
 use pontoon_control::model::{Change, Overview, Power, Principal, Upgrade, Window};
+use pontoon_control::shards::checked_count;
 use pontoon_control::workload::Workload;
 
 use super::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem, Query};
@@ -67,6 +68,7 @@ pub(crate) fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(list))
         .merge(create::router())
         .routes(routes!(show, change, delete))
+        .routes(routes!(check_change))
         .routes(routes!(plan_change))
         .routes(routes!(reshard))
         .routes(routes!(deleted_services))
@@ -289,15 +291,25 @@ struct ServiceChange {
     deletion_protection: Option<bool>,
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct NextShards {
+    /// The number of shards that you will request next. A new plan must fit the host with that
+    /// number instead of the current one.
+    #[param(minimum = 1, maximum = 16)]
+    next_shards: Option<u64>,
+}
+
 /// Updates a service's name, plan, release, maintenance window, backup hour, power state or
 /// deletion protection.
 ///
 /// If any of the changes is rejected, none is applied.
-#[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
+#[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path), NextShards),
     request_body = ServiceChange, responses((status = 200, body = DetailedOverview), CommonErrors, BodyErrors))]
 async fn change(
     TokenUser(operations): TokenUser,
     Path(id): Path<String>,
+    Query(next): Query<NextShards>,
     Body(request): Body<ServiceChange>,
 ) -> Result<Json<DetailedOverview>, Problem> {
     let change = Change {
@@ -308,11 +320,29 @@ async fn change(
         window: request.window,
         backup_hour: request.backup_hour,
     };
-    operations.change(&id, &change).await?;
+    let shards = next.next_shards.map(checked_count).transpose();
+    let shards = shards.map_err(Error::Invalid)?;
+
+    operations.change_toward(&id, &change, shards).await?;
     if let Some(is_protected) = request.deletion_protection {
         operations.set_protection(&id, is_protected)?;
     }
     Ok(Json(operations.detailed_overview(&id)?))
+}
+
+/// Checks changes to a service, without making them.
+///
+/// The service's data and the limit on the number of services are not checked.
+#[utoipa::path(post, path = "/api/v1/services/{id}/change-checks", security(("token" = [])),
+    params(("id" = String, Path)), request_body = ChangeCheck,
+    responses((status = 204), CommonErrors, BodyErrors))]
+async fn check_change(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+    Body(request): Body<ChangeCheck>,
+) -> Result<StatusCode, Problem> {
+    operations.check_change(&id, request)?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The plan to compare with.
@@ -439,19 +469,29 @@ async fn switchover(
     Ok(Json(SwitchoverResult { node }))
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct NextPlan {
+    /// The plan that you will request next. New shards must fit the host with that plan instead of
+    /// the current one.
+    next_plan: Option<String>,
+}
+
 /// Changes the number of shards. The service's `health` is `changing` until all slots have moved.
 ///
 /// Before a service without shards is converted, its requests are observed. The conversion is
 /// refused if some would then fail.
 #[utoipa::path(post, path = "/api/v1/services/{id}/reshard", security(("token" = [])),
-    params(("id" = String, Path)), request_body = ReshardRequest,
+    params(("id" = String, Path), NextPlan), request_body = ReshardRequest,
     responses((status = 200, body = ReshardResult), CommonErrors, BodyErrors))]
 async fn reshard(
     TokenUser(operations): TokenUser,
     Path(id): Path<String>,
+    Query(next): Query<NextPlan>,
     Body(request): Body<ReshardRequest>,
 ) -> Result<Json<ReshardResult>, Problem> {
-    Ok(Json(operations.reshard(&id, &request).await?))
+    let result = operations.reshard(&id, &request, next.next_plan).await?;
+    Ok(Json(result))
 }
 
 /// Performs a switchover. This is the original name of `POST /api/v1/services/{id}/switchover`.

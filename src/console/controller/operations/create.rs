@@ -25,6 +25,8 @@ pub struct CreateOptions {
     pub is_protected: bool,
     /// The number of shards. The default is 1.
     pub shards: Option<u64>,
+    /// The ID of a release. The default is the catalog's first.
+    pub release: Option<String>,
 }
 
 impl CreateOptions {
@@ -72,6 +74,7 @@ impl Operations {
         let mut releases = console.services.catalog.releases.iter();
         let release = releases.find(|r| r.is_for(containers));
         let release = release.map_or(catalog::OWN, |r| &r.id);
+        let release = options.release.as_deref().unwrap_or(release);
 
         let service = console.admin.workloads.create_with(&id, settings, || {
             if is_tiered {
@@ -139,6 +142,9 @@ impl Operations {
 
         let count = options.shard_count()?;
         services.check_shards_fit(plan, runtime, count)?;
+        if let Some(release) = &options.release {
+            self.check_release_exists(release, runtime != Runtime::Local)?;
+        }
 
         let request = Create {
             name,
@@ -163,11 +169,7 @@ impl Operations {
                 "{name}: two different values are given; give only one"
             )));
         }
-        if let Some(check) = self.console.setting_check.get() {
-            for (name, value) in &given {
-                check(name, value).map_err(|why| Error::Invalid(format!("{name}: {why}")))?;
-            }
-        }
+        self.check_values(&given)?;
 
         let mut settings = options.workload.settings();
         settings.retain(|(name, _)| given.iter().all(|(other, _)| other != name));

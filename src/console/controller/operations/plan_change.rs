@@ -34,7 +34,7 @@ impl Operations {
     pub fn plan_change(&self, id: &str, plan: &str) -> Result<PlanChange, Error> {
         let console = &self.console;
         let overview = self.overview(id)?;
-        let new = self.allowed_plan(&overview, plan)?;
+        let new = self.allowed_plan(&overview, plan, None)?;
         self.check_shards_hold(id, new)?;
 
         let service = &overview.service;

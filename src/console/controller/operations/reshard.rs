@@ -61,7 +61,8 @@ fn conflict(error: impl ToString) -> Error {
 }
 
 impl Operations {
-    /// Changes the number of shards. The service stays available while its slots move.
+    /// Changes the number of shards. The service stays available while its slots move. The new
+    /// shards must fit the host with `next_plan`, if the caller will then change to that.
     ///
     /// # Errors
     /// Fails if a shard has no primary, the data or the new shards do not fit, or requests would
@@ -70,6 +71,7 @@ impl Operations {
         &self,
         id: &str,
         request: &ReshardRequest,
+        next_plan: Option<String>,
     ) -> Result<ReshardResult, Error> {
         let service = self.authorize_change(id)?;
         let goal = checked_count(request.shards).map_err(Error::Invalid)?;
@@ -88,7 +90,8 @@ impl Operations {
             && unfinished.is_some_and(|change| !change.may_evict && !change.is_ending);
         let mut survey = Survey::default();
         if goal != current {
-            self.check_room_for_shards(&service, count, goal)?;
+            let plan = next_plan.unwrap_or_else(|| service.plan.clone());
+            self.check_room_for_shards(&Service { plan, ..service }, count, goal)?;
             let mut sessions = Vec::new();
             for shard in self.console.store.shard_ids(id)? {
                 sessions.push(services.admin_session(&shard).await.ok());

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use pontoon_config as config;
 use pontoon_console_backups::{GRACE_DAYS, quorum_loss};
 use pontoon_console_provisioning::Error;
-use pontoon_console_provisioning::catalog::{Plan, Release, Runtime};
+use pontoon_console_provisioning::catalog::{Plan, Runtime};
 use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_provisioning::restore_target::RestoreChoice;
 use pontoon_control::model::{
@@ -31,6 +31,16 @@ impl Operations {
     /// # Errors
     /// Returns the error of the first change that is refused.
     pub async fn change(&self, id: &str, change: &Change) -> Result<(), Error> {
+        self.change_toward(id, change, None).await
+    }
+
+    /// Like [`Operations::change`], for a caller that will then change to `next_shards`.
+    pub async fn change_toward(
+        &self,
+        id: &str,
+        change: &Change,
+        next_shards: Option<u16>,
+    ) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         if let Some(name) = &change.name {
             checked_name(name)?;
@@ -51,7 +61,7 @@ impl Operations {
         // Change the plan first: it is the only change that can still be refused, for example
         // because the data does not fit.
         if let Some(plan) = &change.plan {
-            self.change_plan(id, plan).await?;
+            self.change_plan_toward(id, plan, next_shards).await?;
         }
 
         // A save in progress has compared these values already, and would overwrite them unseen.
@@ -76,8 +86,17 @@ impl Operations {
     /// # Errors
     /// Fails if there is no such plan, or the data does not fit it.
     pub async fn change_plan(&self, id: &str, plan: &str) -> Result<(), Error> {
+        self.change_plan_toward(id, plan, None).await
+    }
+
+    async fn change_plan_toward(
+        &self,
+        id: &str,
+        plan: &str,
+        next_shards: Option<u16>,
+    ) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
-        let new = self.allowed_plan(&self.console.overview(id)?, plan)?;
+        let new = self.allowed_plan(&self.console.overview(id)?, plan, next_shards)?;
         let plan = new.id.as_str();
         if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
@@ -147,8 +166,14 @@ impl Operations {
         Ok(())
     }
 
-    /// Looks up the requested plan, and checks that it can run where the service runs.
-    pub(super) fn allowed_plan(&self, overview: &Overview, plan: &str) -> Result<&Plan, Error> {
+    /// Looks up the requested plan, and checks that it can run where the service runs, with this
+    /// number of `shards` or else the current one.
+    pub(super) fn allowed_plan(
+        &self,
+        overview: &Overview,
+        plan: &str,
+        shards: Option<u16>,
+    ) -> Result<&Plan, Error> {
         let catalog = &self.console.services.catalog;
         let service = &overview.service;
         let new = catalog.chosen(plan)?;
@@ -162,7 +187,8 @@ impl Operations {
         if needs_more || runtime == Runtime::Kubernetes {
             let services = &self.console.services;
             services.check_size(new, runtime)?;
-            services.check_shards_fit(new, runtime, services.shard_count(&service.id)?)?;
+            let count = shards.unwrap_or(services.shard_count(&service.id)?);
+            services.check_shards_fit(new, runtime, count)?;
         }
         Ok(new)
     }
@@ -268,22 +294,7 @@ impl Operations {
                 .services
                 .catalog
                 .has_containers(service, deployment.as_ref());
-        let is_available = |r: &&Release| r.is_for(containers);
-        let found = self.console.services.catalog.release(release);
-        if found.filter(is_available).is_none() {
-            let all = self
-                .console
-                .services
-                .catalog
-                .releases
-                .iter()
-                .filter(is_available);
-            let all: Vec<_> = all.map(|r| r.id.as_str()).collect();
-            return Err(Error::Invalid(format!(
-                "unknown release {release:?}; expected one of {}",
-                all.join(", ")
-            )));
-        }
+        self.check_release_exists(release, containers)?;
 
         if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
@@ -292,6 +303,24 @@ impl Operations {
             )));
         }
         Ok(())
+    }
+
+    /// Checks that the catalog has a release for `containers`, or else for processes.
+    pub(super) fn check_release_exists(
+        &self,
+        release: &str,
+        containers: bool,
+    ) -> Result<(), Error> {
+        let releases = self.console.services.catalog.releases.iter();
+        let available = releases.filter(|r| r.is_for(containers));
+        let ids: Vec<&str> = available.map(|r| r.id.as_str()).collect();
+        if ids.contains(&release) {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "unknown release {release:?}; expected one of {}",
+            ids.join(", ")
+        )))
     }
 
     /// Sets a service's maintenance window.

@@ -148,6 +148,13 @@ impl Operations {
             .await
     }
 
+    /// Whether a user is enabled and has this password.
+    pub async fn has_password(&self, id: &str, name: &str, password: &str) -> Result<bool, Error> {
+        self.authorize_read(id)?;
+        let users = &self.console.admin.users;
+        users.has_password(id, name, password).await
+    }
+
     /// Removes a user of a service, and disconnects it.
     ///
     /// # Errors

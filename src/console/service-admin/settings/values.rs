@@ -2,7 +2,7 @@
 //!
 //! Invariant: normalizing a normalized value does not change it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::Error;
@@ -103,6 +103,19 @@ fn without_decimal_unit(word: String) -> String {
     bytes.map_or(word, |bytes| bytes.to_string())
 }
 
+/// Splits a normalized `client-output-buffer-limit`. The last limits of a class count.
+fn limits_by_class(value: &str) -> BTreeMap<String, Vec<String>> {
+    let value = value.to_ascii_lowercase().replace("replica", "slave");
+    let words = value.split_whitespace().map(String::from);
+    let words: Vec<String> = words.map(without_decimal_unit).collect();
+
+    let mut limits = BTreeMap::new();
+    for group in words.chunks(4) {
+        limits.insert(group[0].clone(), group[1..].to_vec());
+    }
+    limits
+}
+
 /// Returns the letters of a `notify-keyspace-events` value, with the alias `A` expanded.
 pub fn event_letters(value: &str) -> BTreeSet<char> {
     value.replace('A', "g$lshzxetd").chars().collect()
@@ -115,12 +128,11 @@ pub fn is_same(setting: &Setting, given: &str, current: &str) -> bool {
     };
     let given = given.as_str();
 
-    let words = |text: &str| -> Vec<String> {
+    let items = |text: &str| -> BTreeSet<String> {
         text.split_whitespace()
             .map(str::to_ascii_lowercase)
             .collect()
     };
-    let items = |text: &str| BTreeSet::from_iter(words(text));
 
     match setting.kind {
         Kind::Addresses => given
@@ -130,10 +142,15 @@ pub fn is_same(setting: &Setting, given: &str, current: &str) -> bool {
         Kind::Events => event_letters(given) == event_letters(current),
         Kind::OutputLimits if !given.is_empty() => {
             // The client classes that a value omits keep their limits.
-            let current = words(current);
-            let is_current = |class: &[String]| current.chunks(4).any(|own| own == class);
-            let given: Vec<String> = words(given).into_iter().map(without_decimal_unit).collect();
-            given.chunks(4).all(is_current)
+            let current = limits_by_class(current);
+            let given = limits_by_class(given);
+            given
+                .iter()
+                .all(|(class, own)| current.get(class) == Some(own))
+        }
+        Kind::Version => {
+            let given = given.split('.').map(str::parse::<u8>);
+            given.eq(current.split('.').map(str::parse::<u8>))
         }
         _ => given == current,
     }
@@ -150,6 +167,13 @@ mod tests {
             ("allow-list", "10.0.0.1 ::1", "::1 10.0.0.1/32", "::1"),
             ("restricted-commands", "debug keys", "KEYS debug", ""),
             ("notify-keyspace-events", "AK", "Kg$lshzxetd", "AKn"),
+            ("reported-version", "8.4.0", "8.04.0", "8.4.1"),
+            (
+                "client-output-buffer-limit",
+                "slave 1000 0 0",
+                "slave 1 0 0 replica 1k 0 0",
+                "replica 1 0 0",
+            ),
             (
                 "client-output-buffer-limit",
                 limits,

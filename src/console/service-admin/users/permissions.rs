@@ -235,7 +235,7 @@ impl Permissions {
     }
 
     /// Validates the permissions, and returns their rules for a user without keys or channels.
-    pub(super) fn rules(&self) -> Result<Vec<String>, Error> {
+    pub fn rules(&self) -> Result<Vec<String>, Error> {
         let mut rules = self.rules_of(List::Keys)?;
         rules.extend(self.rules_of(List::ReadKeys)?);
         rules.extend(self.rules_of(List::WriteKeys)?);

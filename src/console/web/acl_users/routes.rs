@@ -31,6 +31,7 @@ pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
         .routes(routes!(users, add_user))
         .routes(routes!(show_user, change_user, remove_user))
         .routes(routes!(check_user))
+        .routes(routes!(check_password))
 }
 
 /// Options for a password rotation.
@@ -221,6 +222,34 @@ async fn check_user(
 ) -> Result<Json<CommandVerdict>, Problem> {
     let verdict = operations.check_user_command(&id, &name, check.command);
     Ok(Json(verdict.await?))
+}
+
+/// A password to check.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct PasswordCheck {
+    /// The password.
+    password: String,
+}
+
+/// The result of checking a password.
+#[derive(Debug, Serialize, ToSchema)]
+struct PasswordVerdict {
+    /// Whether the user is enabled and has this password.
+    valid: bool,
+}
+
+/// Checks whether an ACL user still has a password.
+#[utoipa::path(post, path = "/api/v1/services/{id}/users/{name}/password-checks", security(("token" = [])),
+    params(("id" = String, Path), ("name" = String, Path)), request_body = PasswordCheck,
+    responses((status = 200, body = PasswordVerdict), CommonErrors, BodyErrors))]
+async fn check_password(
+    TokenUser(operations): TokenUser,
+    Path((id, name)): Path<(String, String)>,
+    Body(check): Body<PasswordCheck>,
+) -> Result<Json<PasswordVerdict>, Problem> {
+    let valid = operations.has_password(&id, &name, &check.password).await?;
+    Ok(Json(PasswordVerdict { valid }))
 }
 
 /// Removes an ACL user and closes its connections.

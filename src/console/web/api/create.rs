@@ -29,7 +29,7 @@ use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
 use crate::user::TokenUser;
 
 /// The fields of [`NewService`].
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "name",
     "cloud",
     "region",
@@ -37,6 +37,7 @@ const FIELDS: [&str; 10] = [
     "workload",
     "tiered",
     "shards",
+    "release",
     "settings",
     "allow_list",
     "deletion_protection",
@@ -141,6 +142,8 @@ struct NewService {
     /// The number of shards, each with the plan's nodes and memory. The default is 1.
     #[schema(minimum = 1, maximum = 16)]
     shards: Option<u64>,
+    /// ID of a release in the catalog. Defaults to the first.
+    release: Option<String>,
     /// Initial settings by name. They are in force before the service's password is returned.
     /// For example, `reported-version` chooses the Redis version, which is 7.4.0 by default.
     settings: Option<BTreeMap<String, String>>,
@@ -219,6 +222,7 @@ fn parse_request(
         workload: new.workload.unwrap_or_default(),
         is_tiered: new.tiered,
         shards: new.shards,
+        release: new.release,
         settings,
         is_protected: new.deletion_protection,
     };

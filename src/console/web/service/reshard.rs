@@ -102,7 +102,11 @@ async fn apply(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Respon
         evict: field(fields, "evict") == "yes",
         ..ReshardRequest::default()
     };
-    let result = caller.operations.reshard(id, &request).await.at("shards")?;
+    let result = caller
+        .operations
+        .reshard(id, &request, None)
+        .await
+        .at("shards")?;
     if request.check {
         return render(caller, id, &FormState::default(), Some(&result)).at("shards");
     }
