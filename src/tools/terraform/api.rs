@@ -25,6 +25,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a request is repeated while the console does not answer.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);
+/// The endings of the paths to which a POST can be repeated without an idempotency key.
+const REPEATABLE_POSTS: [&str; 2] = ["-checks", "/reshard"];
 
 pub(crate) fn attributes() -> Vec<Attribute> {
     let attribute = |name, about| Attribute::new(name, Type::Text, about);
@@ -60,6 +62,12 @@ pub(crate) fn if_exists(result: anyhow::Result<Json>) -> anyhow::Result<Option<J
         Err(error) if error.downcast_ref().is_some_and(is_missing) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// The status of the console's refusal, if the result is one.
+pub(crate) fn refusal_of<T>(result: &anyhow::Result<T>) -> Option<StatusCode> {
+    let refusal: &Refusal = result.as_ref().err()?.downcast_ref()?;
+    Some(refusal.status)
 }
 
 pub(crate) struct Api {
@@ -146,8 +154,10 @@ impl Api {
 
     pub(crate) async fn send(&self, request: RequestBuilder) -> anyhow::Result<Json> {
         let request = request.build()?;
-        let is_repeatable =
-            request.method() != Method::POST || request.headers().contains_key("idempotency-key");
+        let path = request.url().path();
+        let is_repeatable = request.method() != Method::POST
+            || request.headers().contains_key("idempotency-key")
+            || REPEATABLE_POSTS.iter().any(|end| path.ends_with(end));
         let deadline = Instant::now() + RETRY_TIMEOUT;
 
         loop {

@@ -61,10 +61,13 @@ impl Pontoon {
         };
 
         let private = resource.check_protection(api, plan).await?;
-        let warning = match plan.prior {
-            Json::Null if !plan.next.is_null() => resource.check_new(api, plan.next).await?,
-            _ => None,
-        };
+        let mut warning = None;
+        match (plan.prior, plan.next) {
+            (_, Json::Null) => {}
+            (Json::Null, next) => warning = resource.check_new(api, next).await?,
+            (prior, next) if prior != next => resource.check_change(api, plan).await?,
+            _ => {}
+        }
         Ok((private, warning))
     }
 
@@ -186,10 +189,11 @@ impl Provider for Pontoon {
         let change = request.get_ref();
         let resource = resource_named(&change.type_name)?;
         let prior = decode(&change.prior)?;
-        let (state, replacing) = match decode(&change.config)? {
+        let (mut state, replacing) = match decode(&change.config)? {
             Json::Null => (Json::Null, Vec::new()),
             config => schema::plan(&resource.attributes(), &prior, &config),
         };
+        resource.plan_repair(&mut state);
 
         if !prior.is_null() {
             resource.note_stage(&prior, Stage::Planned);

@@ -2,10 +2,12 @@
 
 mod alert;
 mod creation;
+mod power;
 pub(crate) mod protection;
 mod service;
 mod settings;
 mod status;
+mod transition;
 mod user;
 
 use anyhow::Context;
@@ -15,7 +17,7 @@ use pontoon_common::input;
 
 use crate::api::Api;
 use crate::schema::{Attribute, Type};
-use crate::value::{number, text};
+use crate::value::text;
 use protection::{Plan, Stage};
 
 pub(crate) const RESOURCES: [&dyn Resource; 3] = [&service::Service, &user::User, &alert::Alert];
@@ -56,6 +58,14 @@ pub(crate) trait Resource: Sync {
         Ok(None)
     }
 
+    /// Checks that a resource could be changed. Values may be unknown.
+    async fn check_change(&self, _api: &Api, _plan: &Plan<'_>) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// Adds to a plan the repair of drift that only the outputs show.
+    fn plan_repair(&self, _planned: &mut Json) {}
+
     /// Is called when a refresh shows that Terraform has saved the resource in its state.
     async fn note_saved(&self, _api: &Api, _state: &Json) {}
 
@@ -66,17 +76,14 @@ pub(crate) trait Resource: Sync {
     /// Creates the resource, and sets its `id` if it exists, even after an error.
     async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>>;
 
-    async fn update(&self, api: &Api, prior: &Json, state: &Json) -> anyhow::Result<()>;
+    /// Changes the resource. It may set the outputs that the plan has left unknown.
+    async fn update(&self, api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()>;
 
     async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()>;
 }
 
 pub(crate) fn is_same_word(a: &Json, b: &Json) -> bool {
     input::same(text(a), text(b))
-}
-
-fn is_same_number(a: &Json, b: &Json) -> bool {
-    number(a) == number(b)
 }
 
 /// The attribute of a resource that is part of a service.

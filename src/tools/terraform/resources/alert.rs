@@ -7,13 +7,16 @@ use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 
 use pontoon_common::input;
+use pontoon_console_monitoring::alerts::rule::{AlertMetric, AlertRule};
 
-use super::{
-    Resource, Warning, id_of_part, identify_part, is_same_number, is_same_word, service_id,
-};
+use super::protection::Plan;
+use super::{Resource, Warning, id_of_part, identify_part, is_same_word, service_id};
 use crate::api::{Api, if_exists};
 use crate::schema::{Attribute, Type};
-use crate::value::{items, number, text};
+use crate::value::{is_known, items, number, text};
+
+/// The relative error that a threshold such as 100 / 3 may get on its way through JSON.
+const ROUNDING_MAX: f64 = 1e-12;
 
 /// The rules that this run has created. If such a resource succeeds another one for the same rule,
 /// Terraform may delete the old one afterwards.
@@ -39,10 +42,14 @@ impl Resource for Alert {
             string("metric", "The metric to watch, such as memory.")
                 .required()
                 .permanent()
-                .compared_by(is_same_word),
+                .compared_by(is_same_word)
+                .checked_by(|metric| {
+                    let parsed = serde_json::from_value::<AlertMetric>(metric.clone());
+                    parsed.map(drop).map_err(|error| error.to_string())
+                }),
             Attribute::new("threshold", Type::Number, "In the metric's unit.")
                 .required()
-                .compared_by(is_same_number),
+                .compared_by(is_same_threshold),
             string("duration", "How long the threshold must be crossed.")
                 .or(json!("1m"))
                 .compared_by(|a, b| input::seconds(text(a)) == input::seconds(text(b)))
@@ -52,6 +59,14 @@ impl Resource for Alert {
 
     fn identify(&self, id: &str) -> anyhow::Result<Json> {
         identify_part(id, "metric")
+    }
+
+    async fn check_new(&self, _: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
+        check(planned).map(|()| None)
+    }
+
+    async fn check_change(&self, _: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
+        check(plan.next)
     }
 
     async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
@@ -73,13 +88,8 @@ impl Resource for Alert {
         Ok(None)
     }
 
-    async fn update(&self, api: &Api, _: &Json, state: &Json) -> anyhow::Result<()> {
-        let rule = json!({
-            "metric": state["metric"],
-            "threshold": number(&state["threshold"]),
-            "duration_s": input::seconds(text(&state["duration"])).map_err(anyhow::Error::msg)?,
-        });
-        let change = json!({ "set": [rule] });
+    async fn update(&self, api: &Api, _: &Json, state: &mut Json) -> anyhow::Result<()> {
+        let change = json!({ "set": [rule(state)?] });
         api.patch(&path(state), &change).await.map(drop)
     }
 
@@ -92,6 +102,27 @@ impl Resource for Alert {
         let change = json!({ "remove": [state["metric"]] });
         if_exists(api.patch(&path(state), &change).await).map(drop)
     }
+}
+
+fn rule(state: &Json) -> anyhow::Result<AlertRule> {
+    Ok(AlertRule {
+        metric: serde_json::from_value(state["metric"].clone())?,
+        threshold: number(&state["threshold"]).unwrap_or(f64::NAN),
+        duration_s: input::seconds(text(&state["duration"])).map_err(anyhow::Error::msg)?,
+    })
+}
+
+fn check(planned: &Json) -> anyhow::Result<()> {
+    let names = ["metric", "threshold", "duration"];
+    if names.into_iter().all(|name| is_known(&planned[name])) {
+        rule(planned)?.check()?;
+    }
+    Ok(())
+}
+
+fn is_same_threshold(a: &Json, b: &Json) -> bool {
+    let numbers = number(a).zip(number(b));
+    numbers.is_some_and(|(a, b)| (a - b).abs() <= a.abs() * ROUNDING_MAX)
 }
 
 fn path(state: &Json) -> [&str; 3] {

@@ -3,20 +3,20 @@
 //! Invariant: a plan that would destroy a service fails if the service is protected, or if the
 //! console would refuse its replacement. So it fails before anything is destroyed.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
 use super::creation::{Creation, release_key, unsaved_marker};
 use super::protection::{self, Plan, Stage};
-use super::{Resource, Warning, is_same_word, settings, status};
-use crate::api::{Api, if_exists};
+use super::transition::{Transition, schedule};
+use super::{Resource, Warning, is_same_word, power, settings, status};
+use crate::api::{Api, if_exists, refusal_of};
 use crate::schema::{Attribute, Type};
 use crate::value::{is_known, items, text};
 
@@ -117,6 +117,10 @@ impl Resource for Service {
                 .output()
                 .sensitive(),
             string("ca", "The CA certificate that verifies the service.").output(),
+            string("upstash_redis_rest_url", "The URL for the setting http.").output(),
+            string("upstash_redis_rest_token", "The token for that URL.")
+                .output()
+                .sensitive(),
         ]
     }
 
@@ -161,6 +165,31 @@ impl Resource for Service {
         warn_of_namesake(api, &planned["name"]).await
     }
 
+    async fn check_change(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
+        let Plan { prior, next, .. } = *plan;
+        // A replacement is checked as a new service, and the apply plans again with all values.
+        let is_replaced = prior["cloud"] != next["cloud"] || prior["region"] != next["region"];
+        if is_replaced || !is_known(&next["plan"]) || !is_known(&next["shards"]) {
+            return Ok(());
+        }
+
+        let mut change = json!({ "settings": settings::request(prior, next) });
+        for name in ["name", "plan", "shards", "release"] {
+            if prior[name] != next[name] && is_known(&next[name]) {
+                change[name] = next[name].clone();
+            }
+        }
+
+        let path = ["services", text(&prior["id"]), "change-checks"];
+        let request = api.request(Method::POST, &path, None).json(&change);
+        let checked = api.send(request).await;
+        match refusal_of(&checked) {
+            // The console of release 0.4.0 lacks the route.
+            Some(StatusCode::NOT_FOUND) => Ok(()),
+            _ => checked.map(drop),
+        }
+    }
+
     async fn note_saved(&self, api: &Api, state: &Json) {
         // The service of a killed run may have been imported. A viewer's token may not release its
         // key, and the next run tries again.
@@ -196,17 +225,19 @@ impl Resource for Service {
         for name in ["name", "plan", "cloud", "region", "backup_hour", "release"] {
             actual[name] = service[name].clone();
         }
+        if overview["resharding"].is_object() {
+            actual["shards"] = overview["resharding"]["shards"].clone();
+        }
 
         if overview["connection"].is_object() {
             for name in CONNECTION_FIELDS {
                 actual[name] = overview["connection"][name].clone();
             }
+            actual["upstash_redis_rest_url"] = overview["http"]["url"].clone();
+            actual["upstash_redis_rest_token"] = overview["http"]["token"].clone();
         }
         if status::is_available(&overview) {
-            let list = api.get(&["services", id, "settings"]).await?;
-            let (settings, allow_list) = settings::attributes(&list, &state["settings"]);
-            actual["settings"] = settings;
-            actual["allow_list"] = allow_list;
+            settings::read(api, id, state, &mut actual).await?;
         }
 
         // An import without them would lead to a configuration that admits everybody.
@@ -247,48 +278,14 @@ impl Resource for Service {
         }
     }
 
-    async fn update(&self, api: &Api, prior: &Json, state: &Json) -> anyhow::Result<()> {
-        let id = text(&state["id"]);
-        let path = ["services", id];
-        let changes = |name: &str| prior[name] != state[name];
-        let is_on = prior["powered_on"] == true || state["powered_on"] == true;
-
-        if changes("powered_on") && state["powered_on"] == true {
-            api.patch(&path, &json!({ "power": "on" })).await?;
-            status::running(api, id).await?;
-        }
-
-        // A new allow-list must not wait for a change of plan. But the data of a tiered service may
-        // fit in memory only with the new plan.
-        let mut settings = settings::request(prior, state);
-        let ends_tiering = |value: &String| input::switch(value) == Ok(false);
-        let last = settings.extract_if(.., |name, value| *name == "tiered" && ends_tiering(value));
-        let last = last.collect();
-        set(api, id, settings).await?;
-
-        let mut change = schedule(state)?;
-        for name in ["name", "plan", "deletion_protection"] {
-            change[name] = json!(changes(name).then_some(&state[name]));
-        }
-        if changes("release") {
-            change["upgrade"] = json!({ "release": state["release"], "now": true });
-        }
-        api.patch(&path, &change).await?;
-        if is_on && (changes("plan") || changes("release")) {
-            status::running(api, id).await?;
-        }
-        if changes("shards") && state["shards"].is_number() {
-            let request = api.request(Method::POST, &["services", id, "reshard"], None);
-            api.send(request.json(&json!({ "shards": state["shards"] })))
-                .await?;
-            status::running(api, id).await?;
-        }
-        set(api, id, last).await?;
-
-        if changes("powered_on") && state["powered_on"] == false {
-            api.patch(&path, &json!({ "power": "off" })).await?;
-        }
-        Ok(())
+    async fn update(&self, api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()> {
+        let transition = Transition {
+            api,
+            id: text(&prior["id"]),
+            prior,
+            next: state,
+        };
+        transition.run().await
     }
 
     async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()> {
@@ -309,6 +306,9 @@ fn creation(state: &Json) -> Json {
     });
     if state["shards"].as_u64() > Some(1) {
         request["shards"] = state["shards"].clone();
+    }
+    if !state["release"].is_null() {
+        request["release"] = state["release"].clone();
     }
     request
 }
@@ -363,6 +363,7 @@ async fn finish_creation(api: &Api, service: &Json, state: &Json) -> anyhow::Res
 
     let mut change = schedule(&wanted)?;
     change["power"] = json!("on");
+    // The console of release 0.4.0 ignores the release of a new service.
     if !state["release"].is_null() {
         change["upgrade"] = json!({ "release": state["release"], "now": true });
     }
@@ -370,28 +371,10 @@ async fn finish_creation(api: &Api, service: &Json, state: &Json) -> anyhow::Res
     status::running(api, id).await?;
 
     // Protection comes last, because Terraform must replace a service that has failed to start.
-    let change = json!({
-        "deletion_protection": state["deletion_protection"],
-        "power": (state["powered_on"] == false).then_some("off"),
-    });
-    api.patch(&["services", id], &change).await.map(drop)
-}
-
-/// The change that sets the maintenance window and the backup hour.
-fn schedule(state: &Json) -> anyhow::Result<Json> {
-    let day = input::weekday(text(&state["maintenance_day"])).map_err(anyhow::Error::msg)?;
-    Ok(json!({
-        "window": { "day": input::WEEKDAYS[day].to_lowercase(), "hour": state["maintenance_hour"] },
-        "backup_hour": state["backup_hour"],
-    }))
-}
-
-async fn set(api: &Api, id: &str, settings: BTreeMap<&str, String>) -> anyhow::Result<()> {
-    if !settings.is_empty() {
-        status::available(api, id).await?;
-        // The machine that runs Terraform need not be among the service's clients.
-        let body = json!({ "settings": settings, "confirm": true });
-        api.patch(&["services", id, "settings"], &body).await?;
+    let change = json!({ "deletion_protection": state["deletion_protection"] });
+    api.patch(&["services", id], &change).await?;
+    if state["powered_on"] == false {
+        power::set(api, id, false).await?;
     }
     Ok(())
 }

@@ -1,17 +1,20 @@
-//! Compares and converts the attributes `settings` and `allow_list` of a service.
+//! Reads, compares and converts the attributes `settings` and `allow_list` of a service.
 //!
 //! Invariant: a setting that the configuration omits has its default value, so a change of any
 //! setting is drift. A setting without a fixed default is managed only while it is configured.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 use pontoon_console_service_admin::settings::values;
 use pontoon_net::allowlist::Allow;
-use pontoon_settings::{SETTINGS, Setting};
+use pontoon_settings::{Kind, SETTINGS, Setting};
 
+use super::status;
+use crate::api::Api;
 use crate::value::{items, text};
 
 const ALLOW_LIST: &str = "allow-list";
@@ -62,9 +65,20 @@ pub(super) fn request(old: &Json, new: &Json) -> BTreeMap<&'static str, String> 
     request
 }
 
+/// Reads both attributes into `actual`, with the spelling of the state `old`.
+pub(super) async fn read(api: &Api, id: &str, old: &Json, actual: &mut Json) -> anyhow::Result<()> {
+    let request = api.request(Method::GET, &["services", id, "settings"], None);
+    let list = status::send(api, id, request).await?;
+
+    let (settings, allow_list) = attributes(&list, &old["settings"]);
+    actual["settings"] = settings;
+    actual["allow_list"] = allow_list;
+    Ok(())
+}
+
 /// Converts the console's list of settings to `settings` and `allow_list`. A setting that has not
 /// changed keeps the spelling that it has in `old`.
-pub(super) fn attributes(list: &Json, old: &Json) -> (Json, Json) {
+fn attributes(list: &Json, old: &Json) -> (Json, Json) {
     let (mut settings, mut allow_list) = (json!({}), json!([]));
     for entry in items(list) {
         let Some(setting) = Setting::named(text(&entry["name"])) else {
@@ -75,7 +89,7 @@ pub(super) fn attributes(list: &Json, old: &Json) -> (Json, Json) {
 
         match entry_of(old, setting) {
             _ if setting.name == ALLOW_LIST => allow_list = json!(input::list(actual)),
-            Some((name, given)) if values::is_same(setting, given, actual) => {
+            Some((name, given)) if values::is_same(setting, &completed(setting, given), actual) => {
                 settings[name] = json!(given)
             }
             Some((name, _)) => settings[name] = json!(actual),
@@ -91,7 +105,7 @@ pub(super) fn attributes(list: &Json, old: &Json) -> (Json, Json) {
 fn changes(old: &Json, new: &Json) -> BTreeMap<&'static str, String> {
     let change = |setting: &'static Setting| {
         let value_in = |settings: &Json| {
-            let given = entry_of(settings, setting).map(|(_, value)| value.to_string());
+            let given = entry_of(settings, setting).map(|(_, value)| completed(setting, value));
             given.or_else(|| values::default_value(setting))
         };
         let new = value_in(new)?;
@@ -100,6 +114,21 @@ fn changes(old: &Json, new: &Json) -> BTreeMap<&'static str, String> {
         (!is_same).then_some((setting.name, new))
     };
     SETTINGS.iter().filter_map(change).collect()
+}
+
+/// Adds the defaults of the client classes that output limits omit, which would otherwise keep the
+/// limits of an earlier configuration.
+fn completed(setting: &Setting, value: &str) -> String {
+    if !matches!(setting.kind, Kind::OutputLimits) {
+        return value.into();
+    }
+
+    let default = values::default_value(setting).unwrap_or_default();
+    let words: Vec<&str> = default.split(' ').collect();
+    let given = input::trim(value).to_lowercase();
+    let omitted = words.chunks(4).filter(|class| !given.contains(class[0]));
+    let omitted: String = omitted.map(|class| class.join(" ") + " ").collect();
+    omitted + &given
 }
 
 /// The names and values of a map. A null value counts as omitted, as elsewhere in Terraform.
@@ -146,6 +175,16 @@ mod tests {
         let old = json!({ "settings": { "timeout": "5m", "reported-version": "7.2.4" } });
         let request = request(&old, &json!({ "settings": {} }));
         assert_eq!(json!(request), json!({ "timeout": "0" }));
+    }
+
+    #[test]
+    fn a_removed_client_class_returns_to_its_default() {
+        let limits = |value: &str| json!({ "client-output-buffer-limit": value });
+        let change = changes(
+            &limits("normal 2 1 5 pubsub 2 1 5"),
+            &limits("pubsub 2 1 5"),
+        );
+        assert_eq!(json!(change), limits("normal 0 0 0 pubsub 2 1 5"));
     }
 
     #[test]

@@ -5,17 +5,22 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Context;
-use reqwest::Method;
+use anyhow::{bail, ensure};
+use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
+use pontoon_console_provisioning::names::member_name;
+use pontoon_console_service_admin::users::permissions::{List, Permissions};
 use pontoon_console_service_admin::users::{Preset, UserDurability};
 
-use super::{Resource, Warning, id_of_part, identify_part, is_same_word, service_id, status};
-use crate::api::{Api, if_exists};
+use super::protection::Plan;
+use super::{
+    Resource, Warning, id_of_part, identify_part, is_same_word, power, service_id, status,
+};
+use crate::api::{Api, if_exists, refusal_of};
 use crate::schema::{Attribute, Type};
-use crate::value::{items, text};
+use crate::value::{is_known, items, text, unknown};
 
 /// The attributes that make up a user's access: the preset, and then the lists.
 const ACCESS: &[&str] = &[
@@ -68,6 +73,7 @@ impl Resource for User {
             string("password", "The generated password; null after an import.")
                 .output()
                 .sensitive(),
+            Attribute::new("password_valid", Type::Bool, "Whether the password works.").output(),
             string("version", "Changes with the permissions.")
                 .output()
                 .changed_by(ACCESS),
@@ -88,59 +94,157 @@ impl Resource for User {
         identify_part(id, "name")
     }
 
-    async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
-        match status::overview(api, text(&state["service_id"])).await? {
-            Some(service) if status::is_available(&service) => {}
-            Some(service) if !status::is_being_deleted(&service) => return Ok(Some(json!({}))),
-            _ => return Ok(None),
+    async fn check_new(&self, _: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
+        if let Some(name) = planned["name"].as_str() {
+            ensure!(
+                member_name(name)? == name,
+                "invalid name {name:?}: remove the spaces around it"
+            );
+            // A URL cannot have the segments `.` and `..`.
+            ensure!(
+                !["default", ".", ".."].contains(&name),
+                "the name {name:?} is reserved; choose another"
+            );
         }
-        let Some(user) = if_exists(api.get(&path(state)).await)? else {
-            return Ok(None);
-        };
+        check_access(planned).map(|()| None)
+    }
 
-        let mut actual = json!({ "version": user["version"], "durability": user["durability"] });
-        if user["version"] != state["version"] {
-            actual["preset"] = user["preset"].clone();
-            for &name in &ACCESS[1..] {
-                actual[name] = items(&user["permissions"][name]).cloned().collect();
+    async fn check_change(&self, _: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
+        check_access(plan.next)
+    }
+
+    /// A replacement would fail with `create_before_destroy`, so `update` adds the user again.
+    fn plan_repair(&self, planned: &mut Json) {
+        if planned["password_valid"] == false {
+            for name in ["password", "password_valid", "version"] {
+                planned[name] = unknown();
             }
         }
-        Ok(Some(actual))
+    }
+
+    async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
+        let service = text(&state["service_id"]);
+        match status::overview(api, service).await? {
+            Some(overview) if status::is_available(&overview) => {}
+            Some(overview) if !status::is_being_deleted(&overview) => return Ok(Some(json!({}))),
+            _ => return Ok(None),
+        }
+
+        let actual = read_from_primary(api, state).await;
+        // Another resource may have powered the service off meanwhile.
+        if actual.is_err() {
+            let overview = status::overview(api, service).await?.unwrap_or_default();
+            if overview["service"]["wanted"] == "off" {
+                return Ok(Some(json!({})));
+            }
+        }
+        actual
     }
 
     async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
-        let service = text(&state["service_id"]);
-        let id = id_of_part(state, "name");
-        status::available(api, service).await?;
-        if if_exists(api.get(&path(state)).await)?.is_some() {
-            anyhow::bail!(
-                "this user already exists; import it with the ID {id}, or remove it to get a new \
-                 password. A user cannot be replaced with create_before_destroy"
-            );
-        }
-
-        let mut body = request(state);
-        body["name"] = state["name"].clone();
-        let request = api.request(Method::POST, &["services", service, "users"], None);
-        let created = api.send(request.json(&body)).await?;
-
-        state["id"] = id;
-        state["password"] = created["password"].clone();
+        let service = text(&state["service_id"]).to_string();
+        power::while_on(api, &service, add(api, state)).await?;
         Ok(None)
     }
 
-    async fn update(&self, api: &Api, _: &Json, state: &Json) -> anyhow::Result<()> {
-        status::available(api, text(&state["service_id"])).await?;
-        let mut body = request(state);
-        body["replace_rules"] = json!(true);
-        api.patch(&path(state), &body).await.map(drop)
+    async fn update(&self, api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()> {
+        let service = text(&prior["service_id"]);
+        power::while_on(api, service, change(api, prior, state)).await
     }
 
     async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()> {
-        let available = status::available(api, text(&state["service_id"])).await;
-        available.context("cannot remove the user")?;
-        api.delete(&path(state)).await
+        let service = text(&state["service_id"]);
+        let overview = status::overview(api, service).await?;
+        if overview.as_ref().is_none_or(status::is_being_deleted) {
+            return Ok(());
+        }
+        power::while_on(api, service, remove(api, state)).await
     }
+}
+
+async fn read_from_primary(api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
+    let Some(user) = if_exists(get(api, state).await)? else {
+        return Ok(None);
+    };
+
+    let mut actual = json!({ "version": user["version"], "durability": user["durability"] });
+    if user["version"] != state["version"] {
+        actual["preset"] = user["preset"].clone();
+        for &name in &ACCESS[1..] {
+            actual[name] = items(&user["permissions"][name]).cloned().collect();
+        }
+    }
+
+    if state["password"].is_string() {
+        let path = [&path(state)[..], &["password-checks"][..]].concat();
+        let body = json!({ "password": state["password"] });
+        let request = api.request(Method::POST, &path, None).json(&body);
+        let verdict = status::send(api, text(&state["service_id"]), request).await;
+        match refusal_of(&verdict) {
+            // A viewer may not check passwords, and the console of release 0.4.0 cannot.
+            Some(StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {}
+            _ => actual["password_valid"] = verdict?["valid"].clone(),
+        }
+    }
+    Ok(Some(actual))
+}
+
+async fn get(api: &Api, state: &Json) -> anyhow::Result<Json> {
+    let request = api.request(Method::GET, &path(state), None);
+    status::send(api, text(&state["service_id"]), request).await
+}
+
+/// Adds the user, and sets all outputs, because the service may be powered off afterwards.
+async fn add(api: &Api, state: &mut Json) -> anyhow::Result<()> {
+    let service = text(&state["service_id"]);
+    let id = id_of_part(state, "name");
+    let mut body = request(state);
+    body["name"] = state["name"].clone();
+    status::available(api, service).await?;
+
+    // The repetitions also let another resource of this run remove a user of the same name.
+    let request = api.request(Method::POST, &["services", service, "users"], None);
+    let created = status::send(api, service, request.json(&body)).await;
+    if refusal_of(&created) == Some(StatusCode::CONFLICT) && api.get(&path(state)).await.is_ok() {
+        bail!(
+            "this user already exists; import it with the ID {id}, or remove it to get a new \
+             password. A user cannot be replaced with create_before_destroy"
+        );
+    }
+
+    state["password"] = created?["password"].clone();
+    state["password_valid"] = json!(true);
+    state["id"] = id;
+    let user = get(api, state).await?;
+    state["version"] = user["version"].clone();
+    Ok(())
+}
+
+async fn change(api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()> {
+    if prior["password_valid"] == false {
+        remove(api, prior).await?;
+        return add(api, state).await;
+    }
+
+    let service = text(&prior["service_id"]);
+    let mut body = request(state);
+    body["replace_rules"] = json!(true);
+    status::available(api, service).await?;
+
+    let request = api.request(Method::PATCH, &path(prior), None).json(&body);
+    let user = status::send(api, service, request).await?;
+    if ACCESS.iter().any(|&name| prior[name] != state[name]) {
+        state["version"] = user["version"].clone();
+    }
+    Ok(())
+}
+
+async fn remove(api: &Api, state: &Json) -> anyhow::Result<()> {
+    let service = text(&state["service_id"]);
+    status::available(api, service).await?;
+
+    let request = api.request(Method::DELETE, &path(state), None);
+    if_exists(status::send(api, service, request).await).map(drop)
 }
 
 fn path(state: &Json) -> [&str; 4] {
@@ -149,14 +253,29 @@ fn path(state: &Json) -> [&str; 4] {
 }
 
 fn request(state: &Json) -> Json {
-    let mut body = json!({ "durability": state["durability"], "preset": state["preset"] });
-    if state["preset"].is_null() {
-        for &name in &ACCESS[1..] {
-            body["permissions"][name] = state[name].clone();
-        }
-        body["permissions"]["allow"] = allowed(&state["allow"]);
+    json!({
+        "durability": state["durability"],
+        "preset": state["preset"],
+        "permissions": state["preset"].is_null().then(|| permissions(state)),
+    })
+}
+
+fn check_access(planned: &Json) -> anyhow::Result<()> {
+    if planned["preset"].is_null() && ACCESS.iter().all(|&name| is_known(&planned[name])) {
+        permissions(planned).rules()?;
     }
-    body
+    Ok(())
+}
+
+fn permissions(state: &Json) -> Permissions {
+    let allow = allowed(&state["allow"]);
+    Permissions::from_fn(|list| {
+        let entries = match list {
+            List::Allow => &allow,
+            _ => &state[list.name()],
+        };
+        items(entries).map(|entry| text(entry).into()).collect()
+    })
 }
 
 fn allowed(list: &Json) -> Json {

@@ -1,0 +1,210 @@
+//! Takes a service from one configuration to another, in steps that the console accepts.
+//!
+//! Invariant: a step that adds room or features precedes those that may need them, and a step that
+//! takes them away comes last. So the data fits all the way if it fits at the end, and a failure
+//! leaves the service no smaller than both configurations.
+
+use std::collections::BTreeMap;
+
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde_json::{Value as Json, json};
+
+use pontoon_common::input;
+
+use super::{is_same_word, power, settings, status};
+use crate::api::{Api, refusal_of};
+use crate::value::{items, text};
+
+type Settings = BTreeMap<&'static str, String>;
+
+pub(super) struct Transition<'a> {
+    pub api: &'a Api,
+    pub id: &'a str,
+    pub prior: &'a Json,
+    pub next: &'a Json,
+}
+
+impl Transition<'_> {
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        let mut change = schedule(self.next)?;
+        for name in ["name", "deletion_protection"] {
+            change[name] = json!(self.changes(name).then_some(&self.next[name]));
+        }
+        self.api.patch(&["services", self.id], &change).await?;
+
+        if self.changes("powered_on") && self.next["powered_on"] == true {
+            power::set(self.api, self.id, true).await?;
+            status::running(self.api, self.id).await?;
+        }
+
+        let loses_memory = self.changes("plan") && self.loses_memory().await?;
+        let needs_nodes = ["settings", "allow_list", "shards"]
+            .into_iter()
+            .any(|name| self.changes(name));
+        if self.stays_off() && !needs_nodes && !loses_memory {
+            // The nodes adopt these at their next start.
+            let change = json!({
+                "plan": self.changes("plan").then_some(&self.next["plan"]),
+                "upgrade": self.changes("release").then(|| self.upgrade()),
+            });
+            return self
+                .api
+                .patch(&["services", self.id], &change)
+                .await
+                .map(drop);
+        }
+        power::while_on(self.api, self.id, self.change_nodes(loses_memory)).await?;
+
+        if self.changes("powered_on") && self.next["powered_on"] == false {
+            power::set(self.api, self.id, false).await?;
+        }
+        Ok(())
+    }
+
+    fn changes(&self, name: &str) -> bool {
+        self.prior[name] != self.next[name] && !self.next[name].is_null()
+    }
+
+    fn stays_off(&self) -> bool {
+        self.prior["powered_on"] == false && self.next["powered_on"] == false
+    }
+
+    fn upgrade(&self) -> Json {
+        json!({ "release": self.next["release"], "now": true })
+    }
+
+    async fn loses_memory(&self) -> anyhow::Result<bool> {
+        let catalog = self.api.get(&["catalog"]).await?;
+        let overview = status::overview(self.api, self.id).await?;
+        let old_mib = overview.unwrap_or_default()["service"]["memory_mib"].as_u64();
+
+        let plan =
+            items(&catalog["plan"]).find(|plan| is_same_word(&plan["id"], &self.next["plan"]));
+        Ok(plan.is_some_and(|plan| plan["memory_mib"].as_u64() < old_mib))
+    }
+
+    async fn change_nodes(&self, loses_memory: bool) -> anyhow::Result<()> {
+        let mut first = self.changed_settings().await?;
+        let ends_tiering = |value: &String| input::switch(value) == Ok(false);
+        let last: Settings = first
+            .extract_if(.., |name, value| *name == "tiered" && ends_tiering(value))
+            .collect();
+
+        if self.changes("release") {
+            self.change_release(&mut first).await?;
+        }
+        self.set(&first).await?;
+
+        // The console of release 0.4.0 ignores `next_plan`, so its host may have no room for more
+        // shards of the old plan. The plan then has to go first.
+        let mut is_resharded = false;
+        if loses_memory && self.changes("shards") {
+            let checked = self.api.send(self.reshard_request(true)).await;
+            if refusal_of(&checked) != Some(StatusCode::UNPROCESSABLE_ENTITY) {
+                self.reshard().await?;
+                is_resharded = true;
+            }
+        }
+        if self.changes("plan") {
+            self.change_plan(loses_memory).await?;
+        }
+        if self.changes("shards") && !is_resharded {
+            self.reshard().await?;
+        }
+
+        self.set(&last).await
+    }
+
+    async fn changed_settings(&self) -> anyhow::Result<Settings> {
+        let mut actual = self.prior.clone();
+        if self.prior["powered_on"] == false {
+            // The refresh could not see what was changed before the power-off.
+            settings::read(self.api, self.id, self.prior, &mut actual).await?;
+        }
+        Ok(settings::request(&actual, self.next))
+    }
+
+    /// Leaves in `settings` those that the old release refuses. The others go first, because the
+    /// new release may lack them, and a new allow-list must not wait.
+    async fn change_release(&self, settings: &mut Settings) -> anyhow::Result<()> {
+        for entry in std::mem::take(settings) {
+            let single = Settings::from([entry]);
+            let result = self.api.send(self.settings_request(&single)).await;
+            if refusal_of(&result).is_some() {
+                settings.extend(single);
+            } else {
+                result?;
+            }
+        }
+
+        let change = json!({ "upgrade": self.upgrade() });
+        self.api.patch(&["services", self.id], &change).await?;
+        status::running(self.api, self.id).await
+    }
+
+    async fn set(&self, settings: &Settings) -> anyhow::Result<()> {
+        if !settings.is_empty() {
+            status::available(self.api, self.id).await?;
+            status::send(self.api, self.id, self.settings_request(settings)).await?;
+        }
+        Ok(())
+    }
+
+    fn settings_request(&self, settings: &Settings) -> RequestBuilder {
+        // The machine that runs Terraform need not be among the service's clients.
+        let body = json!({ "settings": settings, "confirm": true });
+        let path = ["services", self.id, "settings"];
+        self.api.request(Method::PATCH, &path, None).json(&body)
+    }
+
+    async fn change_plan(&self, loses_memory: bool) -> anyhow::Result<()> {
+        if loses_memory {
+            // The slots of an interrupted run may still be moving.
+            status::shows(self.api, self.id, |now| now["resharding"].is_null()).await?;
+        }
+
+        let shards = self.next["shards"].as_u64();
+        let query = shards.map(|count| format!("next_shards={count}"));
+        let path = ["services", self.id];
+        let request = self.api.request(Method::PATCH, &path, query.as_deref());
+        let request = request.json(&json!({ "plan": self.next["plan"] }));
+        status::send(self.api, self.id, request).await?;
+        status::running(self.api, self.id).await
+    }
+
+    async fn reshard(&self) -> anyhow::Result<()> {
+        // The plan of an interrupted run may still be changing. Moving slots can be redirected.
+        let is_ready = |now: &Json| now["health"] != "changing" || now["resharding"].is_object();
+        status::shows(self.api, self.id, is_ready).await?;
+
+        // Only the check is repeated after a refusal, because a second observation of the clients
+        // might miss the requests that would fail.
+        status::send(self.api, self.id, self.reshard_request(true)).await?;
+        self.api.send(self.reshard_request(false)).await?;
+        status::running(self.api, self.id).await
+    }
+
+    fn reshard_request(&self, is_check: bool) -> RequestBuilder {
+        let body = json!({
+            "shards": self.next["shards"],
+            "check": is_check,
+            "observe_seconds": (is_check || self.stays_off()).then_some(0),
+        });
+        let plan = text(&self.next["plan"]).as_bytes();
+        let plan: String = url::form_urlencoded::byte_serialize(plan).collect();
+        let query = format!("next_plan={plan}");
+
+        let path = ["services", self.id, "reshard"];
+        let request = self.api.request(Method::POST, &path, Some(&query));
+        request.json(&body)
+    }
+}
+
+/// The change that sets the maintenance window and the backup hour.
+pub(super) fn schedule(state: &Json) -> anyhow::Result<Json> {
+    let day = input::weekday(text(&state["maintenance_day"])).map_err(anyhow::Error::msg)?;
+    Ok(json!({
+        "window": { "day": input::WEEKDAYS[day].to_lowercase(), "hour": state["maintenance_hour"] },
+        "backup_hour": state["backup_hour"],
+    }))
+}
