@@ -34,7 +34,7 @@ pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send {
     }
 }
 
-/// An in-memory connection, for tests.
+/// An in-memory connection.
 impl PeerStream for tokio::io::DuplexStream {}
 
 impl PeerStream for tokio_rustls::client::TlsStream<TcpStream> {}

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use pontoon_common::limits::HANDSHAKE_SECONDS_MAX;
 use pontoon_net::allowlist::Allow;
@@ -105,6 +106,11 @@ async fn serve_client(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
     let mut parser = Parser::new();
     let mut input = BytesMut::new();
     loop {
+        if pontoon_rest::is_http(&input) == Some(true) {
+            let _ = tokio::time::timeout(timeout, refuse_http(stream, &progress)).await;
+            return;
+        }
+
         let got_request = match parser.next(&input, false) {
             Ok(Some(request)) => {
                 let consumed = request.consumed;
@@ -140,6 +146,17 @@ async fn serve_client(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
     }
 }
 
+async fn refuse_http(mut stream: TlsStream<TcpStream>, progress: &Path) -> std::io::Result<()> {
+    let reply = loading_reply(progress).await;
+    let response = pontoon_rest::refusal("503 Service Unavailable", reply[1..].trim_end());
+    stream.write_all(&response).await?;
+    stream.shutdown().await?;
+
+    // An unread body would reset the connection, which can discard the response.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use pontoon_net::tls::{self, ca::Authority};
@@ -168,13 +185,21 @@ mod tests {
         let responder = LoadingResponder::start(addr, pair, progress).await.unwrap();
         let roots = tls::files::roots(&ca.cert_path()).unwrap();
         let config = tls::trusting(roots).unwrap();
-        let tcp = TcpStream::connect(addr).await.unwrap();
-        let name = "localhost".try_into().unwrap();
-        let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config))
-            .connect(name, tcp)
-            .await
-            .unwrap();
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let connect = async || {
+            let tcp = TcpStream::connect(addr).await.unwrap();
+            let name = "localhost".try_into().unwrap();
+            connector.connect(name, tcp).await.unwrap()
+        };
 
+        let mut http = connect().await;
+        http.write_all(b"GET /ping HTTP/1.1\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        http.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+        assert!(response.contains(r#"{"error":"LOADING "#), "{response}");
+
+        let mut stream = connect().await;
         stream
             .write_all(b"*2\r\n$4\r\nAUTH\r\n$1\r\nx\r\nPING\r\n")
             .await

@@ -14,7 +14,7 @@ use pontoon_common::data_dir;
 use pontoon_config as config;
 use pontoon_raft::group::Group;
 use pontoon_raft::peers::Peers;
-use pontoon_server::Server;
+use pontoon_server::{Server, http};
 
 use crate::bridge::{self, GroupSlot};
 use crate::cluster::{self, PeerPort};
@@ -61,13 +61,17 @@ impl Running {
         })
     }
 
-    /// Switches over to a standby, if this node is the primary.
+    /// Switches over to a standby, if this node is the primary, and lets HTTP requests finish.
     pub(crate) fn step_down(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.group.step_down(SWITCHOVER_TIMEOUT))
+        Box::pin(async {
+            self.group.step_down(SWITCHOVER_TIMEOUT).await;
+            http::drain(&self.server).await;
+        })
     }
 
     pub(crate) fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            http::stop(&self.server).await;
             self.peer_port.begin_shutdown();
             self.group.stop().await;
             self.server.replicas.stop().await;

@@ -78,6 +78,8 @@ pub struct Client {
     pub(crate) uses_replica_endpoint: AtomicBool,
     /// The client has connected to the service URI, and was given to a shard other than 0.
     pub(crate) is_guest: AtomicBool,
+    /// The session runs the requests of an HTTP connection, which may be at another node.
+    pub(crate) is_http: AtomicBool,
     pub(crate) durability: ClientDurability,
 }
 
@@ -214,6 +216,11 @@ impl Client {
     #[inline]
     pub(crate) fn is_routed(&self) -> bool {
         self.routed_by.load(Ordering::Relaxed) != 0
+    }
+
+    #[inline]
+    pub(crate) fn is_http(&self) -> bool {
+        self.is_http.load(Ordering::Relaxed)
     }
 
     /// Whether this is a session of another shard, and so no client's connection.
@@ -370,7 +377,7 @@ impl Client {
 
     /// Returns the client's total memory in bytes: `tot-mem` of CLIENT LIST.
     pub fn memory(&self) -> usize {
-        let buffers = self.about.lock().buffers();
+        let buffers = self.about.lock().buffers() + self.footprint.http.get();
         FIXED_BYTES + buffers + self.unread().1 + self.names.bytes()
     }
 

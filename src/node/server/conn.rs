@@ -38,7 +38,7 @@ use super::dispatch;
 use super::pending_replies::PendingReplies;
 use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
-use super::{Server, Session, forward, staleness};
+use super::{Server, Session, forward, http, staleness};
 use crate::dispatch::steps::{DISMISSED, NONE_READY};
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::shards::participant;
@@ -57,6 +57,8 @@ thread_local! {
 /// Why `next_event` returned.
 enum Event {
     Closed,
+    /// The client's first line is that of an HTTP request.
+    Http,
     /// The session must be forwarded or handed back to another node, or needs a read index.
     Needs(Need),
 }
@@ -90,6 +92,8 @@ pub struct Conn<S> {
     /// The rest of a large pushed message, which is copied to `replies` piece by piece.
     pushing: Bytes,
     eof: bool,
+    /// The client's first bytes have yet to show its protocol.
+    may_be_http: bool,
     /// The socket has failed, and the connection only finishes the requests that it has read.
     discards_replies: bool,
     /// The input has requests that could not run when they were read.
@@ -234,6 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             early: EarlyReplies::default(),
             pushing: Bytes::new(),
             eof: false,
+            may_be_http: false,
             discards_replies: false,
             has_backlog: false,
             input_unexamined: false,
@@ -266,6 +271,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.close().await;
     }
 
+    /// Like [`Conn::run`], for a new connection to the client port, which may speak HTTP.
+    pub(crate) async fn run_any_protocol(mut self) {
+        self.may_be_http = true;
+        self.serve().await;
+        if !self.session.client.is_http() {
+            return self.close().await;
+        }
+
+        self.timer = None;
+        let input = self.input.freeze();
+        Box::pin(http::serve(
+            &mut self.stream,
+            input,
+            self.server,
+            self.session,
+        ))
+        .await;
+    }
+
     /// Like [`Conn::run`], but returns the stream of a shard session that has become a link.
     pub(crate) async fn run_until_link(mut self) -> Option<S> {
         self.serve().await;
@@ -283,6 +307,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         loop {
             match poll_fn(|cx| self.next_event(&server, cx)).await {
                 Event::Closed => break,
+                Event::Http => return self.session.client.is_http.store(true, Relaxed),
                 Event::Needs(_) if self.discards_replies => break,
                 Event::Needs(Need::ReadIndex) => self.request_read_index().await,
                 Event::Needs(_) if self.session.client.is_routed() => {
@@ -290,6 +315,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     break;
                 }
                 Event::Needs(need) => {
+                    self.may_be_http = false;
                     self.router = None;
                     if !self.commit_early_replies().await {
                         break;
@@ -486,7 +512,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let exempt = is_waiting
             || self.session.monitor
             || self.session.replication.is_replica
-            || self.session.client.is_routed();
+            || self.session.client.is_routed()
+            || self.session.client.is_http();
 
         // A client whose replies wait for a commit does not count as idle. A client that leaves
         // ready replies unread does.

@@ -204,6 +204,7 @@ struct Capabilities {
     routed_from: Option<u16>,
     /// See [`Client::is_guest`].
     is_guest: bool,
+    is_http: bool,
 }
 
 impl Capabilities {
@@ -217,6 +218,7 @@ impl Capabilities {
             routed_by: 0,
             routed_from: None,
             is_guest: client.is_guest.load(Relaxed),
+            is_http: client.is_http(),
         }
     }
 
@@ -226,6 +228,7 @@ impl Capabilities {
         client.capa_shards.fetch_or(self.capa_shards, Relaxed);
         client.routed_by.fetch_max(self.routed_by, Relaxed);
         client.is_guest.fetch_or(self.is_guest, Relaxed);
+        client.is_http.fetch_or(self.is_http, Relaxed);
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
         client
             .uses_replica_endpoint

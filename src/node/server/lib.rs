@@ -27,6 +27,7 @@ pub mod endpoints;
 mod engine_events;
 pub mod forward;
 pub mod handoff;
+pub mod http;
 pub mod invalidation;
 pub mod limits;
 pub mod listener;

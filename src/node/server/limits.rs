@@ -148,6 +148,22 @@ pub const LIBRARIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const LIBRARY_RELOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Maximum number of admin sessions per node, in addition to maxclients. Further ones are closed.
 pub const ADMIN_SESSIONS_MAX: usize = 32;
+/// Maximum bytes of an HTTP request's URL and headers. A larger request gets status 431.
+pub(crate) const HTTP_HEAD_LEN_MAX: usize = 16 * 1024;
+/// Maximum bytes of an HTTP request's body. A larger request gets status 413.
+pub(crate) const HTTP_BODY_LEN_MAX: usize = 10 * 1024 * 1024;
+/// How long an HTTP request's headers may take to arrive, and then its body. A slower request gets
+/// status 408.
+pub(crate) const HTTP_RECEIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+/// The number of bytes of a body that extend `HTTP_RECEIVE_TIMEOUT` by a second.
+pub(crate) const HTTP_BODY_RATE_MIN: u32 = 32 * 1024;
+/// How long an HTTP request waits for its replies. It then gets status 503.
+pub(crate) const HTTP_REPLY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+/// Maximum bytes of an HTTP response that are collected before it starts. The rest is streamed.
+pub(crate) const HTTP_RESPONSE_BUFFER_MAX: usize = 256 * 1024;
+/// The same for a pipeline while memory is not short. It is higher because a later command may
+/// still have an unknown outcome, which only the status can report.
+pub(crate) const HTTP_PIPELINE_BUFFER_MAX: usize = 8 * 1024 * 1024;
 
 /// Returns the maximum size in bytes of the slow log, of each command log and of ACL LOG: 1/64 of
 /// the plan's memory, clamped to between 4 and 256 MiB. A larger log drops its oldest entries.

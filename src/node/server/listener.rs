@@ -33,8 +33,8 @@ use super::{ClusterView, Server, Session};
 use crate::clients::footprint::CONNECTION_BYTES;
 use crate::endpoints::Endpoints;
 use crate::limits::HANDSHAKES_MAX;
-use crate::memory_guard;
 use crate::shards::guests;
+use crate::{http, memory_guard};
 
 /// The reply to a client that exceeds maxclients.
 pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -501,6 +501,9 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
         .add(addr.to_string(), origin.laddr, origin.fd, max)
     else {
         server.counters.rejected.fetch_add(1, Relaxed);
+        if server.live.serves_http() && Box::pin(http::refuse_excess_client(&mut stream)).await {
+            return;
+        }
         let _ = stream.write_all(MAX_CLIENTS_ERROR).await;
         let _ = stream.shutdown().await;
         return;
@@ -536,7 +539,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     // users arrive between these two lines.
     server.set_early_login(&session.client, is_open() && server.engine.era() == 0);
     session.login.authenticated = is_open();
-    Conn::open(stream, server, session).run().await;
+    Conn::open(stream, server, session).run_any_protocol().await;
 }
 
 #[cfg(test)]

@@ -665,6 +665,21 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
             "Bytes sent to clients.",
             &counters.bytes_out,
         ),
+        (
+            "pontoon_http_requests_total",
+            "HTTP requests received.",
+            &server.clients.http.requests,
+        ),
+        (
+            "pontoon_http_refusals_total",
+            "HTTP requests refused before any command ran.",
+            &server.clients.http.refusals,
+        ),
+        (
+            "pontoon_http_unknown_outcomes_total",
+            "HTTP requests that failed and may have taken effect.",
+            &server.clients.http.unknown_outcomes,
+        ),
     ] {
         out.counter(name, help, value.load(Relaxed))?;
     }

@@ -5,6 +5,7 @@ mod blocking;
 mod connections;
 mod durability;
 mod forwarding;
+mod http;
 mod modules;
 mod replication;
 mod scripts;

@@ -78,6 +78,11 @@ impl Account {
         CURRENT.try_with(Account::clone).ok()
     }
 
+    /// Makes this the account of a connection's further task.
+    pub fn scope<F: Future>(self, task: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, task)
+    }
+
     /// Records that the calling task's socket carries the sessions of many clients.
     pub fn mark_current_as_shared() {
         let _ = CURRENT.try_with(|account| account.0.is_shared.store(true, Relaxed));

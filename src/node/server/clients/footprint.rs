@@ -37,7 +37,7 @@ impl Gauge {
         self.0.store(bytes, Relaxed);
     }
 
-    fn get(&self) -> usize {
+    pub(super) fn get(&self) -> usize {
         self.0.load(Relaxed)
     }
 }
@@ -46,6 +46,8 @@ impl Gauge {
 pub(crate) struct Footprint {
     /// Bytes of buffered requests and replies, including a transaction's queued commands.
     pub buffers: Gauge,
+    /// Bytes of an HTTP connection's buffers, apart from those of its session.
+    pub http: Gauge,
     /// Bytes that the engine uses to index the client's blocked command.
     pub blocked: Gauge,
     /// Bytes that the engine uses to index the client's CLIENT TRACKING prefixes.
@@ -122,6 +124,6 @@ impl Client {
         let footprint = &self.footprint;
         let tables = footprint.blocked.get() + footprint.prefixes.get() + self.names.bytes();
         let channel = footprint.sockets().map_or(0, Account::buffered);
-        footprint.buffers.get() + channel + inbox + labels + tables
+        footprint.buffers.get() + footprint.http.get() + channel + inbox + labels + tables
     }
 }

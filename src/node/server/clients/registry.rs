@@ -51,6 +51,7 @@ pub struct Clients {
     pub(crate) disconnects: Semaphore,
     /// When a primary last handed a forwarded session back to this node.
     pub(crate) handed_back_at: Mutex<Option<Instant>>,
+    pub(crate) http: crate::http::State,
 }
 
 impl Clients {
@@ -66,6 +67,7 @@ impl Clients {
             bounds: Arc::default(),
             disconnects: Semaphore::new(DISCONNECTS_MAX),
             handed_back_at: Mutex::default(),
+            http: Default::default(),
         }
     }
 
@@ -207,6 +209,7 @@ impl Clients {
             becomes_link: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),
             is_guest: AtomicBool::new(false),
+            is_http: AtomicBool::new(false),
             durability: ClientDurability::default(),
         });
         all.insert(id, client.clone());

@@ -375,6 +375,7 @@ fn check_file_limit(maxclients: &str) -> Result<(), String> {
 
 fn resetstat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     exec.server.counters.reset();
+    exec.server.clients.http.reset_counters();
     exec.server.stats.reset();
     exec.server.follow.refused.store(0, Relaxed);
     exec.core.reset_stats();

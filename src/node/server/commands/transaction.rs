@@ -27,6 +27,9 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("unwatch", unwatch),
 ];
 
+/// The error of EXEC after a command was refused, or after the queue was lost in a failover.
+pub(crate) const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+
 fn multi(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if exec.session.multi.is_some() {
         return Err(CommandError::new("ERR MULTI calls can not be nested"));
@@ -63,9 +66,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         return Err(CommandError::text(dispatch::exec_abort(&cause)));
     }
     if multi.aborted {
-        return Err(CommandError::new(
-            "EXECABORT Transaction discarded because of previous errors.",
-        ));
+        return Err(CommandError::new(ABORTED));
     }
 
     exec.wait = exec.wait.max(check_watch(exec, &watch)?);

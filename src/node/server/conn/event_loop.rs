@@ -340,6 +340,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
         self.eof = len == 0;
         self.received(len);
+        if self.may_be_http {
+            match pontoon_rest::is_http(&self.input) {
+                Some(true) if self.server.live.serves_http() => {
+                    return Break(Poll::Ready(Event::Http));
+                }
+                Some(_) => self.may_be_http = false,
+                None => {}
+            }
+        }
         if backpressure.is_active() {
             self.has_backlog = true;
             self.session.buffers.input = self.input.len();

@@ -99,6 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && session.login.authenticated
             && !(session.readonly || session.closing || session.is_pinned())
             && !(is_waiting || is_sending || self.eof)
+            && !(self.may_be_http && self.server.live.serves_http())
     }
 
     /// Whether this is an ordinary client that a primary has served before. Admin sessions and
@@ -168,9 +169,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Whether the client has subscriptions and `close-subscribers-on-failover` is on. Such a
     /// client is disconnected after a failover, so that its driver knows that it may have missed
-    /// messages.
+    /// messages. An HTTP client stays, because its SDK would neither notice nor subscribe again.
     fn has_missed_messages(&self) -> bool {
-        self.session.subscriptions.count() > 0 && self.server.live.closes_subscribers()
+        self.session.subscriptions.count() > 0
+            && self.server.live.closes_subscribers()
+            && !self.session.client.is_http()
     }
 
     /// Whether the session can be returned to the node that forwards it here. It must be a
@@ -327,7 +330,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Closes the connection to the client, or to the node that forwards its session.
     pub(super) async fn close(&mut self) {
         let Some(state_sender) = &self.state_sender else {
-            if dismissal(&self.server, &self.session.client).is_some() {
+            let client = &self.session.client;
+            if dismissal(&self.server, client).is_some() && !client.is_http() {
                 // Unread requests would reset the connection, which can discard the last replies.
                 forward::close(&mut self.stream).await;
             } else {

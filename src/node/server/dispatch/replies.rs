@@ -124,8 +124,9 @@ pub fn refuse(
         return REPLIED;
     }
 
-    // A router sends a whole transaction at once, whose commands must not run one by one.
-    if spec.is_some_and(|spec| spec.control == Control::Multi) && session.client.is_routed() {
+    // These clients send a whole transaction at once, whose commands must not run one by one.
+    let sends_at_once = session.client.is_routed() || session.client.is_http();
+    if spec.is_some_and(|spec| spec.control == Control::Multi) && sends_at_once {
         begin_transaction(session);
     }
 

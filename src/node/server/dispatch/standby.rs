@@ -103,7 +103,7 @@ impl Request<'_> {
     /// Forwards the session or, in redirect mode, replies with `-MOVED` if the primary is known.
     fn send_to_primary(&self) -> Stop {
         let forward = Stop::Retry(DispatchResult::NeedsPrimary);
-        if !self.server.live.standbys_redirect() {
+        if !self.server.live.standbys_redirect() || self.session.client.is_http() {
             return forward;
         }
         let view = self.server.view.borrow();

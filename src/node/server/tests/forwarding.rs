@@ -20,7 +20,7 @@ use crate::forward::{self, Dial};
 use crate::testing::{DirectDial, TestNode, line, run, send};
 
 /// Makes a node the primary of a term, with batches that commit at once. Returns its log.
-fn lead_with_autocommit(node: &TestNode, term: u64) -> Rc<RefCell<Vec<Bytes>>> {
+pub(super) fn lead_with_autocommit(node: &TestNode, term: u64) -> Rc<RefCell<Vec<Bytes>>> {
     let log = Rc::new(RefCell::new(vec![node.lead(term, 1)]));
     let engine = node.server.engine.clone();
     let written = log.clone();
@@ -241,7 +241,7 @@ fn moving_a_session_invalidates_its_cache() {
 }
 
 /// Connects the nodes of this process by id. A missing node accepts connections and never reads.
-struct Network {
+pub(super) struct Network {
     nodes: Mutex<BTreeMap<u64, Arc<Server>>>,
     hung: Mutex<Vec<DuplexStream>>,
     connections: AtomicUsize,
@@ -287,7 +287,7 @@ impl Dial for Network {
 }
 
 /// Creates nodes 1 to 3, with node 1 as the primary.
-fn three_nodes() -> (Arc<Network>, [TestNode; 3]) {
+pub(super) fn three_nodes() -> (Arc<Network>, [TestNode; 3]) {
     let network = Arc::new(Network::default());
     let nodes = [1, 2, 3].map(|id| TestNode::member(id, network.clone()));
     for (id, node) in (1..).zip(&nodes) {
@@ -304,7 +304,7 @@ async fn wait_for_blocked(node: &TestNode, clients: usize) {
 }
 
 /// Makes node 2 the primary, and notifies all nodes.
-fn switch_over(nodes: &[TestNode; 3]) {
+pub(super) fn switch_over(nodes: &[TestNode; 3]) {
     nodes[0].server.engine.lock().end_epoch();
     lead_with_autocommit(&nodes[1], 2);
     nodes.iter().for_each(|node| node.set_primary(2));

@@ -115,6 +115,7 @@ pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
 
     field(text, "connected_clients", all.len() - replicas);
     field(text, "cluster_connections", 0);
+    field(text, "http_clients", exec.server.clients.http.connections());
     field(
         text,
         "maxclients",
@@ -287,6 +288,11 @@ pub(super) fn stats(exec: &Exec<'_>, text: &mut String) {
     field(text, "instantaneous_input_repl_kbps", "0.00");
     field(text, "instantaneous_output_repl_kbps", "0.00");
     field(text, "rejected_connections", load(&counters.rejected));
+
+    let http = &exec.server.clients.http;
+    field(text, "http_requests", load(&http.requests));
+    field(text, "http_refusals", load(&http.refusals));
+    field(text, "http_unknown_outcomes", load(&http.unknown_outcomes));
 
     field(text, "sync_full", load(&counters.full_syncs));
     field(text, "sync_partial_ok", 0);
@@ -676,6 +682,11 @@ pub(super) fn pontoon(exec: &Exec<'_>, text: &mut String) {
     field(text, "term", view.term);
     field(text, "epoch", exec.core.sequence.epoch);
     field(text, "members", view.members.len());
+    field(
+        text,
+        "http_enabled",
+        u8::from(exec.server.live.serves_http()),
+    );
 
     field(text, "log_last_index", raft_stats.last_log);
     field(text, "log_committed_index", raft_stats.committed);

@@ -14,6 +14,8 @@ use crate::shards::guests::{self, Dismissal};
 /// How long a connection must be silent to count as idle. The parts of a pipeline follow each other
 /// more closely.
 const IDLE_MIN: Duration = Duration::from_millis(100);
+/// The same for an HTTP client. A busy one leaves by itself, because its next response says so.
+const HTTP_IDLE_MIN: Duration = Duration::from_secs(1);
 /// The pause after shard 0 has returned a session, in which this node can find its next primary.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -30,10 +32,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && self.blocked.is_none()
             && self.session.multi.is_none()
             && !self.session.is_watching();
+        let is_idle_for = |time| is_answered && !self.active && self.active_at.elapsed() >= time;
+        let is_listening = self.session.subscriptions.count() > 0 || self.session.monitor;
         let is_due = match dismissal {
-            Dismissal::WhenIdle => {
-                is_answered && !self.active && self.active_at.elapsed() >= IDLE_MIN
-            }
+            _ if self.session.client.is_http() && !is_listening => is_idle_for(HTTP_IDLE_MIN),
+            Dismissal::WhenIdle => is_idle_for(IDLE_MIN),
             Dismissal::WhenAnswered => is_answered,
             Dismissal::Now => self.blocked.is_none(),
         };
