@@ -511,6 +511,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             || self.worker_job.is_some();
         let exempt = is_waiting
             || self.session.monitor
+            || self.session.login.is_admin
             || self.session.replication.is_replica
             || self.session.client.is_routed()
             || self.session.client.is_http();
