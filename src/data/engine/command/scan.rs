@@ -29,6 +29,9 @@ pub const NOSCORES: NamesOnly = NamesOnly {
     command: "ZSCAN",
 };
 
+/// Upstash's option of SCAN to return each key's type after its name.
+const WITHTYPE: &str = "WITHTYPE";
+
 /// The options that follow the cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanArgs<'a> {
@@ -51,9 +54,9 @@ impl<'a> ScanArgs<'a> {
     fn parse_with(
         mut args: Cursor<'a>,
         with_type: bool,
-        allowed: Option<NamesOnly>,
+        allowed: Option<&str>,
     ) -> Result<(Self, bool), CommandError> {
-        let mut names_only = false;
+        let mut is_given = false;
         let mut options = ScanArgs {
             pattern: None,
             count: 10,
@@ -71,20 +74,19 @@ impl<'a> ScanArgs<'a> {
                 options.pattern = Some(args.next()?).filter(|pattern| *pattern != b"*");
             } else if with_type && args.keyword("type") {
                 options.kind = Some(args.next()?);
+            } else if allowed.is_some_and(|option| args.keyword(option)) {
+                is_given = true;
             } else {
                 let mut known = [NOVALUES, NOSCORES].into_iter();
                 let given = known.find(|known| args.keyword(known.option));
                 let given = given.ok_or(CommandError::SYNTAX)?;
-                if Some(given) != allowed {
-                    return Err(CommandError::text(format!(
-                        "ERR {} option can only be used in {}",
-                        given.option, given.command
-                    )));
-                }
-                names_only = true;
+                return Err(CommandError::text(format!(
+                    "ERR {} option can only be used in {}",
+                    given.option, given.command
+                )));
             }
         }
-        Ok((options, names_only))
+        Ok((options, is_given))
     }
 
     /// Whether a name passes the MATCH filter.
@@ -137,6 +139,11 @@ pub fn reply(out: &mut ReplyBuffer, next: u64, write: impl FnOnce(&mut ReplyBuff
     out.end_array(header, written);
 }
 
+/// Parses the options of SCAN, and returns whether WITHTYPE is among them.
+pub(crate) fn key_options(args: Args<'_>) -> Result<(ScanArgs<'_>, bool), CommandError> {
+    ScanArgs::parse_with(Cursor::from(args, 2), true, Some(WITHTYPE))
+}
+
 /// Parses the options of HSCAN, SSCAN and ZSCAN. Call it only after the key was found.
 pub fn options(args: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
     ScanArgs::parse(Cursor::from(args, 3), false)
@@ -147,7 +154,7 @@ pub fn options_with(
     args: Args<'_>,
     allowed: NamesOnly,
 ) -> Result<(ScanArgs<'_>, bool), CommandError> {
-    ScanArgs::parse_with(Cursor::from(args, 3), false, Some(allowed))
+    ScanArgs::parse_with(Cursor::from(args, 3), false, Some(allowed.option))
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use pontoon_keyspace::types::Small;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
-use crate::command::scan::{self, ScanArgs};
+use crate::command::scan;
 use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, Cursor};
+use crate::command::{Args, CommandError, Ctx};
 use crate::shard::SERVICE_CURSORS;
 
 pub(super) const KEYS: Command = command! {
@@ -83,7 +83,7 @@ pub(super) fn scan(
     // A scan across shards starts again if only one shard remains.
     let cursor = Some(scan::cursor(args[1])?).filter(|cursor| !SERVICE_CURSORS.contains(cursor));
     let cursor = cursor.unwrap_or(0);
-    let options = ScanArgs::parse(Cursor::from(args, 2), true)?;
+    let (options, with_types) = scan::key_options(args)?;
 
     ctx.look_at_all();
     let db = ctx.db;
@@ -107,6 +107,9 @@ pub(super) fn scan(
             .is_none_or(|kind| kind.eq_ignore_ascii_case(name))
         {
             names.push(Small::new(entry.name()));
+            if with_types {
+                names.push(Small::new(name));
+            }
         }
     });
 

@@ -90,3 +90,17 @@ fn reads_and_writes_delay_eviction() {
         assert_eq!(victim, Some((0, b"asked".to_vec())), "{policy:?}");
     }
 }
+
+#[test]
+fn scan_can_return_the_type_of_each_key() {
+    let mut shell = Shell::new();
+    shell.run("sadd s member");
+    shell.run("set withtype value");
+
+    assert_eq!(
+        shell.run("scan 0 withtype match s"),
+        r#"["0", ["s", "set"]]"#
+    );
+    assert_eq!(shell.run("scan 0 match withtype"), r#"["0", ["withtype"]]"#);
+    assert_eq!(shell.run("sscan s 0 withtype"), "-ERR syntax error");
+}
