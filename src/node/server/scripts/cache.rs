@@ -290,6 +290,9 @@ fn words(line: &[u8]) -> Option<Vec<String>> {
 
 /// Parses a script's shebang. Returns its flags and the offset at which the Lua code starts.
 ///
+/// Upstash's libraries add `script_name` and the flag `allow-key-locking`. Both are ignored,
+/// because they affect only Upstash's metrics and concurrency.
+///
 /// # Errors
 /// Fails if the script starts with `#!` and that line is invalid.
 pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError> {
@@ -311,11 +314,14 @@ pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError
 
     let mut declared = ScriptFlags::default();
     for word in &words[1..] {
+        if word.starts_with("script_name=") {
+            continue;
+        }
         let Some(flags) = word.strip_prefix("flags=") else {
             return fail(format!("Unknown lua shebang option: {word}"));
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
-            if !declared.add(flag) {
+            if flag != "allow-key-locking" && !declared.add(flag) {
                 return fail(format!("Unexpected flag in script shebang: {flag}"));
             }
         }

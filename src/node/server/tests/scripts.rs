@@ -74,6 +74,10 @@ fn replies_and_errors_are_those_of_redis() {
             "eval \"#!lua flags=foo\\nreturn 1\" 0",
             "-ERR Unexpected flag in script shebang: foo",
         ),
+        (
+            "eval_ro \"#!lua script_name=a flags=allow-key-locking,no-writes\\nreturn 1\" 0",
+            "1",
+        ),
         ("eval \"#!lua\" 0", "-ERR Invalid script shebang"),
         (
             "eval \"#!lua 'flags=no-writes'\\nreturn redis.pcall('set', 'k', 1)\" 0",
