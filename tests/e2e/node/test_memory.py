@@ -16,6 +16,7 @@ from redis.exceptions import OutOfMemoryError
 
 from cgroups import memory_limit
 from harness import Cluster, wait_for
+from http_clients import HttpClient, check_refusals
 
 pytestmark = [pytest.mark.ci, pytest.mark.heavy, pytest.mark.long_lease]
 
@@ -229,3 +230,19 @@ def test_subscriptions_and_watched_keys_are_limited_and_counted(new_cluster, com
         connection.send_command("RESET")
         assert connection.read_response() == b"RESET"
     assert largest_client() < MIB
+
+
+@pytest.mark.long
+def test_http_requests_are_served_or_refused(full):
+    def upload(number):
+        with HttpClient(full) as client:
+            # The node discards the body of a refused request for only a second.
+            with contextlib.suppress(OSError):
+                client.send(f"/set/large:{number % 8}", LARGE[: 4 * MIB])
+            return client.receive()[0]
+
+    full.command("CONFIG", "SET", "http", "yes")
+    check_refusals(full)
+    assert upload(0) == 200
+    with ThreadPoolExecutor(32) as pool:
+        assert set(pool.map(upload, range(64))) <= {200, 400, 503}
