@@ -15,6 +15,9 @@ use super::{is_same_word, power, settings, status};
 use crate::api::{Api, refusal_of};
 use crate::value::{items, text};
 
+/// The attributes that only a running service can change.
+const NEED_NODES: [&str; 3] = ["settings", "allow_list", "shards"];
+
 type Settings = BTreeMap<&'static str, String>;
 
 pub(super) struct Transition<'a> {
@@ -32,26 +35,23 @@ impl Transition<'_> {
         }
         self.api.patch(&["services", self.id], &change).await?;
 
-        if self.changes("powered_on") && self.next["powered_on"] == true {
-            power::set(self.api, self.id, true).await?;
-            status::running(self.api, self.id).await?;
-        }
-
         let loses_memory = self.changes("plan") && self.loses_memory().await?;
-        let needs_nodes = ["settings", "allow_list", "shards"]
-            .into_iter()
-            .any(|name| self.changes(name));
-        if self.stays_off() && !needs_nodes && !loses_memory {
-            // The nodes adopt these at their next start.
+        let needs_nodes = loses_memory || NEED_NODES.iter().any(|name| self.changes(name));
+        if self.prior["powered_on"] == false && !needs_nodes {
+            // The nodes adopt these at their next start, which may be failing without them.
             let change = json!({
                 "plan": self.changes("plan").then_some(&self.next["plan"]),
                 "upgrade": self.changes("release").then(|| self.upgrade()),
             });
-            return self
-                .api
-                .patch(&["services", self.id], &change)
-                .await
-                .map(drop);
+            self.api.patch(&["services", self.id], &change).await?;
+            if self.stays_off() {
+                return Ok(());
+            }
+        }
+
+        if self.changes("powered_on") && self.next["powered_on"] == true {
+            power::set(self.api, self.id, true).await?;
+            status::running(self.api, self.id).await?;
         }
         power::while_on(self.api, self.id, self.change_nodes(loses_memory)).await?;
 
