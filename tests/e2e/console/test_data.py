@@ -718,6 +718,17 @@ def test_presets_cover_documents_filters_and_indexes(tab):
                 client.execute_command(command)
 
 
+def test_sentinel_clients_of_any_user_can_verify_the_role(tab):
+    service = tab.console.service(tab.id)
+    service.command("CONFIG", "SET", "sentinel", "yes")
+    limited = {"permissions": {"keys": ["a"], "allow": ["role"]}}
+    for number, access in enumerate([{"preset": "no-dangerous"}, {"preset": "read-only"}, limited]):
+        name = f"verifier{number}"
+        user = tab.console.api("POST", f"/services/{tab.id}/users", {"name": name, **access})[1]
+        assert service.client(username=name, password=user["password"]).role()[0] == b"master"
+    service.command("CONFIG", "SET", "sentinel", "no")
+
+
 def test_viewers_see_no_data_even_in_events(tab):
     console = tab.console
     status, _ = tab.edit("create", "secret-key", kind="hash", name="secret-f", value="secret-v")
