@@ -25,6 +25,7 @@ NO_TELEMETRY = {
     "LITELLM_LOCAL_MODEL_COST_MAP": "True",
     "MEM0_TELEMETRY": "False",
     "ORT_DISABLE_TELEMETRY": "1",
+    "UPSTASH_DISABLE_TELEMETRY": "1",
 }
 
 
@@ -93,6 +94,19 @@ def variables(service):
         # Bytecode makes later runs several times as fast, but must stay out of the checkout.
         "PYTHONDONTWRITEBYTECODE": "",
         "PYTHONPYCACHEPREFIX": str(INSTALLED / "bytecode"),
+    }
+
+
+def http_variables(service):
+    """The environment of a program that uses `service` with one of Upstash's SDKs."""
+    status = service.status()
+    return variables(service) | {
+        "UPSTASH_REDIS_REST_URL": f"https://localhost:{status['port']}",
+        "UPSTASH_REDIS_REST_TOKEN": status["password"],
+        "NODE_EXTRA_CA_CERTS": status["ca"],
+        "SSL_CERT_FILE": status["ca"],
+        "NO_PROXY": "localhost",
+        "no_proxy": "localhost",
     }
 
 
