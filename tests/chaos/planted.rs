@@ -31,7 +31,8 @@ const CASES: [Case; 6] = [
         failpoint: None,
         faults: &[Fault::CutAll],
         findings: &["acknowledged writes are lost"],
-        rounds: 2,
+        // A cut that closely follows any node's late sync may lose nothing.
+        rounds: 10,
     },
     Case {
         bug: "stale-read-after-pause",
@@ -72,7 +73,8 @@ const CASES: [Case; 6] = [
         // start.
         faults: &[Fault::Transfer, Fault::Transfer],
         findings: &["is not linearizable"],
-        rounds: 3,
+        // The bug shows only if a command arrives before the new primary has applied its log.
+        rounds: 10,
     },
 ];
 
