@@ -138,3 +138,11 @@ def test_turning_http_off_applies_to_open_connections(admin, client):
         assert client.post("/ping")[0] == 403
         with pytest.raises(OSError):
             client.post("/ping")
+
+
+def test_turning_http_off_ends_subscriptions(admin, client):
+    client.send("/subscribe/news")
+    events = client.connection.getresponse()
+    with setting(admin, "http", "no"):
+        admin.publish("news", "late")
+        assert b"late" not in events.read()

@@ -60,6 +60,7 @@ def check_refusals(service):
         (413, start + "Content-Length: 10000000000\r\n\r\n"),
         (431, start + "Long: " + "a" * 17_000),
         (431, start + "Many: a\r\n" * 101 + "\r\n"),
+        (408, "GET /pi"),
         (408, start + "Slow: "),
         (408, start + "Content-Length: 2\r\n\r\na"),
     ]

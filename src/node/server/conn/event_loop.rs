@@ -340,14 +340,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
         self.eof = len == 0;
         self.received(len);
-        if self.may_be_http {
-            match pontoon_rest::is_http(&self.input) {
-                Some(true) if self.server.live.serves_http() => {
-                    return Break(Poll::Ready(Event::Http));
-                }
-                Some(_) => self.may_be_http = false,
-                None => {}
-            }
+        if self.may_be_http && self.detect_http() {
+            return Break(Poll::Ready(Event::Http));
         }
         if backpressure.is_active() {
             self.has_backlog = true;
@@ -355,6 +349,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.session.publish_info();
         }
         Continue(true)
+    }
+
+    /// Returns whether the first bytes are an HTTP request that this node serves.
+    #[cold]
+    fn detect_http(&mut self) -> bool {
+        let verdict = pontoon_rest::is_http(&self.input);
+        self.may_be_http = verdict.is_none();
+
+        // The inline command `GET /key` cannot run before a login, so a method and a path suffice
+        // then. The timeout for headers thus covers the rest of the line.
+        let is_likely = || !self.session.login.authenticated && self.input.contains(&b'/');
+        verdict.unwrap_or_else(is_likely) && self.server.live.serves_http()
     }
 
     /// Whether a request is blocked or runs on the slow-script worker.

@@ -202,7 +202,9 @@ impl ReplyStream {
         let is_between_events = replies.kind == Kind::Events
             && replies.encoder.is_between_replies()
             && replies.unsent.is_empty();
-        if is_between_events && connection.phase.get() >= Phase::Closing {
+        let is_over =
+            connection.phase.get() >= Phase::Closing || !connection.server.live.serves_http();
+        if is_between_events && is_over {
             return Poll::Ready(Ok(Bytes::new()));
         }
 
