@@ -143,7 +143,8 @@ async fn read_body(connection: &Connection, mut incoming: Incoming) -> Result<By
         }
 
         body.extend_from_slice(&data);
-        connection.count_memory(body.capacity());
+        // The unused capacity of a large buffer is not resident.
+        connection.count_memory(len);
         connection.extend_deadline(Duration::from_secs(data.len() as u64) / HTTP_BODY_RATE_MIN);
         pressure::resumed().await;
     }
