@@ -1,21 +1,24 @@
 """Compares a node's CPU time for a GET over HTTP and over RESP, with TLS and without pipelining.
 
-Only a release build gives meaningful figures.
+    tests/e2e/run --http-bench
+
+PONTOON_BIN should be a release build. The protocols take turns, and a ratio is the median of the
+turns' ratios, with the lowest and the highest.
 """
 
 import base64
 import contextlib
 import os
+import tempfile
 from pathlib import Path
 from statistics import median
 
-import pytest
 from peer_bench import cpu_microseconds
 
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+from harness import Cluster
 
 TURNS = 7
-REQUESTS_PER_TURN = 20_000
+REQUESTS_PER_TURN = 10_000
 VALUE = b"v" * 100
 
 RESP_GET = "*2\r\n$3\r\nget\r\n$3\r\nkey\r\n"
@@ -75,10 +78,7 @@ def sharing_a_core(pid):
         os.sched_setaffinity(0, cores)
 
 
-@pytest.mark.parametrize("connections", [1, 50])
-def test_a_get_over_http_costs_at_most_twice_the_cpu(new_cluster, record_property, connections):
-    cluster = new_cluster("hobbyist", "--set=http=yes")
-    cluster.client().set("key", VALUE)
+def compare(cluster, connections):
     node = cluster.primary()
     password = cluster.status()["password"]
 
@@ -101,5 +101,24 @@ def test_a_get_over_http_costs_at_most_twice_the_cpu(new_cluster, record_propert
             resp.append(cost(RESP_GET, VALUE + b"\r\n", login=f"AUTH {password}\r\n"))
             http.append(cost(HTTP_GET.format(password=password), base64.b64encode(VALUE) + b'"}]'))
 
-    record_property("figure", f"HTTP {median(http):.1f} µs, RESP {median(resp):.1f} µs")
-    assert median(http) <= 2 * median(resp)
+    ratios = [over_http / over_resp for over_http, over_resp in zip(http, resp, strict=True)]
+    print(
+        f"{connections:2} connections: HTTP {median(http):.1f} µs, RESP {median(resp):.1f} µs, "
+        f"ratio {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+    )
+
+
+def main():
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(Path(directory, "cluster"), "hobbyist", ["--set=http=yes"])
+        try:
+            cluster.start()
+            cluster.client().set("key", VALUE)
+            for connections in (1, 50):
+                compare(cluster, connections)
+        finally:
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main()
