@@ -1116,6 +1116,11 @@ spec:
                   functions:
                     description: Allow Redis functions (FUNCTION and FCALL). The default is false.
                     type: boolean
+                  http:
+                    description: >-
+                      Also serve Upstash's REST protocol on the client port, for serverless and edge
+                      functions. The default is false.
+                    type: boolean
                   lfuDecayTime:
                     description: >-
                       Minutes after which an idle key's LFU access counter decreases by one. The
@@ -1178,7 +1183,7 @@ spec:
                   reportedVersion:
                     description: >-
                       The Redis version that INFO and HELLO report, which is 7.4.0 in a new service;
-                      some libraries use hash field expiry only with 7.4.0 or later.
+                      some libraries use newer commands only with a later version, such as 8.4.0.
                     maxLength: 11
                     type: string
                     x-kubernetes-validations:
@@ -1208,6 +1213,11 @@ spec:
                     maximum: 30000
                     minimum: 1
                     type: integer
+                  sentinel:
+                    description: >-
+                      Allow ROLE, which many Sentinel clients send, and let standbys answer reads at
+                      the replica URI without READONLY. The default is false.
+                    type: boolean
                   sentinelName:
                     description: >-
                       The name under which clients that are configured for Redis Sentinel find the
