@@ -155,7 +155,7 @@ impl Provider for Pontoon {
         let request = request.into_inner();
         let resource = resource_named(&request.type_name)?;
         let attributes = resource.attributes();
-        let stored: Json = serde_json::from_slice(&request.state.unwrap_or_default().json)
+        let stored = value::decode_stored(&request.state.unwrap_or_default().json)
             .map_err(|error| Status::invalid_argument(format!("invalid state: {error}")))?;
         resource.note_stage(&stored, Stage::Loaded);
 

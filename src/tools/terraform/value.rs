@@ -3,8 +3,11 @@
 //! Invariant: a value that is decoded and encoded again is the same to Terraform. So a fraction
 //! travels as decimal text, as Terraform sends those that binary floating point cannot hold.
 
+use std::collections::BTreeMap;
+
 use anyhow::bail;
 use rmpv::Value;
+use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use crate::plugin::Packed;
@@ -45,6 +48,23 @@ pub(crate) fn decode(packed: Option<&Packed>) -> anyhow::Result<Json> {
         None | Some([]) => Ok(Json::Null),
         Some(mut bytes) => to_json(rmpv::decode::read_value(&mut bytes)?),
     }
+}
+
+/// Decodes the attributes in a state file. A fraction keeps its text, because rounding it would show
+/// as a change.
+pub(crate) fn decode_stored(stored: &[u8]) -> serde_json::Result<Json> {
+    let attributes: BTreeMap<String, &RawValue> = serde_json::from_slice(stored)?;
+
+    let mut state = json!({});
+    for (name, raw) in attributes {
+        let value: Json = serde_json::from_str(raw.get())?;
+        state[name] = if value.is_f64() {
+            json!(raw.get())
+        } else {
+            value
+        };
+    }
+    Ok(state)
 }
 
 pub(crate) fn encode(value: &Json) -> Option<Packed> {
@@ -95,6 +115,13 @@ mod tests {
         let value = json!({ "list": ["a", unknown()], "hour": 3, "on": true, "none": null });
         assert_eq!(decode(encode(&value).as_ref()).unwrap(), value);
         assert!(!is_known(&value) && is_known(&value["hour"]));
+    }
+
+    #[test]
+    fn a_stored_fraction_keeps_all_of_its_digits() {
+        let state = decode_stored(br#"{"third": 0.333333333333333333333333, "hour": 3}"#).unwrap();
+        let expected = json!({ "third": "0.333333333333333333333333", "hour": 3 });
+        assert_eq!(state, expected);
     }
 
     #[test]
