@@ -1,11 +1,13 @@
 //! Finds free ports for a cluster, on this machine and on Docker hosts.
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use rand::Rng;
 
 use super::{Node, read_spec};
@@ -14,6 +16,13 @@ use crate::{replica_port, shards};
 
 /// The connect timeout when testing whether a port on a Docker host is in use.
 const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The number of random ports that are tried.
+const ATTEMPTS: usize = 20_000;
+const RECENT_PORTS_MAX: usize = 2048;
+
+/// The ports that this process has chosen last. A restore saves its ports only when it ends, so the
+/// restore of another shard could otherwise choose the same ones.
+static RECENT_PORTS: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
 
 /// The ports of the clusters in sibling directories of `dir`, such as a console's services, and of
 /// their shards. The ports of a stopped cluster look free, but it will need them again.
@@ -85,7 +94,7 @@ pub fn ephemeral_ports() -> RangeInclusive<u16> {
 pub(crate) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> anyhow::Result<u16> {
     let ephemeral = ephemeral_ports();
     let mut rng = rand::rng();
-    for _ in 0..10_000 {
+    for attempt in 0..ATTEMPTS {
         let port = rng.random_range(10_000..65_000);
         if ephemeral.contains(&port) || replica_port::is_reserved(port) || taken.contains(&port) {
             continue;
@@ -100,7 +109,9 @@ pub(crate) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
                 TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err()
             }
         };
-        if free(bind) && (!is_local || free(Ipv4Addr::LOCALHOST.into())) {
+        // A wide ephemeral range can leave only recent ports.
+        let may_choose = remember(port) || attempt >= ATTEMPTS / 2;
+        if may_choose && free(bind) && (!is_local || free(Ipv4Addr::LOCALHOST.into())) {
             taken.push(port);
             return Ok(port);
         }
@@ -108,4 +119,29 @@ pub(crate) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
 
     let (low, high) = ephemeral.into_inner();
     bail!("no free port outside net.ipv4.ip_local_port_range ({low} to {high}); narrow that range")
+}
+
+/// Adds `port` to the recent ones. Returns false if it was already among them.
+fn remember(port: u16) -> bool {
+    let mut recent = RECENT_PORTS.lock();
+    if recent.contains(&port) {
+        return false;
+    }
+
+    recent.push_front(port);
+    recent.truncate(RECENT_PORTS_MAX);
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn separate_choices_differ_although_none_is_saved() {
+        let ports: BTreeSet<u16> = (0..600).flat_map(|_| free_ports(1).unwrap()).collect();
+        assert_eq!(ports.len(), 600);
+    }
 }
