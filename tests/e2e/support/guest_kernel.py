@@ -21,6 +21,7 @@ import pytest
 from cgroup_tree import is_v2
 
 KERNEL = "linux.uml"
+XSTATE_SOURCE = Path(__file__).with_name("guest_xstate.c")
 MEMORY_MIB = 2560
 DISK_BYTES = 8 << 30
 # The guest's last line of output, followed by the command's exit code.
@@ -83,6 +84,15 @@ def use_one_cpu():
     os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])
 
 
+def build_xstate_library(directory):
+    """Compiles the library that the kernel needs on a CPU with AMX, and returns its path."""
+    library = Path(directory, "xstate.so")
+    # Lazy binding would run the dynamic linker on one of the kernel's small stacks.
+    flags = ["-O2", "-shared", "-fPIC", "-Wl,-z,now"]
+    subprocess.run(["cc", *flags, "-o", library, XSTATE_SOURCE, "-ldl"], check=True)
+    return library
+
+
 @contextlib.contextmanager
 def booted(command):
     """Starts a guest that runs `command`, and yields the lines of its console."""
@@ -98,8 +108,9 @@ def booted(command):
         options = [f"mem={MEMORY_MIB}M", f"uml_dir={top}", f"ubd0={disk}", f"init={init}"]
         options += "root=/dev/root rootfstype=hostfs rootflags=/ ro quiet".split()
         options += ["con=null", "con0=null,fd:1"]
+        preload = f"LD_PRELOAD={build_xstate_library(top)}"
         with subprocess.Popen(
-            ["sh", "-c", KEEPER, "sh", KERNEL, *options],
+            ["sh", "-c", KEEPER, "sh", "env", preload, KERNEL, *options],
             # The guest's memory is an unlinked file there.
             env={**os.environ, "TMPDIR": "/dev/shm"},
             stdin=subprocess.PIPE,
