@@ -473,7 +473,7 @@ impl EngineState {
 
     /// Counts a replicated write as an access to its key, for eviction. The primary also reports
     /// accesses to standbys, but those reports may be lost, and an older primary sends none.
-    fn record_access(&mut self, db: u32, key: &[u8]) {
+    pub(crate) fn record_access(&mut self, db: u32, key: &[u8]) {
         let now_ms = self.applied_time_ms();
         let eviction = &self.settings.eviction;
         evict::record_replicated_use(&mut self.ks, (db, key), now_ms, eviction, &mut self.rng);

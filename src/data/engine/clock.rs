@@ -14,6 +14,7 @@
 //!   time, or a majority is behind.
 //! - Wall clocks set it only if no reachable voter has an estimate: in a new or restored service,
 //!   and after all machines have rebooted.
+//! - A standby region is exempt: its primary takes the time from the source (`region/mirror.rs`).
 
 mod anchor;
 #[cfg(test)]
@@ -188,6 +189,21 @@ impl ClusterClock {
             let time_ms = offset.to_cluster(time_us / 1000);
             tracing::info!(time_ms, "cluster time set from the wall clocks");
         }
+    }
+
+    /// Keeps the primary's time at or just behind the internal time `source_us` of another region.
+    pub(crate) fn follow(&self, source_us: u64, offset: ClockOffset, may_step_back: bool) {
+        let mut anchor = self.anchor.lock();
+        let boot_us = self.machine.boottime_us();
+        let ahead_us = anchor.time_at(boot_us).saturating_sub(source_us);
+
+        if may_step_back || ahead_us == 0 {
+            *anchor = ClockAnchor::at(source_us, boot_us);
+            anchor.is_primary = true;
+        } else {
+            anchor.steer(-ahead_us.cast_signed(), boot_us);
+        }
+        anchor.offset_ms = offset.0;
     }
 
     /// Turns the time back into an estimate. `offset` is the committed one.

@@ -212,14 +212,10 @@ pub fn is_supported(state: &EngineState) -> bool {
 }
 
 /// Whether the `ASYNC_MARKER` row exists, which means that the primary may have acknowledged writes
-/// that are not committed.
+/// that are not committed. In a standby region, the row is only a copy of the source's.
 pub fn is_window_open(state: &EngineState) -> bool {
-    state
-        .ks
-        .system
-        .table(Table::Source)
-        .get(ASYNC_MARKER)
-        .is_some()
+    let marker = state.ks.system.table(Table::Source).get(ASYNC_MARKER);
+    marker.is_some() && !crate::region::is_standby(state)
 }
 
 /// Enables replies before the commit by writing the `ASYNC_MARKER` row. Returns the number of the

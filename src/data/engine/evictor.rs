@@ -150,7 +150,7 @@ impl EngineState {
 
     fn may_evict(&self) -> bool {
         let paused = self.now_ms() < self.settings.paused_until;
-        self.settings.maxmemory != 0 && !paused && !self.settings.follows
+        self.settings.maxmemory != 0 && !paused && !crate::region::follows(self)
     }
 
     /// Evicts keys until the data fits in `max` bytes. Between two keys, `may_continue` gets the
@@ -209,7 +209,7 @@ impl EngineState {
         }
         let now = self.tick();
         let suspended = now < self.settings.paused_until
-            || self.settings.follows
+            || crate::region::follows(self)
             || indexes::is_congested(self)
             || self.ks.is_expiry_suspended(now);
         (!suspended).then_some(now)

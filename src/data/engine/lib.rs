@@ -40,6 +40,7 @@ pub mod pause;
 mod pipeline;
 pub mod propagate;
 pub mod proposers;
+pub mod region;
 pub mod shard;
 pub mod slices;
 pub mod state;

@@ -45,6 +45,7 @@ use crate::command::ctx::{Stats, Watches};
 use crate::command::propagate::Record;
 use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
 use crate::limits::EFFECTS_LEN_MAX;
+use crate::region::{self, Region};
 use crate::shard::Tap;
 use crate::slices::Slices;
 use crate::transactions::{self, Transactions};
@@ -132,6 +133,7 @@ pub struct EngineState {
     /// The committed batches that a move of slots has not read yet.
     pub(super) tap: Option<Tap>,
     pub(super) transactions: Transactions,
+    pub(super) region: Region,
     /// INFO's lazyfree counters, which count the deleted values that a background thread frees.
     pub freed: Arc<Freed>,
     /// The number of keys that had already expired when this node became the leader.
@@ -193,6 +195,7 @@ impl EngineState {
             slices: Slices::default(),
             tap: None,
             transactions: Transactions::default(),
+            region: Region::default(),
             freed: Arc::default(),
             expired_before: 0,
             undone: 0,
@@ -309,6 +312,7 @@ impl EngineState {
 
     /// Creates the execution context for a command in database `db`.
     pub fn ctx(&mut self, db: u32) -> Ctx<'_> {
+        let standby = !self.is_primary() || region::is_standby(self);
         Ctx {
             ks: &mut self.ks,
             turn: &mut self.pending,
@@ -322,7 +326,7 @@ impl EngineState {
             rng: &mut self.rng,
             db,
             now: self.now_ms,
-            standby: !matches!(self.role, Role::Leading { .. }),
+            standby,
             client: 0,
             no_touch: false,
             user: None,

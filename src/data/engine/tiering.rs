@@ -307,7 +307,8 @@ pub fn adopt(state: &mut EngineState) {
     let system = &state.ks.system;
     let is_possible = system.cluster_version() >= version::TIERING
         && state.ks.layout() == Layout::Compact
-        && state.is_serving();
+        && state.is_serving()
+        && !crate::region::is_standby(state);
     if !state.tiering.options.is_enabled || !is_possible {
         return;
     }

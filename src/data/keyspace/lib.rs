@@ -30,6 +30,7 @@ pub mod modules;
 pub mod mutation;
 pub mod owners;
 pub mod rdb;
+pub mod region;
 pub mod row_digest;
 pub mod rows;
 pub mod rules;

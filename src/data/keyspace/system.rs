@@ -3,8 +3,8 @@
 //!
 //! Each table maps names to byte strings, which the code that uses the table interprets.
 //!
-//! Invariant: only mutations change an entry. Each entry is included in the digest and is one row
-//! in the store.
+//! Invariant: only mutations change an entry. Each entry is one row in the store and, except in
+//! [`Table::Following`], is included in the digest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::clock_offset::ClockOffset;
 use crate::locks::{ENTRY_OVERHEAD, Locks};
 use crate::mutation::version;
+use crate::region::{self, Following, Pairing};
 use crate::shard::{self, Ownership};
 use crate::tiering::LAYOUT_ENTRY;
 use crate::transactions;
@@ -57,6 +58,9 @@ pub enum Table {
     Decisions = 12,
     Fences = 13,
     Dependencies = 14,
+    /// This table and the next pair the service with another region; see [`crate::region`].
+    Pairing = 15,
+    Following = 16,
 }
 
 /// The name of the entry in [`Table::Source`] that exists while the primary may acknowledge writes
@@ -80,6 +84,9 @@ pub struct System {
     pub(crate) has_tiered_rows: bool,
     /// The shard's slots, cached from their table entry.
     pub(crate) ownership: Option<Arc<Ownership>>,
+    /// The rows of a pair of regions, cached from their tables.
+    pub(crate) pairing: Option<Box<Pairing>>,
+    pub(crate) following: Option<Box<Following>>,
     /// The locked keys, including those of [`Table::Intents`].
     pub(crate) locks: Locks,
 }
@@ -95,6 +102,10 @@ struct Summary {
 static VERSIONS: AtomicU64 = AtomicU64::new(0);
 
 fn digest_of(table: u8, name: &[u8], value: &[u8]) -> u128 {
+    if table == Table::Following as u8 {
+        return 0;
+    }
+
     let mut buf = Vec::with_capacity(9 + name.len() + value.len());
     buf.push(table);
     buf.extend_from_slice(&(name.len() as u64).to_le_bytes());
@@ -180,6 +191,7 @@ impl System {
             (Table::Storage, LAYOUT_ENTRY),
             (Table::Shard, shard::NAME),
             (Table::Source, shard::HIDDEN),
+            (Table::Pairing, region::NAME),
         ] {
             if let Some(value) = self.table(table).get(name) {
                 digest = digest.wrapping_sub(digest_of(table as u8, name, value));
@@ -231,6 +243,11 @@ impl System {
             self.ownership = value.as_deref().map(Ownership::decode).map(Arc::new);
         } else if table == Table::Intents as u8 || table == Table::Decisions as u8 {
             self.index_transaction(table, name, value.as_deref());
+        } else if table == Table::Pairing as u8 {
+            let pairing = value.as_deref().and_then(|row| Pairing::decode(row).ok());
+            self.pairing = pairing.map(Box::new);
+        } else if table == Table::Following as u8 {
+            self.following = value.as_deref().map(Following::decode).map(Box::new);
         }
 
         let summary = self.tables.entry(table).or_default();

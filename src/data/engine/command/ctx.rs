@@ -36,6 +36,12 @@ pub use self::access::DataAccess;
 pub(crate) use self::budget::payload_len;
 pub use super::watch::{State, Watches};
 
+const REPLICATION_TABLES: [u8; 3] = [
+    Table::Source as u8,
+    Table::Pairing as u8,
+    Table::Following as u8,
+];
+
 /// INFO counters that commands update.
 #[derive(Debug, Default, Clone)]
 pub struct Stats {
@@ -69,8 +75,8 @@ pub struct Ctx<'a> {
     /// The internal time in milliseconds, which stored times are compared with. Commands must not
     /// read any other clock, and convert absolute times with `Ctx::clock_offset`.
     pub now: u64,
-    /// Whether the command runs on a standby. A standby changes no data, so it hides expired keys
-    /// instead of deleting them.
+    /// Whether the command runs on a standby, or in a standby region. A standby changes no data, so
+    /// it hides expired keys instead of deleting them.
     pub standby: bool,
     /// The calling client's ID; 0 for internal work.
     pub client: u64,
@@ -152,12 +158,17 @@ impl Ctx<'_> {
             return Err(CommandError::TOO_MUCH);
         }
 
-        let is_tentative = Locks::of(self.ks).is_tentative;
-        if has_protected_keys(self.ks) && !is_tentative {
+        if has_protected_keys(self.ks) && !Locks::of(self.ks).is_tentative {
             crate::shard::check_change(self, &mutation)?;
         }
         self.check_budget(&mutation)?;
+        self.mutate_unchecked(mutation)
+    }
 
+    /// Like [`Ctx::mutate`], for a change that cannot be refused, such as a source region's.
+    #[inline(always)]
+    pub(crate) fn mutate_unchecked(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
+        let is_tentative = Locks::of(self.ks).is_tentative;
         self.turn.effects.access = evict::initial_access(self.now, &self.settings.eviction);
         evict::set_time(self.ks, self.now);
         self.touch_watched_databases(&mutation);
@@ -189,10 +200,10 @@ impl Ctx<'_> {
             Mutation::HashDel { db, key, .. } if self.expires => {
                 self.record_write(db, key, Audience::NONE)
             }
-            // The `Source` table changes with every write replicated from an external server, and
-            // no reply depends on it, so replies need not wait for these changes to commit.
+            // These tables change with every write replicated from another server, and no reply
+            // depends on them, so replies need not wait for these changes to commit.
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
-                if table == Table::Source as u8 => {}
+                if REPLICATION_TABLES.contains(&table) => {}
             // Transactions across shards wait for their own records.
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
                 if TRANSACTION_TABLES.iter().any(|known| *known as u8 == table) => {}

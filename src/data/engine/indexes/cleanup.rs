@@ -23,7 +23,7 @@ pub(super) fn run_slice(state: &mut EngineState, now: Instant) -> bool {
         return false;
     };
     let is_paused = state.tick() < state.settings.paused_until;
-    if is_paused || state.settings.follows || state.is_batch_full() {
+    if is_paused || crate::region::follows(state) || state.is_batch_full() {
         return false;
     }
 

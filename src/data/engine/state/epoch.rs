@@ -101,6 +101,7 @@ impl EngineState {
         let committed = self.commits.next_era();
         self.gate.clear();
         self.tap = None;
+        *crate::region::link_mut(self) = Default::default();
         transactions::end_era(self);
         self.update_indexes();
         self.indexes.begin_era();

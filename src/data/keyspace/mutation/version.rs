@@ -50,6 +50,9 @@ pub const QUANTIZED_VECTORS: u32 = 5;
 /// From this version, `http` and `sentinel` can be turned on. An older node would ignore them, so
 /// a failover would lock their clients out.
 pub const CLIENT_PROTOCOLS: u32 = 5;
+/// From this version, a service can have a standby region. An older node would keep writing after a
+/// handover.
+pub const REGIONS: u32 = 5;
 
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";

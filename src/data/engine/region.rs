@@ -1,0 +1,157 @@
+//! A service's part in a pair of regions: whether it may write, and the state of its link.
+//!
+//! `mirror` applies the source's batches at a standby, and `roles` changes the role. The crate
+//! `pontoon-region` decides when to do either.
+//!
+//! Invariant: while [`is_standby`] holds, only this module changes data. Commands, expiry and
+//! eviction cannot, because `Ctx::mutate` refuses them.
+
+pub mod mirror;
+pub mod roles;
+#[cfg(test)]
+mod tests;
+
+use pontoon_keyspace::region::{Following, Pairing, Stage};
+
+use crate::command::batch::Event;
+use crate::{EngineState, durability};
+
+/// What a node knows about the pair besides the replicated rows.
+#[derive(Default)]
+pub(crate) struct Region {
+    /// A link, and the highest generation that its other end has reported.
+    seen: Option<(u64, u64)>,
+    link: LinkState,
+}
+
+/// The state of the link, as the primary knows it.
+#[derive(Debug, Clone, Default)]
+pub struct LinkState {
+    /// The other service's endpoint.
+    pub peer: String,
+    pub is_up: bool,
+    /// Why changes are not flowing, and what to do about it.
+    pub problem: String,
+    /// The internal time up to which the standby has all changes, or 0 if that is unknown.
+    pub current_ms: u64,
+    /// The size of the log entries that the standby lacks.
+    pub lag_bytes: u64,
+}
+
+/// A service's role in a pair.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Unpaired,
+    Source,
+    Standby(Stage),
+}
+
+impl Role {
+    /// The name in INFO, metrics and `pontoon dev status`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Unpaired => "none",
+            Role::Source => "source",
+            Role::Standby(_) => "standby",
+        }
+    }
+}
+
+/// A report for operators.
+#[derive(Debug, Clone)]
+pub struct Status {
+    pub role: Role,
+    pub generation: u64,
+    /// The age of the oldest change that the standby may lack.
+    pub lag_ms: u64,
+    pub link: LinkState,
+}
+
+/// Whether the service is the standby of another region, or has learned that it must become one.
+#[inline]
+pub fn is_standby(state: &EngineState) -> bool {
+    Following::of(&state.ks.system).is_some() || state.region.seen.is_some() && is_outranked(state)
+}
+
+/// Whether another server decides all changes: the source region, or that of REPLICAOF.
+#[inline]
+pub fn follows(state: &EngineState) -> bool {
+    state.settings.follows || is_standby(state)
+}
+
+/// The highest generation that the other end of `link` has reported.
+fn seen_generation(state: &EngineState, link: u64) -> u64 {
+    let seen = state.region.seen.filter(|(seen_on, _)| *seen_on == link);
+    seen.map_or(0, |(_, generation)| generation)
+}
+
+/// Whether the other service has reported a promotion that this node's data does not include.
+fn is_outranked(state: &EngineState) -> bool {
+    Pairing::of(&state.ks.system)
+        .is_some_and(|pairing| pairing.generation < seen_generation(state, pairing.link))
+}
+
+pub fn role(state: &EngineState) -> Role {
+    match Following::of(&state.ks.system) {
+        Some(following) => Role::Standby(following.stage),
+        None if is_outranked(state) => Role::Standby(Stage::Superseded),
+        None if Pairing::of(&state.ks.system).is_some() => Role::Source,
+        None => Role::Unpaired,
+    }
+}
+
+/// Records the committed generation of the other end of `link`. If it is later than this node's,
+/// the node writes nothing from now on, even before the primary has stored that.
+pub fn observe_generation(state: &mut EngineState, link: u64, generation: u64) {
+    let was_standby = is_standby(state);
+    state.region.seen = Some((link, generation.max(seen_generation(state, link))));
+
+    if is_standby(state) && !was_standby && state.is_primary() {
+        release_writers(state);
+    }
+}
+
+/// Ends what waits for a write of this service: blocked commands, and the stream to Redis replicas.
+fn release_writers(state: &mut EngineState) {
+    state.unblock_all();
+    if state.record.on {
+        state.pending.events.push(Event::StreamEnds);
+        state.force_proposal();
+    }
+}
+
+pub fn link_mut(state: &mut EngineState) -> &mut LinkState {
+    &mut state.region.link
+}
+
+pub fn status(state: &EngineState) -> Status {
+    let system = &state.ks.system;
+    let mut link = state.region.link.clone();
+    let applied_ms = Following::of(system).map_or(0, |own| own.position.sequence.time_ms);
+    let claimed_ms = Pairing::of(system).map_or(0, |pairing| pairing.claim_time_ms);
+    link.current_ms = link.current_ms.max(applied_ms).max(claimed_ms);
+
+    Status {
+        role: role(state),
+        generation: Pairing::of(system).map_or(0, |pairing| pairing.generation),
+        lag_ms: match link.current_ms {
+            0 => 0,
+            current_ms => (time_us(state) / 1000).saturating_sub(current_ms),
+        },
+        link,
+    }
+}
+
+/// The internal time at this moment, in microseconds.
+pub fn time_us(state: &EngineState) -> u64 {
+    let offset = pontoon_keyspace::clock_offset::ClockOffset::of(&state.ks);
+    state.clock.resume_us(offset)
+}
+
+/// Returns the era and number of the batch whose commit makes all executed changes durable, if any
+/// are not yet. Pass them to [`durability::committed`].
+pub fn uncommitted(state: &mut EngineState) -> Option<(u64, u64)> {
+    let batch = state.last_uncommitted_batch()?;
+    durability::propose_without_delay(state);
+    Some((state.era(), batch))
+}

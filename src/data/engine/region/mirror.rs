@@ -1,0 +1,244 @@
+//! Applies a source's batches at the primary of its standby, as changes of the pending batch.
+//!
+//! Invariants: a source batch takes effect whole or not at all, and only if the data then has the
+//! source's digest. The position is stored in the same batch as the changes up to it.
+
+use bytes::Bytes;
+
+use pontoon_common::fault_injection;
+use pontoon_keyspace::Sequence;
+use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::mutation::codec::Reader;
+use pontoon_keyspace::mutation::entry::{self, Entry, Header};
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::region::{Following, Position, Stage};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{evict, tiering};
+
+use super::roles::store_following;
+use crate::EngineState;
+use crate::lock_times::{self, Cause};
+
+/// Why a standby cannot apply its source's log. No message shows a key.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Entry(#[from] entry::Error),
+    #[error(transparent)]
+    Version(#[from] version::TooOld),
+    #[error("the data differs from the source's at its log index {0}")]
+    Diverged(u64),
+}
+
+/// A whole batch of the source.
+pub struct Batch {
+    /// The header and log index of its last part.
+    header: Header,
+    index: u64,
+    pub mutations: Bytes,
+}
+
+/// Turns a source's log entries into the batches that took effect there, by the rules of
+/// `crate::apply`.
+pub struct Assembler {
+    /// The last entry that ended outside a batch.
+    position: Position,
+    /// The mutations of an unfinished batch, and the number of its parts.
+    partial: Vec<u8>,
+    parts: u64,
+}
+
+impl Assembler {
+    pub fn after(position: Position) -> Assembler {
+        Assembler {
+            position,
+            partial: Vec::new(),
+            parts: 0,
+        }
+    }
+
+    /// The position after all batches that [`Assembler::push`] has returned.
+    pub fn position(&self) -> &Position {
+        &self.position
+    }
+
+    pub fn is_within_batch(&self) -> bool {
+        self.parts > 0
+    }
+
+    /// Takes the next log entry, and returns the batch that it completes. Raft's own entries have
+    /// no `payload`.
+    pub fn push(
+        &mut self,
+        (term, index): (u64, u64),
+        payload: Option<&Bytes>,
+    ) -> Result<Option<Batch>, Error> {
+        let batch = match payload {
+            Some(payload) => self.push_payload(index, payload)?,
+            None => None,
+        };
+
+        if !self.is_within_batch() {
+            self.position.term = term;
+            self.position.index = index;
+        }
+        Ok(batch)
+    }
+
+    fn push_payload(&mut self, index: u64, payload: &Bytes) -> Result<Option<Batch>, Error> {
+        let sequence = &mut self.position.sequence;
+        let (header, mutations) = match entry::decode(payload)? {
+            Entry::Batch(header, _) if !sequence.accepts(&header) => return Ok(None),
+            Entry::Batch(header, mutations) if header.part == self.parts => (header, mutations),
+            Entry::Batch(..) => return Ok(self.discard_parts()),
+            Entry::Open { epoch, .. } => {
+                sequence.open(epoch, 0);
+                return Ok(self.discard_parts());
+            }
+            // Only a restore writes this entry, and then starts another log.
+            Entry::Shift { .. } => return Err(Error::Diverged(index)),
+        };
+
+        if header.more && !header.cut && fault_injection::is("split-batch") {
+            self.parts += 1;
+            let mut first = std::mem::take(&mut self.partial);
+            first.extend_from_slice(mutations);
+            let mutations = first.into();
+            return Ok(Some(Batch {
+                header,
+                index,
+                mutations,
+            }));
+        }
+        if header.more {
+            self.parts += 1;
+            self.partial.extend_from_slice(mutations);
+            return Ok(None);
+        }
+
+        *sequence = Sequence {
+            number: header.sequence,
+            ..*sequence
+        };
+        let mutations = if std::mem::take(&mut self.parts) == 0 {
+            payload.slice_ref(mutations)
+        } else {
+            self.partial.extend_from_slice(mutations);
+            std::mem::take(&mut self.partial).into()
+        };
+        Ok(Some(Batch {
+            header,
+            index,
+            mutations,
+        }))
+    }
+
+    fn discard_parts(&mut self) -> Option<Batch> {
+        self.partial = Vec::new();
+        self.parts = 0;
+        None
+    }
+}
+
+/// Whether the primary can take more changes, or must first commit those that it has.
+pub fn has_room(state: &EngineState) -> bool {
+    !state.is_batch_full()
+}
+
+/// Applies `batches`, and stores `position`, which follows the last one. The standby then has all
+/// changes up to the internal time `current_ms`, or that of the last batch if it is later.
+///
+/// # Errors
+/// Fails, and changes nothing, if the data is not the source's or this release is too old.
+pub fn apply(
+    state: &mut EngineState,
+    batches: &[Batch],
+    position: &Position,
+    current_ms: u64,
+) -> Result<(), Error> {
+    debug_assert!(state.is_primary() && super::is_standby(state));
+    lock_times::attribute(state, Cause::Apply);
+    state.tick();
+
+    let savepoint = state.savepoint();
+    if let Err(error) = batches.iter().try_for_each(|b| apply_batch(state, b)) {
+        state.rollback(savepoint);
+        return Err(error);
+    }
+
+    let offset = ClockOffset::of(&state.ks);
+    let batch_ms = batches.last().map(|b| offset.to_internal(b.header.time_ms));
+    let link = &mut state.region.link;
+    link.current_ms = link.current_ms.max(current_ms).max(batch_ms.unwrap_or(0));
+
+    // A heartbeat without entries needs no write.
+    let stored = Following::of(&state.ks.system).filter(|stored| stored.stage == Stage::Follows);
+    if stored.is_none_or(|stored| stored.position.index != position.index) {
+        let mut following = Following {
+            stage: Stage::Follows,
+            position: position.clone(),
+            token: stored.map_or(0, |stored| stored.token),
+        };
+        following.position.sequence.time_ms = link.current_ms;
+        store_following(state, Some(&following));
+    }
+
+    state.serve_blocked();
+    Ok(())
+}
+
+fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
+    let diverged = || Error::Diverged(batch.index);
+    let is_tiered = tiering::has_tiered_rows(&state.ks);
+    let tracks_access = is_tiered || evict::ranks_by_use(state.settings.eviction.policy);
+    let mut previous_key = None;
+
+    for mutation in Reader::new(&batch.mutations) {
+        let mutation = mutation.map_err(entry::Error::from)?;
+        match mutation {
+            Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
+                if table == Table::Following as u8 =>
+            {
+                continue;
+            }
+            Mutation::SystemPut { table, value, .. } if table == Table::ClusterVersion as u8 => {
+                version::check(value)?;
+            }
+            _ => {}
+        }
+
+        // After a promotion, eviction should know which keys were written recently.
+        let is_new_key = std::mem::replace(&mut previous_key, mutation.key()) != mutation.key();
+        if let Some((db, key)) = mutation.key().filter(|_| tracks_access && is_new_key) {
+            state.record_access(db, key);
+        }
+        if is_tiered {
+            state.make_room_to_replay(&mutation);
+        }
+
+        let mut ctx = state.ctx(0);
+        ctx.source = true;
+        ctx.mutate_unchecked(mutation).map_err(|_| diverged())?;
+    }
+
+    let is_unchecked = batch.header.more && fault_injection::is("split-batch");
+    if state.ks.digest() != batch.header.digest && !is_unchecked {
+        return Err(diverged());
+    }
+    Ok(())
+}
+
+/// Makes this primary's time follow the source's, which has reached at least `source_us`. With
+/// `may_step_back`, this node's earlier estimate is discarded. Staying behind the source keeps a
+/// promotion from shortening a TTL.
+pub fn follow_time(state: &mut EngineState, source_us: u64, may_step_back: bool) {
+    if fault_injection::is("standby-by-own-clock") {
+        return;
+    }
+
+    let offset = ClockOffset::of(&state.ks);
+    state.clock.follow(source_us, offset, may_step_back);
+    if may_step_back {
+        state.now_ms = state.now_ms.min(source_us / 1000);
+    }
+}

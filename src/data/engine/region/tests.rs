@@ -1,0 +1,1 @@
+//! Pairs two engines, and passes the log of one to the other.

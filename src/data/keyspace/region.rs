@@ -1,0 +1,271 @@
+//! The rows that pair a service with a standby service in another region.
+//!
+//! A standby's data is an exact copy of its source's, including the [`Pairing`]. Its own state is
+//! the [`Following`] row, which has no part in the digest.
+//!
+//! Invariants: after the same batch of the source, both services have the same digest. A service
+//! that has a [`Following`] row accepts no writes.
+
+use crate::mutation::codec::{Error, get_bytes, get_u64, put_bytes, put_u64};
+use crate::system::Table;
+use crate::{Effects, Keyspace, Sequence, System};
+
+/// The name of the only entry of `Table::Pairing`, and of `Table::Following`.
+pub const NAME: &[u8] = b"region";
+
+/// The last entry of a source's log that a standby has applied. It is never inside a batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The ID of the cluster that wrote the log. A restore starts another log.
+    pub cluster_id: String,
+    pub term: u64,
+    pub index: u64,
+    /// The epoch and number of the last batch, and the source's internal time up to which the
+    /// standby has all changes.
+    pub sequence: Sequence,
+}
+
+/// What the source records about the pair.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Pairing {
+    /// The ID in the two services' link files.
+    pub link: u64,
+    /// Increases with each promotion.
+    pub generation: u64,
+    /// The token of the standby that this generation was handed to, or 0 if there was no handover.
+    pub handover: u64,
+    /// The ID of the source's cluster, to whose log the following fields refer.
+    pub cluster_id: String,
+    /// Where the previous source starts to follow, after a handover.
+    pub start: Option<Position>,
+    /// The standby has the log up to this index, so the source keeps what follows.
+    pub claim: u64,
+    /// The internal time of that entry.
+    pub claim_time_ms: u64,
+    /// The newest cluster version that the standby supports.
+    pub standby_version: u32,
+}
+
+/// Why a service accepts no writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// It follows from its position.
+    Follows = 0,
+    /// It was the source, and has yet to apply a batch of its successor.
+    HandedOver = 1,
+    /// The other service was promoted by force. This one may have writes that it lacks.
+    Superseded = 2,
+    /// An operator has asked for a new copy.
+    Outdated = 3,
+}
+
+/// The state of a standby.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Following {
+    pub stage: Stage,
+    pub position: Position,
+    /// The random number with which this standby has asked for a handover, or 0. It keeps a copy
+    /// of the standby's directory from taking the same handover.
+    pub token: u64,
+}
+
+/// Makes restored data that of a service without another region. Returns a message for the user if
+/// it had one.
+pub fn unpair(keyspace: &mut Keyspace, effects: &mut Effects) -> Option<String> {
+    let removed = [Table::Pairing, Table::Following]
+        .map(|table| keyspace.update_system_entry(table as u8, NAME, None, effects));
+    removed.iter().any(Option::is_some).then(|| {
+        "the restored service accepts writes, and is no longer paired with another region; to pair \
+         them again, run `pontoon dev resync` on the service whose data is to be replaced"
+            .into()
+    })
+}
+
+fn get_text(rest: &mut &[u8]) -> Result<String, Error> {
+    Ok(String::from_utf8_lossy(get_bytes(rest)?).into())
+}
+
+impl Position {
+    fn put(&self, row: &mut Vec<u8>) {
+        let Sequence {
+            epoch,
+            number,
+            time_ms,
+        } = self.sequence;
+        put_bytes(row, self.cluster_id.as_bytes());
+        for field in [self.term, self.index, epoch, number, time_ms] {
+            put_u64(row, field);
+        }
+    }
+
+    fn get(rest: &mut &[u8]) -> Result<Position, Error> {
+        Ok(Position {
+            cluster_id: get_text(rest)?,
+            term: get_u64(rest)?,
+            index: get_u64(rest)?,
+            sequence: Sequence {
+                epoch: get_u64(rest)?,
+                number: get_u64(rest)?,
+                time_ms: get_u64(rest)?,
+            },
+        })
+    }
+}
+
+impl Pairing {
+    #[inline]
+    pub fn of(system: &System) -> Option<&Pairing> {
+        system.pairing.as_deref()
+    }
+
+    /// Returns the pairing if the cluster with this ID keeps its log for the standby.
+    pub fn in_log<'a>(system: &'a System, cluster_id: &str) -> Option<&'a Pairing> {
+        Pairing::of(system).filter(|pairing| pairing.cluster_id == cluster_id)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut row = Vec::new();
+        for field in [self.link, self.generation, self.handover] {
+            put_u64(&mut row, field);
+        }
+        put_bytes(&mut row, self.cluster_id.as_bytes());
+        for field in [self.claim, self.claim_time_ms, self.standby_version.into()] {
+            put_u64(&mut row, field);
+        }
+
+        put_u64(&mut row, self.start.is_some().into());
+        if let Some(start) = &self.start {
+            start.put(&mut row);
+        }
+        row
+    }
+
+    /// Ignores further bytes, in which a later release can add fields.
+    pub fn decode(mut row: &[u8]) -> Result<Pairing, Error> {
+        let rest = &mut row;
+        Ok(Pairing {
+            link: get_u64(rest)?,
+            generation: get_u64(rest)?,
+            handover: get_u64(rest)?,
+            cluster_id: get_text(rest)?,
+            claim: get_u64(rest)?,
+            claim_time_ms: get_u64(rest)?,
+            standby_version: get_u64(rest)?.try_into().map_err(|_| Error::Number)?,
+            start: match get_u64(rest)? {
+                0 => None,
+                _ => Some(Position::get(rest)?),
+            },
+        })
+    }
+}
+
+impl Following {
+    #[inline]
+    pub fn of(system: &System) -> Option<&Following> {
+        system.following.as_deref()
+    }
+
+    /// The state of a standby that has no position in its source's log.
+    pub fn at_stage(stage: Stage) -> Following {
+        Following {
+            stage,
+            position: Position::default(),
+            token: 0,
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut row = Vec::new();
+        put_u64(&mut row, self.stage as u64);
+        put_u64(&mut row, self.token);
+        self.position.put(&mut row);
+        row
+    }
+
+    /// A malformed row still keeps the service from writing, as one without a position.
+    pub fn decode(mut row: &[u8]) -> Following {
+        let read = |rest: &mut &[u8]| {
+            let stage = match get_u64(rest)? {
+                0 => Stage::Follows,
+                1 => Stage::HandedOver,
+                2 => Stage::Superseded,
+                3 => Stage::Outdated,
+                _ => return Err(Error::Number),
+            };
+            Ok(Following {
+                stage,
+                token: get_u64(rest)?,
+                position: Position::get(rest)?,
+            })
+        };
+        read(&mut row).unwrap_or_else(|_| Following::at_stage(Stage::Follows))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutation::Mutation;
+    use crate::types::Seed;
+    use crate::{Mutate, new_keyspace};
+
+    fn position() -> Position {
+        Position {
+            cluster_id: "c".into(),
+            term: 2,
+            index: 3,
+            sequence: Sequence {
+                epoch: 4,
+                number: 5,
+                time_ms: 6,
+            },
+        }
+    }
+
+    #[test]
+    fn the_stored_bytes_stay_the_same() {
+        let pairing = Pairing {
+            link: 7,
+            generation: 8,
+            handover: 9,
+            cluster_id: "d".into(),
+            start: Some(position()),
+            claim: 10,
+            claim_time_ms: 11,
+            standby_version: 5,
+        };
+        let row = [7, 8, 9, 1, b'd', 10, 11, 5, 1, 1, b'c', 2, 3, 4, 5, 6];
+        assert_eq!(pairing.encode(), row);
+        assert_eq!(Pairing::decode(&row), Ok(pairing));
+        assert!(Pairing::decode(&row[..12]).is_err());
+
+        let following = Following {
+            stage: Stage::Superseded,
+            position: position(),
+            token: 9,
+        };
+        let row = [2, 9, 1, b'c', 2, 3, 4, 5, 6];
+        assert_eq!(following.encode(), row);
+        assert_eq!(Following::decode(&row), following);
+    }
+
+    #[test]
+    fn only_the_pairing_counts_toward_the_digest() {
+        let mut keyspace = new_keyspace(1, Seed::default());
+        let mut put = |table: Table, value: &[u8]| {
+            let put = Mutation::SystemPut {
+                table: table as u8,
+                name: NAME,
+                value,
+            };
+            keyspace.mutate(&put, &mut Effects::default()).unwrap();
+            assert_eq!(keyspace.digest(), keyspace.digest_slow());
+            assert_eq!(keyspace.digest_without_version(), 0);
+            keyspace.digest()
+        };
+
+        assert_eq!(put(Table::Following, b"malformed"), 0);
+        assert_ne!(put(Table::Pairing, &Pairing::default().encode()), 0);
+        assert!(Following::of(&keyspace.system).is_some());
+    }
+}
