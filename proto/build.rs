@@ -2,6 +2,6 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
-        .compile_protos(&["peer.proto", "admin.proto"], &["."])?;
+        .compile_protos(&["peer.proto", "admin.proto", "region.proto"], &["."])?;
     Ok(())
 }

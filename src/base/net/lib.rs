@@ -9,6 +9,7 @@ pub mod http;
 pub mod limits;
 pub mod link;
 pub mod outbound;
+pub mod region_link;
 pub mod shard_directory;
 pub mod shard_requests;
 pub mod shard_status;

@@ -17,6 +17,7 @@ use pontoon_raft::peers::Peers;
 use pontoon_raft::standby_progress::ProgressService;
 use pontoon_raft::types::Member;
 use pontoon_raft::{admin, listener};
+use pontoon_region::Region;
 use pontoon_server::Server;
 use pontoon_server::listener::{Job, Pool, assign};
 
@@ -94,6 +95,7 @@ impl PeerPort {
         socket: Box<dyn Listen>,
         group: &Arc<Group>,
         server: &Server,
+        region: Option<Arc<Region>>,
         pool: Option<Pool>,
     ) -> anyhow::Result<PeerPort> {
         let service = group.peer_service(server.disk.clone())?;
@@ -103,8 +105,11 @@ impl PeerPort {
             socket,
             service,
             admin::Service(group.clone()),
-            Some(HintService(group.engine.clone())),
-            Some(ProgressService(group.clone())),
+            listener::OptionalServices {
+                hints: Some(HintService(group.engine.clone())),
+                progress: Some(ProgressService(group.clone())),
+                regions: region.map(pontoon_region::admin::service),
+            },
             session_sender,
             stopping,
         ));

@@ -16,6 +16,8 @@ use pontoon_net::shard_transport::{self, SharedListen};
 use pontoon_net::tls;
 use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
+use pontoon_region::Region;
+use pontoon_region::connector::Connector;
 use pontoon_server::listener::{Pool, limit_while_replicated};
 use pontoon_server::{Server, handoff, shards, tls_policy};
 use pontoon_store::{Backend, Rocks};
@@ -54,6 +56,12 @@ pub trait Env: Send + Sync {
         config: &'a config::Node,
         server: &'a Arc<Server>,
     ) -> BoxFuture<'a, anyhow::Result<Pool>>;
+    /// Creates the connector to the other region of a pair.
+    fn region_connector(&self, config: &config::Node) -> Arc<dyn Connector> {
+        Arc::new(crate::region::link_file(config))
+    }
+    /// Called once on a data node, so that the environment can pass it the other region's calls.
+    fn region_started(&self, _region: &Arc<Region>) {}
     /// Called once when the node has started, so that the environment can observe it.
     fn serving(&self, _group: &Arc<Group>, _server: &Arc<Server>) {}
 }

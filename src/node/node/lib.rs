@@ -15,6 +15,7 @@ mod lifecycle;
 pub mod limits;
 pub mod preflight;
 pub mod process;
+mod region;
 pub mod restore;
 mod server;
 pub mod stopped;

@@ -19,7 +19,7 @@ use pontoon_server::{Server, http};
 use crate::bridge::{self, GroupSlot};
 use crate::cluster::{self, PeerPort};
 use crate::env::Env;
-use crate::{corruption, engine, server, storage};
+use crate::{corruption, engine, region, server, storage};
 
 /// How long a stopping primary waits for a standby to take over.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -96,13 +96,25 @@ async fn start(
     let group_slot = GroupSlot::default();
     let (server, cluster_view) = server::create(env, config, extras, &engine, &group_slot)?;
     server::open_metrics_port(config, &server).await?;
-    let (storage, pool) = storage::load_and_accept_clients(env, config, &server, fatal).await?;
+    let connector = region::connector(env, config);
+    let (storage, pool) = {
+        let loading = storage::load_and_accept_clients(env, config, &server, fatal);
+        let asking = async {
+            if let Some(connector) = &connector {
+                pontoon_region::check_generation(&engine, &**connector).await;
+            }
+            Ok(())
+        };
+        tokio::try_join!(loading, asking)?.0
+    };
 
     // Start replication.
     let peers = Peers::new(env.dial(config)?)?;
     let group = cluster::start_raft(config, &engine, storage, peers, env.clock()).await?;
     let _ = group_slot.set(group.clone());
-    let peer_port = PeerPort::open(env.listen(config).await?, &group, &server, pool.clone())?;
+    let region = connector.map(|connector| region::start(env, config, connector, &group, &server));
+    let socket = env.listen(config).await?;
+    let peer_port = PeerPort::open(socket, &group, &server, region, pool.clone())?;
 
     // Start the background tasks, and report that the node is ready.
     tokio::spawn(bridge::publish_cluster_view(group.clone(), cluster_view));

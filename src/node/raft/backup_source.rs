@@ -6,11 +6,10 @@
 //! a node that finds it corrupt stops, unless it is the only voter with data.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
@@ -28,9 +27,6 @@ use super::snapshot_stream::{self, Progress, Sender, SnapshotDir};
 use super::throttle::Throttle;
 use crate::limits;
 
-/// Set while a full backup is being sent. Only one may run at a time.
-static BACKUP_RUNNING: AtomicBool = AtomicBool::new(false);
-
 /// Held while a checkpoint is verified, which may outlast a cancelled backup.
 static VERIFYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// How long a corrupt node keeps running so that the caller of a backup learns the cause.
@@ -41,23 +37,24 @@ static CORRUPTION: parking_lot::Mutex<Option<(Duration, String)>> = parking_lot:
 /// How long that error is repeated without reading the store. Callers retry within seconds.
 const RECHECK_DELAY: Duration = Duration::from_secs(600);
 
-struct BackupGuard;
-
-impl BackupGuard {
-    fn acquire() -> Result<BackupGuard, Status> {
-        if BACKUP_RUNNING.swap(true, Ordering::AcqRel) {
-            Err(Status::resource_exhausted(
-                "this node is already sending a full backup; retry when it has finished",
-            ))
-        } else {
-            Ok(BackupGuard)
-        }
-    }
+/// The receiver of a checkpoint. A node sends to each kind only one at a time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transfer {
+    Backup,
+    StandbyRegion,
 }
 
-impl Drop for BackupGuard {
-    fn drop(&mut self) {
-        BACKUP_RUNNING.store(false, Ordering::Release);
+impl Transfer {
+    fn start(self, group: &Group) -> Result<OwnedMutexGuard<()>, Status> {
+        let running = group.transfers[self as usize].clone();
+        running.try_lock_owned().map_err(|_| {
+            Status::resource_exhausted(match self {
+                Transfer::Backup => {
+                    "this node is already sending a full backup; retry when it has finished"
+                }
+                Transfer::StandbyRegion => "this node is already sending a copy to a standby",
+            })
+        })
     }
 }
 
@@ -68,6 +65,17 @@ pub(crate) type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 pub(crate) async fn stream_checkpoint(
     group: &Arc<Group>,
 ) -> Result<Response<ResponseStream<SnapshotChunk>>, Status> {
+    let (receiver, bytes) = send_checkpoint(group, Transfer::Backup).await?;
+    let mut response = respond(group, receiver).await;
+    response.metadata_mut().insert(BYTES_HEADER, bytes.into());
+    Ok(response)
+}
+
+/// Returns the chunks of such a checkpoint, and the size of its files.
+pub(crate) async fn send_checkpoint(
+    group: &Arc<Group>,
+    transfer: Transfer,
+) -> Result<(mpsc::Receiver<Result<SnapshotChunk, Status>>, u64), Status> {
     if group.is_witness() {
         return Err(Status::failed_precondition(
             "a witness has no data; back up from a data node",
@@ -81,7 +89,7 @@ pub(crate) async fn stream_checkpoint(
         return Err(Status::internal(text));
     }
 
-    let guard = BackupGuard::acquire()?;
+    let guard = transfer.start(group)?;
     let failed = |e: pontoon_store::Error| Status::internal(e.to_string());
     let dir = group
         .incoming
@@ -97,7 +105,9 @@ pub(crate) async fn stream_checkpoint(
         .await
         .map_err(|e| Status::internal(e.to_string()))?
         .map_err(failed)?;
-    group.archive.retain_after(position.index);
+    if transfer == Transfer::Backup {
+        group.archive.retain_after(position.index);
+    }
     let files = background::in_place(|| snapshot_stream::list(dir.path()));
     let files = files.map_err(|e| Status::internal(e.to_string()))?;
     let bytes: u64 = files.iter().map(|(_, len)| len).sum();
@@ -143,10 +153,7 @@ pub(crate) async fn stream_checkpoint(
         drop(guard);
         let _ = sender.send(end).await;
     });
-
-    let mut response = respond(group, receiver).await;
-    response.metadata_mut().insert(BYTES_HEADER, bytes.into());
-    Ok(response)
+    Ok((receiver, bytes))
 }
 
 /// Verifies the checkpoint in `dir`, and stops the node if it is corrupt and can be replaced.
@@ -258,7 +265,7 @@ pub(crate) async fn stream_entries(
     Ok(respond(group, receiver).await)
 }
 
-fn to_proto(entry: Entry) -> LogEntry {
+pub(crate) fn to_proto(entry: Entry) -> LogEntry {
     LogEntry {
         term: entry.id.term,
         index: entry.id.index,

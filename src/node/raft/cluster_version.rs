@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //!
-//! - The version is not raised while any member is unreachable.
+//! - The version is not raised while any member is unreachable, nor beyond what a standby region
+//!   supports. A standby region takes the version of its source.
 //! - No node is added between polling the members and raising the version.
 //! - Version 1 is implicit and is never written to the log, so releases that predate versioning
 //!   never receive a version entry.
@@ -18,11 +19,12 @@ use futures_util::future::join_all;
 use openraft::rt::WatchReceiver as _;
 use tokio::sync::OwnedMutexGuard;
 
-use pontoon_engine::EngineState;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::system::Table;
 use pontoon_proto::ExtentReply;
 
@@ -60,7 +62,17 @@ pub(super) struct VersionPoll {
 
 /// Whether this build supports a newer version than the one in use.
 pub(super) fn can_raise_version(core: &EngineState) -> bool {
-    core.ks.system.cluster_version() < version::supported()
+    core.ks.system.cluster_version() < highest_allowed(core)
+}
+
+/// The newest version that this build supports, and that the other region allows.
+fn highest_allowed(core: &EngineState) -> u32 {
+    let in_pair = match Pairing::of(&core.ks.system) {
+        _ if region::is_standby(core) => 0,
+        Some(pairing) => pairing.standby_version,
+        None => u32::MAX,
+    };
+    in_pair.min(version::supported())
 }
 
 /// Raises the cluster version to the newest that all members in `core.settings.known` support. That
@@ -72,7 +84,7 @@ pub(super) fn raise(core: &mut EngineState) {
         .iter()
         .map(|(_, supported)| *supported)
         .min();
-    let common = common.unwrap_or(0).min(version::supported());
+    let common = common.unwrap_or(0).min(highest_allowed(core));
     if common <= core.ks.system.cluster_version() {
         return;
     }

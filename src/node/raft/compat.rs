@@ -24,7 +24,7 @@ use pontoon_store::compat::backend::{self, Backend};
 use pontoon_store::{Position, Store, compat as released_store};
 use pontoon_wal as wal;
 
-use crate::force_recover::{ACCEPT_ANY, bootstrap_checked};
+use crate::force_recover::{DataCheck, bootstrap_checked};
 use crate::lease::Lease;
 use crate::listener::{self, OptionalServices};
 use crate::log_retention::Archive;
@@ -60,6 +60,7 @@ pub fn bootstrap_with_rules(
     cluster: &str,
     rules: &Replacement,
 ) -> anyhow::Result<(wal::Id, Installed)> {
+    const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
     bootstrap_checked(
         data_dir, checkpoint, entries, node, cluster, rules, ACCEPT_ANY,
     )
@@ -73,7 +74,7 @@ pub async fn serve<P: Peer, A: Admin>(
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    let optional = OptionalServices::default();
+    let optional = (OptionalServices::default(), None);
     listener::serve(listener, Arc::new(peer), admin, optional, relays, stop).await
 }
 

@@ -12,6 +12,7 @@
 
 mod replay;
 pub mod rules;
+pub mod seed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,7 +29,7 @@ use pontoon_keyspace::rules::{Installed, Replacement, Rules};
 use pontoon_store::{self as store, Store};
 use pontoon_wal::{self as wal, Log};
 
-use self::replay::replay;
+use self::replay::{Purpose, replay};
 use super::codec;
 use super::types::{Entry, LogId, Member, Membership, NodeId, Payload, StoredMembership, Vote};
 use crate::limits;
@@ -36,8 +37,6 @@ use crate::limits;
 /// A callback that inspects restored data before the restore completes. It may fail the restore, or
 /// add a message for the user to `Installed::notes`.
 pub type DataCheck<'a> = &'a dyn Fn(&EngineState, &mut Installed) -> anyhow::Result<()>;
-
-pub(crate) const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
 
 /// The data directory of a stopped node, locked by this process.
 pub struct Survivor {
@@ -174,8 +173,9 @@ impl Survivor {
             }
         } else {
             let opened = (store, position.clone());
+            let purpose = Purpose::Recovery;
             let (last, installed) =
-                replay(data_dir, opened, databases, unapplied(), rules, ACCEPT_ANY)?;
+                replay(data_dir, opened, databases, unapplied(), rules, purpose)?;
             self.log.purge(last)?;
             installed
         };
@@ -303,9 +303,20 @@ fn become_sole_voter(
     id: NodeId,
     member: Member,
 ) -> anyhow::Result<wal::Id> {
+    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]))?;
+    append_membership(log, last, term, id, membership)
+}
+
+/// Durably appends `membership` after `last`, as an entry that node `id` wrote in term `term + 1`.
+fn append_membership(
+    log: &Log,
+    last: wal::Id,
+    term: u64,
+    id: NodeId,
+    membership: Membership,
+) -> anyhow::Result<wal::Id> {
     let term = term + 1;
     let log_id = LogId::new_term_index(term, last.index + 1);
-    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]))?;
     let entry = codec::log_entry(&Entry {
         log_id,
         payload: EntryPayload::Membership(membership),
@@ -395,7 +406,8 @@ pub fn bootstrap_checked(
     });
 
     let opened = (store, Some(position));
-    let (last, installed) = replay(data_dir, opened, databases, entries, rules, check)?;
+    let purpose = Purpose::Restore(check);
+    let (last, installed) = replay(data_dir, opened, databases, entries, rules, purpose)?;
 
     let log = Log::open(data_dir.join("log"), wal::Options::default())?;
     log.purge(last)?;

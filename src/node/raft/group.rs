@@ -95,6 +95,8 @@ pub struct Group {
     pub(super) last_status: parking_lot::Mutex<EngineStatus>,
     /// Held while a member is added, and while the members are polled for their cluster versions.
     pub(super) joining: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a checkpoint is sent, for each kind of `backup_source::Transfer`.
+    pub(super) transfers: [Arc<tokio::sync::Mutex<()>>; 2],
     role_metrics: roles::RoleMetrics,
     last_proposal_ms: AtomicU64,
     /// The earliest expiry of a certificate that is overdue for renewal, in Unix seconds; 0 = none.
@@ -257,6 +259,7 @@ impl Group {
             admitted: Notify::new(),
             last_status: parking_lot::Mutex::new(EngineStatus::default()),
             joining: Arc::default(),
+            transfers: Default::default(),
             last_proposal_ms: AtomicU64::new(0),
             certificate_ends_s: AtomicU64::new(0),
             clock,

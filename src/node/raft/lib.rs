@@ -47,6 +47,7 @@ pub mod peer_service;
 pub mod peers;
 pub mod read_index;
 pub mod readiness;
+pub mod region_source;
 mod reload;
 mod round_trips;
 pub mod snapshot_stream;

@@ -5,8 +5,8 @@
 //!
 //! - Nothing after the handshake is read from a caller without a certificate of this cluster.
 //! - Only nodes may call the `Peer`, `AccessHints`, `Clocks` and `StandbyProgress` services. Only
-//!   operators may call the `Admin` service, except that gateways may read the node's status. The
-//!   certificate is checked before a request's body is read.
+//!   operators may call the `Admin` and `Regions` services, except that gateways may read the
+//!   node's status. The certificate is checked before a request's body is read.
 //! - Only nodes may open an append link.
 //! - The numbers of handshakes, connections and forwarded sessions are limited.
 
@@ -84,12 +84,15 @@ impl Caller {
 /// Turns the requests on a node's append link into their replies.
 type LinkHandler = Arc<dyn Fn(NodeId, Messages) -> Result<Messages, Status> + Send + Sync>;
 
-/// What the peer port serves besides `Peer` and `Admin`.
+/// A gRPC service of another crate.
+pub type BoxService = tower::util::BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+
+/// The gRPC services of the peer port besides `Peer` and `Admin`.
 #[derive(Default)]
-pub(crate) struct OptionalServices {
-    hints: Option<HintService>,
-    progress: Option<ProgressService>,
-    links: Option<LinkHandler>,
+pub struct OptionalServices {
+    pub hints: Option<HintService>,
+    pub progress: Option<ProgressService>,
+    pub regions: Option<BoxService>,
 }
 
 /// Serves the peer port until `stop` becomes true or its sender is dropped, and then closes all
@@ -99,18 +102,13 @@ pub async fn serve_with_hints<R: RaftHandle, A: Admin>(
     listener: Box<dyn Listen>,
     peer: Service<R>,
     admin: A,
-    hints: Option<HintService>,
-    progress: Option<ProgressService>,
+    optional: OptionalServices,
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
     let peer = Arc::new(peer.with_link_offer());
-    let optional = OptionalServices {
-        hints,
-        progress,
-        links: Some(link_handler(peer.clone())),
-    };
-    serve(listener, peer, admin, optional, relays, stop).await
+    let links = Some(link_handler(peer.clone()));
+    serve(listener, peer, admin, (optional, links), relays, stop).await
 }
 
 fn link_handler<R: RaftHandle>(peer: Arc<Service<R>>) -> LinkHandler {
@@ -122,7 +120,7 @@ pub(crate) async fn serve<P: Peer, A: Admin>(
     listener: Box<dyn Listen>,
     peer: Arc<P>,
     admin: A,
-    optional: OptionalServices,
+    (optional, links): (OptionalServices, Option<LinkHandler>),
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
@@ -135,13 +133,14 @@ pub(crate) async fn serve<P: Peer, A: Admin>(
         hints: optional.hints.map(AccessHintsServer::new),
         clocks: engine.map(|engine| ClocksServer::new(ClockService(engine))),
         progress: optional.progress.map(StandbyProgressServer::new),
+        regions: optional.regions,
     };
 
     let (accepted, incoming) = mpsc::channel(1);
     let acceptor = Acceptor {
         grpc: accepted,
         grpc_slots: Arc::new(Semaphore::new(limits::PEER_CONNECTIONS_MAX)),
-        links: optional.links,
+        links,
         relays,
         relay_slots: Arc::new(Semaphore::new(limits::RELAYS_MAX)),
         stop: stop.clone(),
@@ -385,6 +384,7 @@ struct Router<P, A> {
     hints: Option<AccessHintsServer<HintService>>,
     clocks: Option<ClocksServer<ClockService>>,
     progress: Option<StandbyProgressServer<ProgressService>>,
+    regions: Option<BoxService>,
 }
 
 impl<P, A> Clone for Router<P, A> {
@@ -395,6 +395,7 @@ impl<P, A> Clone for Router<P, A> {
             hints: self.hints.clone(),
             clocks: self.clocks.clone(),
             progress: self.progress.clone(),
+            regions: self.regions.clone(),
         }
     }
 }
@@ -439,6 +440,10 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Router<P, A> 
                     None => refused(Status::unimplemented("this node reports no progress")),
                 }
             }
+            ("pontoon.v1.Regions", _, Some(Identity::Admin)) => match &mut self.regions {
+                Some(regions) => regions.call(request),
+                None => refused(Status::unimplemented("this node has no data")),
+            },
             ("pontoon.v1.Admin", _, Some(Identity::Admin))
             | ("pontoon.v1.Admin", "Status" | "Watch", Some(Identity::Gateway)) => {
                 self.admin.call(request)

@@ -581,6 +581,11 @@ impl Receiver {
     }
 }
 
+/// Passes the next message to a `receiver` in another crate; see [`Receiver::receive`].
+pub fn receive(receiver: &mut Receiver, part: Part) -> Result<(), Error> {
+    receiver.receive(part)
+}
+
 /// Creates `dir` if necessary, and deletes any partial snapshots that a crash left in it.
 pub fn clear(dir: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(io_error(dir))?;

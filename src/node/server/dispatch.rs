@@ -46,7 +46,7 @@ use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{EngineState, Role};
+use pontoon_engine::{EngineState, Role, region};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::session::{Attempts, Multi};
@@ -440,7 +440,7 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Refuses what a full disk, min-replicas-to-write or REPLICAOF does not allow.
+    /// Refuses what a full disk, min-replicas-to-write, REPLICAOF or a standby region does not allow.
     #[inline]
     fn check_writable(&mut self, flags: Flags) -> Result<(), Stop> {
         let space = self.server.disk.for_commands();
@@ -496,7 +496,7 @@ pub fn check_min_replicas(
     flags: Flags,
 ) -> Option<CommandError> {
     let required = core.settings.replicas_wanted();
-    let applies = required > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
+    let applies = required > 0 && flags.intersects(Flags::WRITE) && !region::follows(core);
     let too_few = applies && server.followers_reachable() < required;
     too_few.then_some(NO_REPLICAS)
 }

@@ -36,6 +36,7 @@ pub mod metrics;
 pub mod monitor;
 pub mod pending_replies;
 pub mod pubsub;
+pub mod region;
 pub mod replicaof;
 pub mod replicas;
 pub mod runtime_config;

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsAcceptor};
 
 use pontoon_common::limits::{
     CLIENTS_RESERVED, FILES_RESERVED, HANDSHAKE_SECONDS_MAX, THREAD_STACK_LEN,
@@ -20,6 +21,7 @@ use pontoon_common::limits::{
 use pontoon_common::memory::pressure;
 use pontoon_common::rlimit::open_files_limit;
 use pontoon_net::guests::OFFERS_PORT;
+use pontoon_net::region_link;
 use pontoon_net::socket::{Metered, Registration, tune};
 use pontoon_net::tls::Identity;
 use pontoon_net::tls::proxy;
@@ -454,16 +456,15 @@ async fn serve_tls(
     ) {
         return tracing::debug!(%addr, "connection closed: no TLS handshake");
     }
-    let tcp = Metered::new(tcp);
     let Ok(permit) = handshakes.acquire().await else {
         return;
     };
-    let tls = server.live.tls.restricted_acceptor().unwrap_or(&tls);
-    let handshake = tokio::time::timeout(timeout, tls.accept(tcp)).await;
+    let handshake = tokio::time::timeout(timeout, accept_tls(tcp, &server, &tls)).await;
     drop(permit);
 
     match handshake {
-        Ok(Ok(stream)) => {
+        Ok(Ok(None)) => {}
+        Ok(Ok(Some(stream))) => {
             let (_, session) = stream.get_ref();
             origin.tls_version = session.protocol_version();
             origin.is_guest = is_guest || guests::is_guest_port(&server, port);
@@ -476,6 +477,26 @@ async fn serve_tls(
             tracing::debug!("TLS handshake with {addr} timed out after {HANDSHAKE_SECONDS_MAX} s")
         }
     }
+}
+
+/// Performs a client's handshake. Returns `None` if the connection is another region's link.
+async fn accept_tls(
+    tcp: TcpStream,
+    server: &Server,
+    tls: &TlsAcceptor,
+) -> std::io::Result<Option<TlsStream<Metered<TcpStream>>>> {
+    let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
+    let protocols = start.client_hello().alpn();
+    if protocols.is_some_and(|names| names.eq([region_link::ALPN])) {
+        if let Some(receive) = server.live.region.receiver.get() {
+            receive(start);
+        }
+        return Ok(None);
+    }
+
+    let tls = server.live.tls.restricted_acceptor().unwrap_or(tls);
+    let start = StartHandshake::from_parts(start.accepted, Metered::new(start.io));
+    start.into_stream(tls.config().clone()).await.map(Some)
 }
 
 /// The TLS record type of a handshake, which is the first byte that a TLS client sends.

@@ -30,7 +30,7 @@ use pontoon_engine::command::table;
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::ext::EngineExt;
 use pontoon_engine::lock_times::{self, Holds};
-use pontoon_engine::{EngineState, Guard, Role, indexes, tiering, transactions};
+use pontoon_engine::{EngineState, Guard, Role, indexes, region, tiering, transactions};
 use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_keyspace::shard::Hidden;
 use pontoon_net::{http, tls};
@@ -209,6 +209,8 @@ struct DataSet {
     tiering: tiering::Status,
     transactions: transactions::Statistics,
     lock_holds: Vec<(&'static str, Holds)>,
+    /// Only the primary of a paired service has this.
+    region: Option<region::Status>,
 }
 
 impl DataSet {
@@ -231,8 +233,36 @@ impl DataSet {
             tiering: tiering::status(core),
             transactions: transactions::statistics(core),
             lock_holds: lock_times::by_cause(core),
+            region: Some(region::status(core)).filter(|status| {
+                status.role != region::Role::Unpaired && matches!(core.role, Role::Leading { .. })
+            }),
         }
     }
+}
+
+fn encode_region(out: &mut Families<'_>, status: &region::Status) -> fmt::Result {
+    let roles = ["source", "standby"].map(|role| (role, u64::from(role == status.role.name())));
+    out.gauges(
+        "pontoon_region_role",
+        "The service's role in its pair of regions; 1 for the current role.",
+        "role",
+        roles,
+    )?;
+    out.gauge(
+        "pontoon_region_link_up",
+        "Whether the standby region is following its source.",
+        u64::from(status.link.is_up),
+    )?;
+    out.gauge(
+        "pontoon_region_lag_seconds",
+        "Age of the oldest change that the standby region may lack.",
+        status.lag_ms as f64 / 1000.0,
+    )?;
+    out.gauge(
+        "pontoon_region_lag_bytes",
+        "Size of the log that the standby region lacked when it last reported.",
+        status.link.lag_bytes,
+    )
 }
 
 impl Collector for DataSet {
@@ -253,6 +283,9 @@ impl Collector for DataSet {
             "Memory limit of the data set (maxmemory); 0 = unlimited.",
             self.maxmemory,
         )?;
+        if let Some(status) = &self.region {
+            encode_region(&mut out, status)?;
+        }
 
         out.counter(
             "pontoon_keys_expired_total",

@@ -21,16 +21,16 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::thread::Thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use pontoon_engine::EngineState;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
+use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables};
@@ -49,6 +49,9 @@ const OFFSET_ROW: &[u8] = b"place";
 const COPYING_ROW: &[u8] = b"copying";
 /// The row with the changes that could not be applied; see [`Unapplied`].
 const UNAPPLIED_ROW: &[u8] = b"unapplied";
+
+/// How often a service that replicates checks whether it has become, or ceased to be, a standby.
+const REGION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const MASTER_DOWN: CommandError = CommandError::new(
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
@@ -197,7 +200,7 @@ pub fn refusal(
     flags: Flags,
     missing_flags: Flags,
 ) -> Option<CommandError> {
-    if !core.settings.follows {
+    if !region::follows(core) {
         return None;
     }
     if flags.intersects(Flags::WRITE) {
@@ -213,16 +216,17 @@ pub fn refusal(
         .then_some(CommandError::LOADING)
 }
 
-/// Whether reads must be refused because the connection to the REPLICAOF source is down and
+/// Whether reads must be refused because the connection to the source is down and
 /// replica-serve-stale-data is `no`. Always false at a standby, which never connects to the source.
 pub fn stale(server: &Server, core: &EngineState) -> bool {
     let shown = &core.settings.shown;
-    core.settings.follows
+    region::follows(core)
         && shown
             .get("replica-serve-stale-data")
             .is_some_and(|v| v == "no")
         && core.is_primary()
-        && server.follow.link.lock().state != State::Connected
+        && crate::region::upstream(server, core)
+            .is_some_and(|(.., link)| link.state != State::Connected)
 }
 
 /// Returns the error for a script with these declared flags that cannot run because the service is
@@ -232,7 +236,7 @@ pub fn script_refusal(
     core: &EngineState,
     flags: Option<pontoon_script::ScriptFlags>,
 ) -> Option<CommandError> {
-    if !core.settings.follows {
+    if !region::follows(core) {
         return None;
     }
 
@@ -327,6 +331,19 @@ impl Drop for ThreadHandle {
     }
 }
 
+async fn is_standby_region(server: &Weak<Server>) -> bool {
+    match server.upgrade() {
+        Some(server) => region::is_standby(&*server.engine.locked().await),
+        None => false,
+    }
+}
+
+async fn region_role_changes(server: &Weak<Server>, was_standby: bool) {
+    while is_standby_region(server).await == was_standby {
+        tokio::time::sleep(REGION_POLL_INTERVAL).await;
+    }
+}
+
 /// Runs a replication thread whenever this node is the primary and has a source. `dir` holds the
 /// temporary file of a full sync.
 pub async fn run(server: Weak<Server>, dir: PathBuf) {
@@ -345,7 +362,10 @@ pub async fn run(server: Weak<Server>, dir: PathBuf) {
         let upstream = upstreams.borrow_and_update().clone();
         let leading = *role.borrow_and_update();
         let mut running = None;
-        if leading && upstream.source.is_some() {
+        let is_wanted = leading && upstream.source.is_some();
+        // A standby region has its source's setting, and gets the changes through that source.
+        let is_standby = is_wanted && is_standby_region(&server).await;
+        if is_wanted && !is_standby {
             let Ok(permit) = permits.clone().acquire_owned().await else {
                 return;
             };
@@ -375,6 +395,7 @@ pub async fn run(server: Weak<Server>, dir: PathBuf) {
         let changed = tokio::select! {
             changed = upstreams.changed() => changed,
             changed = role.changed() => changed,
+            () = region_role_changes(&server, is_standby), if is_wanted => Ok(()),
         };
         drop(running);
         let Some(server) = server.upgrade() else {

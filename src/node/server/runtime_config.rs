@@ -18,6 +18,7 @@ use pontoon_net::allowlist::Allow;
 use super::Options;
 use super::tls_policy::TlsPolicy;
 use crate::endpoints::Endpoints;
+use crate::region::RegionState;
 use crate::shards::Shards;
 
 /// The default of tcp-keepalive. Azure's load balancer resets a connection after 240 idle seconds,
@@ -114,6 +115,7 @@ pub struct RuntimeConfig {
     pub(crate) policy_version: AtomicU64,
     pub(crate) endpoints: OnceLock<Endpoints>,
     pub(crate) shards: OnceLock<Arc<Shards>>,
+    pub(crate) region: RegionState,
     started: Instant,
     /// The end of the current DEBUG SLEEP in milliseconds after `started`, or 0 if there is none.
     asleep_until: AtomicU64,
@@ -145,6 +147,7 @@ impl RuntimeConfig {
             policy_version: AtomicU64::new(0),
             endpoints: OnceLock::new(),
             shards: OnceLock::new(),
+            region: RegionState::default(),
             started: Instant::now(),
             asleep_until: AtomicU64::new(0),
         }

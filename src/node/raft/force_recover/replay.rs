@@ -18,15 +18,23 @@ use openraft::storage::RaftStateMachine;
 
 use pontoon_engine::command::Settings;
 use pontoon_engine::{Engine, thread_waker, tiering};
-use pontoon_keyspace::Effects;
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Effects, region};
 use pontoon_store::{Position, Store};
 use pontoon_wal as wal;
 
 use super::DataCheck;
 use crate::state_machine::OpenOptions;
 use crate::types::Entry;
+
+/// Why entries are replayed.
+pub(super) enum Purpose<'a> {
+    /// The service continues, and keeps its role in a pair of regions.
+    Recovery,
+    /// The data starts a service of its own, if it passes the check.
+    Restore(DataCheck<'a>),
+}
 
 /// Applies `entries` to the store of `data_dir`, which is at `position`, installs the users and
 /// settings in `rules`, and closes the store. Returns the id of the last applied entry, and the
@@ -40,7 +48,7 @@ pub(super) fn replay(
     databases: u32,
     entries: impl Iterator<Item = anyhow::Result<Entry>>,
     rules: &Replacement,
-    check: DataCheck<'_>,
+    purpose: Purpose<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
     let store = Arc::new(store);
     let empty = pontoon_keyspace::new_keyspace(databases, Seed::default());
@@ -74,7 +82,12 @@ pub(super) fn replay(
     let mut core = engine.lock();
     let mut effects = Effects::default();
     let mut installed = rules.install(&mut core.ks, &mut effects, last)?;
-    check(&core, &mut installed)?;
+    if let Purpose::Restore(check) = purpose {
+        installed
+            .notes
+            .extend(region::unpair(&mut core.ks, &mut effects));
+        check(&core, &mut installed)?;
+    }
 
     let position = Position {
         term: last.term,

@@ -15,6 +15,7 @@ use pontoon_store::Store;
 use super::{Group, PURGE_INTERVAL};
 use crate::log_claims::LogClaims;
 use crate::log_retention::RetentionBounds;
+use crate::region_source::Claim;
 use crate::types::Config;
 
 impl Group {
@@ -59,8 +60,12 @@ impl Group {
     }
 
     /// Takes a snapshot if one is needed, and purges the log entries that the snapshot covers,
-    /// except those retained for a member or the archive.
+    /// except those retained for a member, the archive or a standby region.
     async fn purge_once(&self, claims: &mut LogClaims) -> anyhow::Result<()> {
+        let Some(standby) = Claim::of(self).await else {
+            return Ok(());
+        };
+
         // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.
         let metrics = self.raft.metrics().borrow_watched().clone();
         let mut snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
@@ -79,7 +84,7 @@ impl Group {
         // Replace an old snapshot: its hard links keep obsolete SST files on disk, and a follower
         // that receives it has a long log to replay.
         let is_old = bounds.durable > snapshot && self.log.bytes_after(snapshot) >= bounds.keep;
-        if is_old || bounds.wants_snapshot(snapshot) {
+        if is_old || bounds.wants_snapshot(snapshot) && standby.purge_limit() > snapshot {
             self.raft.trigger().snapshot().await?;
             let newer =
                 |m: &RaftMetrics<Config>| m.snapshot.as_ref().is_some_and(|id| id.index > snapshot);
@@ -100,6 +105,7 @@ impl Group {
         let upto = self
             .archive
             .purge_upto(&RetentionBounds { durable, ..bounds });
+        let upto = standby.limit(upto);
         // The log has the only copy of later entries on this node.
         assert!(
             upto <= durable,

@@ -311,8 +311,7 @@ impl Fixture {
             Box::new(TlsListen { tcp, credentials }),
             service,
             MockAdmin,
-            None,
-            None,
+            Default::default(),
             relayed,
             stopped,
         );
@@ -378,8 +377,7 @@ impl Fixture {
             socket,
             service,
             MockAdmin,
-            None,
-            None,
+            Default::default(),
             mpsc::channel(1).0,
             stopped,
         ));
@@ -394,7 +392,7 @@ impl Fixture {
             socket,
             Arc::new(self.service()),
             MockAdmin,
-            listener::OptionalServices::default(),
+            (listener::OptionalServices::default(), None),
             mpsc::channel(1).0,
             stopped,
         ));

@@ -183,7 +183,7 @@ fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     // commands to the primary. The replica endpoint is the exception.
     let is_replica_endpoint = crate::endpoints::primary_of_replica_client(exec).is_some();
     let primary = (leading || !exec.server.live.standbys_redirect()) && !is_replica_endpoint;
-    out.bulk(if primary && !exec.core.settings.follows {
+    out.bulk(if primary && !pontoon_engine::region::follows(exec.core) {
         b"master"
     } else {
         b"replica"

@@ -444,7 +444,7 @@ impl Job {
         if !core.is_primary() {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
-        if core.settings.follows {
+        if pontoon_engine::region::follows(&core) {
             // REPLICAOF was turned on during the migration, so the service is now a read-only
             // replica and must not delete keys itself.
             return Err(CommandError::READONLY);

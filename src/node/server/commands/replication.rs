@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::tiering;
+use pontoon_engine::{region, tiering};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
@@ -47,7 +47,15 @@ fn sync(
             "ERR PSYNC FAILOVER can't be sent to a master."
         }));
     }
-    if exec.core.settings.follows && exec.server.follow.link().state != replicaof::State::Connected
+    if region::is_standby(exec.core) {
+        // The source's changes arrive without the commands that a Redis replica needs.
+        if !exec.session.replication.rdb_only {
+            return Err(CommandError::new(
+                "ERR a standby region cannot have Redis replicas; replicate from its source",
+            ));
+        }
+    } else if exec.core.settings.follows
+        && exec.server.follow.link().state != replicaof::State::Connected
     {
         return Err(CommandError::new(
             "NOMASTERLINK Can't SYNC while not connected with my master",
@@ -244,6 +252,9 @@ fn replicaof(
     }
     if !exec.leading() {
         return Err(CommandError::LOADING);
+    }
+    if region::is_standby(exec.core) {
+        return Err(crate::region::IS_STANDBY);
     }
 
     let table = Table::Settings as u8;

@@ -25,6 +25,7 @@ use pontoon_script::sha1_hex;
 use crate::Server;
 use crate::dispatch::{self, Exec, Handler};
 use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX, script_share};
+use crate::region::{find_script, keep_script};
 use crate::scripts::caller::{self, Plan, number_of_keys};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -90,13 +91,7 @@ fn evalsha(
 
     let keys = number_of_keys(args, int)?;
     let sha = String::from_utf8_lossy(args[1]).to_ascii_lowercase();
-    let body = exec
-        .core
-        .ks
-        .system
-        .table(Table::Scripts)
-        .get(sha.as_bytes());
-    let body = body.cloned().ok_or(NO_SCRIPT)?;
+    let body = find_script(exec.server, exec.core, sha.as_bytes()).ok_or(NO_SCRIPT)?;
     let plan = plan(exec, &sha, &body, args, keys, read_only)?;
     caller::run(exec, &plan, out)
 }
@@ -154,6 +149,11 @@ fn store_script(
         // Another client may have stored the script in a batch that is not committed yet. Wait for
         // that commit, or an EVALSHA after this reply could fail.
         return Ok(core.gate.system());
+    }
+
+    if pontoon_engine::region::is_standby(core) {
+        keep_script(server, sha, body);
+        return Ok(0);
     }
 
     let grows = Flags::WRITE.union(Flags::DENYOOM);
@@ -218,12 +218,7 @@ fn exists(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     exec.wait = exec.wait.max(exec.core.gate.system());
     out.array(args.len() - 2);
     for sha in &args[2..] {
-        let known = exec
-            .core
-            .ks
-            .system
-            .table(Table::Scripts)
-            .get(&sha.to_ascii_lowercase());
+        let known = find_script(exec.server, exec.core, &sha.to_ascii_lowercase());
         out.int(known.is_some().into());
     }
     Ok(())
@@ -232,8 +227,8 @@ fn exists(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 fn show(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     exec.wait = exec.wait.max(exec.core.gate.system());
     let sha = args[2].to_ascii_lowercase();
-    let body = exec.core.ks.system.table(Table::Scripts).get(&sha);
-    out.bulk(body.ok_or(CommandError::new("NOSCRIPT No matching script."))?);
+    let body = find_script(exec.server, exec.core, &sha);
+    out.bulk(&body.ok_or(CommandError::new("NOSCRIPT No matching script."))?);
     Ok(())
 }
 

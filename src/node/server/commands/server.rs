@@ -132,8 +132,8 @@ fn role(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     let raft_stats = (exec.server.facts)();
     let upstream = crate::endpoints::primary_of_replica_client(exec);
     let is_primary = exec.leading() && upstream.is_none();
-    if is_primary && let Some((host, port)) = exec.server.follow.source() {
-        let link = exec.server.follow.link();
+    if is_primary && let Some((host, port, link)) = crate::region::upstream(exec.server, exec.core)
+    {
         out.array(5);
         out.bulk(b"slave");
         out.bulk(host.as_bytes());
@@ -262,7 +262,7 @@ fn wait_for_standbys(
 }
 
 fn wait(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if exec.core.settings.follows {
+    if pontoon_engine::region::follows(exec.core) {
         return Err(NO_WAIT);
     }
     let standbys = args::int(args[1])?;
@@ -275,7 +275,7 @@ fn waitaof(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     args::int_between(args[1], 0, 1)?;
     let standbys = args::int_from(args[2], 0, CommandError::OUT_OF_RANGE_POSITIVE)?;
     let timeout_ms = timeout_ms(args[3])?;
-    if exec.core.settings.follows {
+    if pontoon_engine::region::follows(exec.core) {
         return Err(NO_WAITAOF);
     }
     wait_for_standbys(exec, out, standbys, timeout_ms, true);

@@ -89,6 +89,7 @@ impl EngineAccess {
             ensure!(
                 core.is_primary()
                     && core.era() == self.era
+                    && !engine::region::is_standby(&core)
                     && self.server.follow.is_current(&self.upstream),
                 "this node is no longer the primary, or the source has changed"
             );

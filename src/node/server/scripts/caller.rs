@@ -372,8 +372,8 @@ impl<'a, 'b> Caller<'a, 'b> {
         }
 
         if !self.wrote {
-            let follows =
-                self.exec.core.settings.follows && !self.exec.session.replication.is_source;
+            let follows = pontoon_engine::region::follows(self.exec.core)
+                && !self.exec.session.replication.is_source;
             if follows && spec.has(Flags::WRITE) {
                 return Err(CommandError::READONLY);
             }

@@ -85,6 +85,13 @@ fn transfer_obstacles(exec: &Exec<'_>) -> Vec<String> {
     if exec.core.settings.follows || Lease::read(exec.core).is_active(exec.core) {
         found.push("the service follows another server; finish that import first".into());
     }
+    if pontoon_engine::region::role(exec.core) != pontoon_engine::region::Role::Unpaired {
+        found.push(
+            "the service is paired with another region, which cannot follow shards; run `pontoon \
+             dev detach` first"
+                .into(),
+        );
+    }
     found.extend(replica_obstacle(exec));
     found
 }

@@ -1,5 +1,5 @@
 //! The fields of `INFO pontoon` that list active modes, such as an import or CLIENT PAUSE, and that
-//! count the changes which an import or REPLICAOF could not apply.
+//! count the changes which an import or REPLICAOF could not apply. Those of a standby region follow.
 //!
 //! **Invariant**: the field `modes` lists every active mode that suspends key expiry or blocks
 //! writes.
@@ -22,6 +22,7 @@ pub(super) fn fields(exec: &Exec<'_>, text: &mut String) {
             core.ks.is_expiry_suspended(core.now_ms()),
         ),
         ("replicaof", settings.follows),
+        ("standby-region", pontoon_engine::region::is_standby(core)),
         ("client-pause", pause_ms > 0),
         ("active-expire-off", !settings.active_expire),
     ];
@@ -39,4 +40,8 @@ pub(super) fn fields(exec: &Exec<'_>, text: &mut String) {
         error = format!("a change was not applied: {}", unapplied.last);
     }
     field(text, "source_error", error);
+
+    for (name, value) in crate::region::info_fields(core) {
+        field(text, name, value);
+    }
 }

@@ -18,7 +18,7 @@ use crate::commands::cluster::split;
 use crate::commands::config;
 use crate::commands::pubsub;
 use crate::dispatch::Exec;
-use crate::replicaof::State;
+use crate::replicaof::{Link, State};
 use crate::replicas::Position;
 use crate::shards;
 
@@ -411,8 +411,8 @@ pub(super) fn replication(exec: &Exec<'_>, text: &mut String) {
 
     let upstream = crate::endpoints::primary_of_replica_client(exec);
     if exec.leading() && upstream.is_none() {
-        match exec.server.follow.source() {
-            Some((host, port)) => source(exec, text, &host, port),
+        match crate::region::upstream(exec.server, exec.core) {
+            Some((host, port, link)) => source(exec, text, (&host, port), &link),
             None => field(text, "role", "master"),
         }
 
@@ -472,10 +472,9 @@ pub(super) fn replication(exec: &Exec<'_>, text: &mut String) {
     field(text, "repl_backlog_histlen", raft_stats.log_bytes);
 }
 
-/// Writes the INFO fields about the server that this service replicates with REPLICAOF. They are
-/// the fields that a Redis replica reports about its master.
-fn source(exec: &Exec<'_>, text: &mut String, host: &str, port: u16) {
-    let link = exec.server.follow.link();
+/// Writes the INFO fields about the server that this service follows. They are the fields that a
+/// Redis replica reports about its master.
+fn source(exec: &Exec<'_>, text: &mut String, (host, port): (&str, u16), link: &Link) {
     let ago = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
     let up = link.state == State::Connected;
     let is_syncing = link.state == State::Sync;

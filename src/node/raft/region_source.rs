@@ -1,0 +1,106 @@
+//! What a standby region needs from a Raft group: the committed log, a checkpoint, and the members'
+//! cluster versions.
+//!
+//! Invariant: the log is kept for the standby only up to [`log_limit_bytes`], and not while the disk
+//! is low, so a standby never stops its source.
+
+use std::sync::Arc;
+
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use pontoon_common::disk_space::Space;
+use pontoon_common::{background, fault_injection};
+use pontoon_keyspace::region::Pairing;
+use pontoon_proto::{LogEntry, SnapshotChunk};
+
+use crate::backup_source::{self, Transfer};
+use crate::group::Group;
+
+/// The most bytes of log that a source keeps for its standby. The other half of the log's cap is
+/// left to the archive and to the members.
+pub fn log_limit_bytes(group: &Group) -> u64 {
+    group.options.log_cap_bytes / 2
+}
+
+/// Reads about `max_bytes` of the entries from `first` to `last`, which must be applied.
+pub async fn read_entries(
+    group: &Group,
+    (first, last): (u64, u64),
+    max_bytes: usize,
+) -> anyhow::Result<Vec<LogEntry>> {
+    let log = group.log.clone();
+    let entries = match log.read_memory(first..last + 1, max_bytes) {
+        Some(entries) => entries,
+        None => background::blocking(move || log.read(first..last + 1, max_bytes)).await??,
+    };
+    Ok(entries.into_iter().map(backup_source::to_proto).collect())
+}
+
+/// Returns the chunks of a checkpoint that includes every entry applied before this call, and the
+/// size of its files. It does not compete with a backup.
+pub async fn checkpoint(
+    group: &Arc<Group>,
+) -> Result<(ReceiverStream<Result<SnapshotChunk, Status>>, u64), Status> {
+    let (chunks, bytes) = backup_source::send_checkpoint(group, Transfer::StandbyRegion).await?;
+    Ok((ReceiverStream::new(chunks), bytes))
+}
+
+/// The newest cluster version that all members support, or 0 if one is unreachable.
+pub async fn supported_version(group: &Group) -> u32 {
+    let poll = group.poll_versions().await;
+    let versions = poll.known.iter().map(|(_, version)| *version);
+    versions.min().unwrap_or(0)
+}
+
+/// The log that a standby region has not confirmed yet.
+#[derive(Clone, Copy)]
+pub(crate) struct Claim {
+    /// The last index that the standby has, or `u64::MAX` if it needs nothing from this log.
+    index: u64,
+    is_honored: bool,
+}
+
+impl Claim {
+    /// Returns `None` while the data is loading, and so the claim is unknown.
+    pub(crate) async fn of(group: &Group) -> Option<Claim> {
+        let index = {
+            let core = group.engine.locked().await;
+            if core.role == pontoon_engine::Role::Loading {
+                return None;
+            }
+            Pairing::in_log(&core.ks.system, &group.cluster_id).map(|pairing| pairing.claim)
+        };
+        let purged = group.log.purged().map_or(0, |id| id.index);
+        let index = index.filter(|index| *index >= purged).unwrap_or(u64::MAX);
+
+        let limit = match group.log.space() {
+            Space::Ok => log_limit_bytes(group),
+            _ => group.options.log_keep_bytes,
+        };
+        let fits = index == u64::MAX || group.log.bytes_after(index) <= limit;
+        let is_honored = fits && !fault_injection::is("purge-claimed-log");
+        Some(Claim { index, is_honored })
+    }
+
+    /// The last index that the standby allows to be purged.
+    pub(crate) fn purge_limit(self) -> u64 {
+        if self.is_honored {
+            self.index
+        } else {
+            u64::MAX
+        }
+    }
+
+    /// Lowers `upto`, the last index to purge, to what the standby allows.
+    pub(crate) fn limit(self, upto: u64) -> u64 {
+        if !self.is_honored && upto > self.index {
+            tracing::warn!(
+                index = self.index,
+                "purging entries that the standby region lacks, because it is too far behind or \
+                 the disk is low; run `pontoon dev resync` there"
+            );
+        }
+        upto.min(self.purge_limit())
+    }
+}

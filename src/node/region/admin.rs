@@ -1,0 +1,244 @@
+//! An operator's requests to the primary: status, promotion, a new copy, and the end of a pair.
+//!
+//! Invariant: a request succeeds only after its change has committed, and is safe to repeat.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use pontoon_engine::EngineState;
+use pontoon_engine::region::{self, Role, roles};
+use pontoon_keyspace::clock_offset::ClockOffset;
+use pontoon_keyspace::region::{Following, Stage};
+use pontoon_proto::regions_server::{Regions, RegionsServer};
+use pontoon_proto::{Empty, RegionPromotion, RegionRole, RegionStatus};
+use pontoon_raft::listener::BoxService;
+
+use crate::primary::Primary;
+pub use crate::wire::Error;
+use crate::{Region, driver};
+
+/// A handover waits until the standby is at most this far behind, because writes pause while it
+/// catches up.
+const HANDOVER_LAG_MAX_MS: u64 = 1000;
+/// How long a handover waits for a link that is down.
+const LINK_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+fn status_of(core: &EngineState) -> RegionStatus {
+    let status = region::status(core);
+    let following = Following::of(&core.ks.system);
+    let stage = following.map(|following| following.stage);
+
+    RegionStatus {
+        role: status.role.name().into(),
+        generation: status.generation,
+        peer: status.link.peer,
+        link_up: status.link.is_up,
+        problem: status.link.problem,
+        lag_ms: status.lag_ms,
+        lag_bytes: status.link.lag_bytes,
+        current_ms: ClockOffset::of(&core.ks).to_cluster(status.link.current_ms),
+        index: following.map_or(0, |following| following.position.index),
+        needs_copy: matches!(stage, Some(Stage::Superseded | Stage::Outdated)),
+        superseded: stage == Some(Stage::Superseded),
+    }
+}
+
+fn not_paired() -> Error {
+    Error::refused("the service is not a standby; create one with `pontoon dev --standby-of DIR`")
+}
+
+impl Region {
+    pub async fn status(&self) -> Result<RegionStatus, Error> {
+        Primary::of(&self.group)?
+            .commit(|core| status_of(core))
+            .await
+    }
+
+    /// Makes this standby the source without the other region. Returns the status before that.
+    pub async fn promote_by_force(&self) -> Result<RegionStatus, Error> {
+        let primary = Primary::of(&self.group)?;
+        let promoted = primary.commit(|core| {
+            let before = status_of(core);
+            match region::role(core) {
+                Role::Unpaired => return Err(not_paired()),
+                Role::Source => return Ok(before),
+                Role::Standby(_) => roles::promote_by_force(core, primary.cluster_id()),
+            }
+
+            tracing::warn!(
+                source_index = before.index,
+                lag_ms = before.lag_ms,
+                "promoted by force: this service is now the source, and accepts writes"
+            );
+            Ok(before)
+        });
+
+        let before = promoted.await??;
+        self.changed.notify_one();
+        Ok(before)
+    }
+
+    /// Swaps the roles with the source, and loses nothing. Returns the status before that.
+    pub async fn promote(&self, timeout: Duration) -> Result<RegionStatus, Error> {
+        let _changing = self.changing.lock().await;
+        let deadline = Instant::now() + timeout;
+        let primary = Primary::of(&self.group)?;
+        let before = await_short_lag(primary, deadline).await?;
+
+        if let Some(token) = primary.commit(roles::request_handover).await? {
+            self.handover.send_replace(token);
+        }
+        let _withdrawal = Withdrawal(self);
+
+        while primary.commit(|core| region::role(core)).await? != Role::Source {
+            if Instant::now() >= deadline {
+                return Err(Error::refused(
+                    "the source has not confirmed the promotion in time, but may have stopped its \
+                     writes; the promotion then completes when the link is up again. Check \
+                     `pontoon dev status` on both, or repeat this command",
+                ));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(before)
+    }
+
+    /// Stops following, so that the supervisor replaces the data with a copy of the other region's.
+    pub async fn resync(&self) -> Result<RegionStatus, Error> {
+        let _changing = self.changing.lock().await;
+        let primary = Primary::of(&self.group)?;
+        let is_source = || {
+            Error::refused(
+                "the service is the source; run this on its standby, or promote that first",
+            )
+        };
+        if primary.with(|core| region::role(core)).await? == Role::Source {
+            return Err(is_source());
+        }
+
+        let (_, _, theirs) = driver::call(self, primary).await?;
+        if matches!(theirs.role(), RegionRole::Standby | RegionRole::HandedOver) {
+            return Err(Error::refused(
+                "the other service is a standby too; run `pontoon dev promote --force` on the one \
+                 whose data you want to keep",
+            ));
+        }
+
+        let stored = primary.commit(|core| {
+            match region::role(core) {
+                Role::Source => return Err(is_source()),
+                // These may have writes of their own, which are archived first.
+                Role::Unpaired | Role::Standby(Stage::Superseded | Stage::HandedOver) => {
+                    roles::await_copy(core, Stage::Superseded);
+                }
+                Role::Standby(_) => roles::await_copy(core, Stage::Outdated),
+            }
+            Ok(status_of(core))
+        });
+        stored.await?
+    }
+
+    /// Makes this source forget its standby. Returns the status before that.
+    pub async fn detach(&self) -> Result<RegionStatus, Error> {
+        let primary = Primary::of(&self.group)?;
+        let detached = primary.commit(|core| {
+            if region::is_standby(core) {
+                return Err(Error::refused(
+                    "the service is a standby; to make it independent, first run `pontoon dev \
+                     detach` on its source, and `pontoon dev promote --force` here",
+                ));
+            }
+
+            let before = status_of(core);
+            roles::detach(core);
+            Ok(before)
+        });
+        detached.await?
+    }
+}
+
+/// Stops asking for a handover when the operator's request ends, even if it is cancelled.
+struct Withdrawal<'a>(&'a Region);
+
+impl Drop for Withdrawal<'_> {
+    fn drop(&mut self) {
+        self.0.handover.send_replace(0);
+    }
+}
+
+/// Waits until a handover would be quick, or the service already is the source.
+async fn await_short_lag(primary: Primary<'_>, deadline: Instant) -> Result<RegionStatus, Error> {
+    let link_deadline = deadline.min(Instant::now() + LINK_TIMEOUT);
+    loop {
+        let read = primary.with(|core| (region::role(core), status_of(core)));
+        let (role, status) = read.await?;
+        let is_ready = status.link_up && status.lag_ms <= HANDOVER_LAG_MAX_MS;
+        match role {
+            Role::Unpaired => return Err(not_paired()),
+            Role::Source => return Ok(status),
+            Role::Standby(Stage::Follows) if is_ready => return Ok(status),
+            Role::Standby(_) => {}
+        }
+
+        let now = Instant::now();
+        if !status.link_up && now >= link_deadline {
+            return Err(Error::refused(format!(
+                "nothing was changed, because the link to the source is down: {}. If the source is \
+                 lost, add --force",
+                status.problem
+            )));
+        }
+        if now >= deadline {
+            return Err(Error::refused(format!(
+                "nothing was changed, because the standby is still {} ms behind; reduce the \
+                 source's writes, or raise --timeout",
+                status.lag_ms
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the gRPC service `Regions`.
+pub fn service(region: Arc<Region>) -> BoxService {
+    BoxService::new(RegionsServer::new(Service(region)))
+}
+
+struct Service(Arc<Region>);
+
+type Reply = Result<Response<RegionStatus>, Status>;
+
+fn reply(result: Result<RegionStatus, Error>) -> Reply {
+    result.map(Response::new).map_err(|error| match error {
+        Error::Interrupted(text) => Status::unavailable(text),
+        Error::Refused(text) => Status::failed_precondition(text),
+    })
+}
+
+#[tonic::async_trait]
+impl Regions for Service {
+    async fn status(&self, _: Request<Empty>) -> Reply {
+        reply(self.0.status().await)
+    }
+
+    async fn promote(&self, request: Request<RegionPromotion>) -> Reply {
+        let RegionPromotion { force, timeout_ms } = request.into_inner();
+        if force {
+            return reply(self.0.promote_by_force().await);
+        }
+        let timeout = Duration::from_millis(timeout_ms.min(u32::MAX.into()));
+        reply(self.0.promote(timeout).await)
+    }
+
+    async fn resync(&self, _: Request<Empty>) -> Reply {
+        reply(self.0.resync().await)
+    }
+
+    async fn detach(&self, _: Request<Empty>) -> Reply {
+        reply(self.0.detach().await)
+    }
+}

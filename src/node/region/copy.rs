@@ -1,0 +1,165 @@
+//! Takes a standby's first data, or its replacement, from the source: a checkpoint of its store.
+//!
+//! Invariant: the checkpoint includes the source's promise to keep its log from there on, so the
+//! standby can follow as soon as it starts.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use prost::Message;
+
+use pontoon_common::background;
+use pontoon_common::transfer::Meter;
+use pontoon_common::write_batch::WriteBatch;
+use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::region::{Following, NAME, Position, Stage};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Sequence, rows};
+use pontoon_proto::snapshot_chunk::Part;
+use pontoon_proto::{BaseHeader, RegionCopy, RegionCopyHeader, RegionHello, RegionRole};
+use pontoon_raft::force_recover::seed::{Disk, NewCluster};
+use pontoon_raft::snapshot_stream::{self, Receiver, SnapshotDir};
+use pontoon_store as store;
+
+use crate::connector::Connector;
+pub use crate::wire::Error;
+use crate::wire::{self, Body, Reader};
+
+/// How long the source may take to create a checkpoint, or to finish verifying it.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A copy that the source has started to send.
+pub struct Download {
+    connection: wire::Connection,
+    pub sizes: RegionCopyHeader,
+}
+
+/// A complete and verified checkpoint of the source. Its files are deleted when this is dropped.
+pub struct Checkpoint {
+    dir: SnapshotDir,
+    source_cluster_id: String,
+}
+
+impl Download {
+    /// Asks the other region for a copy. `generation` is that of the data to be replaced, or 0.
+    pub async fn start(connector: &dyn Connector, generation: u64) -> Result<Download, Error> {
+        let hello = RegionHello {
+            role: RegionRole::Standby.into(),
+            generation,
+            ..RegionHello::default()
+        };
+        let (mut connection, _) = wire::call(connector, hello).await?;
+
+        let supported_version = version::supported();
+        let request = Body::Copy(RegionCopy { supported_version });
+        connection.writer.send(request).await?;
+        match connection.reader.receive_within(SOURCE_TIMEOUT).await? {
+            Body::CopyHeader(sizes) => Ok(Download { connection, sizes }),
+            _ => Err(Error::unexpected()),
+        }
+    }
+
+    /// Writes the copy to the new directory `dir`.
+    pub async fn finish(mut self, dir: PathBuf, meter: &Meter) -> Result<Checkpoint, Error> {
+        let reader = &mut self.connection.reader;
+        let Part::Header(header) = next_part(reader).await? else {
+            return Err(Error::unexpected());
+        };
+        let header = BaseHeader::decode(header).map_err(|_| Error::unexpected())?;
+
+        let failed = |error| Error::refused(format!("cannot store the copy: {error}"));
+        let mut receiver = Receiver::create(dir, Arc::default()).map_err(failed)?;
+        meter.start(self.sizes.file_bytes, "received");
+        loop {
+            let part = next_part(reader).await?;
+            let is_last = matches!(part, Part::End(_));
+            if let Part::Data(data) = &part {
+                meter.advance(data.len() as u64);
+            }
+
+            let received = background::in_place(|| snapshot_stream::receive(&mut receiver, part));
+            received.map_err(failed)?;
+            if is_last {
+                break;
+            }
+        }
+
+        Ok(Checkpoint {
+            dir: background::in_place(|| receiver.finish()).map_err(failed)?,
+            source_cluster_id: header.cluster_id,
+        })
+    }
+}
+
+async fn next_part(reader: &mut Reader) -> Result<Part, Error> {
+    match reader.receive_within(SOURCE_TIMEOUT).await? {
+        Body::Chunk(chunk) => chunk.part.ok_or_else(Error::unexpected),
+        _ => Err(Error::unexpected()),
+    }
+}
+
+impl Checkpoint {
+    /// Builds the data directories of the standby's nodes, which must be on the checkpoint's file
+    /// system. `disks` has one for each member, in the order of their IDs. Blocks.
+    pub fn seed(self, cluster: &NewCluster, disks: Vec<Disk<'_>>) -> anyhow::Result<()> {
+        let nodes = cluster.members.values().zip(disks);
+        let (data_nodes, witnesses): (Vec<_>, Vec<_>) = nodes.partition(|(member, _)| member.data);
+
+        // Each node gets files of its own, so that a corrupt block affects only one.
+        let mut remaining = data_nodes.len();
+        let mut position = None;
+        for (_, disk) in data_nodes {
+            remaining -= 1;
+            let copy = match remaining {
+                0 => None,
+                _ => Some(copy_files(self.dir.path(), disk.data_dir.join("copy"))?),
+            };
+
+            let files = copy.as_ref().unwrap_or(&self.dir).path();
+            position = Some(cluster.seed_data_node(disk, files, |at| self.following_row(at))?);
+        }
+
+        let position = position.context("the cluster has no data node")?;
+        for (_, disk) in witnesses {
+            cluster.seed_witness(disk, &position)?;
+        }
+        Ok(())
+    }
+
+    fn following_row(&self, at: &store::Position) -> WriteBatch {
+        let mut following = Following::at_stage(Stage::Follows);
+        following.position = Position {
+            cluster_id: self.source_cluster_id.clone(),
+            term: at.term,
+            index: at.index,
+            sequence: Sequence {
+                epoch: at.epoch,
+                number: at.sequence,
+                time_ms: 0,
+            },
+        };
+
+        let mut batch = WriteBatch::default();
+        let name = rows::system_row(Table::Following as u8, NAME);
+        batch.put(&name, &following.encode());
+        batch
+    }
+}
+
+/// Copies a checkpoint durably to the new directory `to`.
+fn copy_files(from: &Path, to: PathBuf) -> anyhow::Result<SnapshotDir> {
+    let context = || to.display().to_string();
+    std::fs::create_dir_all(&to).with_context(context)?;
+    let copy = SnapshotDir::temporary(to.clone());
+
+    for (name, _) in snapshot_stream::list(from)? {
+        std::fs::copy(from.join(&name), to.join(&name)).with_context(context)?;
+        let file = std::fs::File::open(to.join(&name));
+        file.and_then(|file| file.sync_all())
+            .with_context(context)?;
+    }
+    pontoon_common::fs::sync_dir(&to).with_context(context)?;
+    Ok(copy)
+}

@@ -1,0 +1,183 @@
+//! The primary's loop: it reads the service's role, and takes the step that the role calls for.
+//!
+//! Invariant: each step starts from the replicated rows alone, so a new primary continues where
+//! its predecessor stopped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_engine::region::{self, Role, roles};
+use pontoon_keyspace::region::{Following, Stage};
+use pontoon_proto::RegionHello;
+
+use crate::connector::Peer;
+use crate::decision::{self, Step};
+use crate::primary::Primary;
+use crate::wire::{self, Connection, Error};
+use crate::{Region, standby};
+
+/// How often a node checks whether it has become the primary of a paired service.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// How soon a standby calls again after an interruption.
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// How often the other region is called otherwise.
+const CALL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(region: Arc<Region>) {
+    loop {
+        let delay = match Primary::of(&region.group) {
+            Ok(primary) => take_step(&region, primary).await,
+            Err(_) => IDLE_INTERVAL,
+        };
+        if !delay.is_zero() {
+            let _ = tokio::time::timeout(delay, region.changed.notified()).await;
+        }
+    }
+}
+
+/// Returns how long to wait before the next step.
+async fn take_step(region: &Region, primary: Primary<'_>) -> Duration {
+    let result = match primary.with(|core| region::role(core)).await {
+        Ok(Role::Unpaired) | Err(_) => return IDLE_INTERVAL,
+        Ok(Role::Source) => watch_standby(region, primary).await,
+        Ok(Role::Standby(Stage::Follows | Stage::HandedOver)) => follow(region, primary).await,
+        Ok(Role::Standby(stage)) => await_copy(region, primary, stage).await,
+    };
+
+    match result {
+        Ok(delay) => delay,
+        Err(error) => {
+            primary.report_down(&error).await;
+            match error {
+                Error::Interrupted(_) => RECONNECT_DELAY,
+                Error::Refused(_) => CALL_INTERVAL,
+            }
+        }
+    }
+}
+
+pub(crate) async fn find_peer(region: &Region, primary: Primary<'_>) -> Result<Peer, Error> {
+    let peer = region.connector.peer().await;
+    let peer = peer.map_err(|error| Error::refused(format!("{error:#}")))?;
+    let peer = peer.ok_or_else(|| {
+        Error::refused(
+            "the link file is missing; put it back, or make this service independent with \
+             `pontoon dev detach`, which a standby must precede with `pontoon dev promote --force`",
+        )
+    })?;
+
+    let endpoint = peer.endpoint.clone();
+    primary
+        .with(|core| region::link_mut(core).peer = endpoint)
+        .await?;
+    Ok(peer)
+}
+
+/// Calls the other region. Returns the connection, this service's state, and the other's.
+pub(crate) async fn call(
+    region: &Region,
+    primary: Primary<'_>,
+) -> Result<(Connection, RegionHello, RegionHello), Error> {
+    let peer = find_peer(region, primary).await?;
+    let own = primary.hello(peer.link).await?;
+    let (connection, theirs) = wire::call(&*region.connector, own.clone()).await?;
+    primary.observe(&peer, &theirs).await?;
+    Ok((connection, own, theirs))
+}
+
+/// While no standby follows, asks the other region whether it has been promoted.
+async fn watch_standby(region: &Region, primary: Primary<'_>) -> Result<Duration, Error> {
+    let is_followed = || region.follower.receiver_count() > 0;
+    if is_followed() {
+        // Deleting the link file revokes the standby's access.
+        if let Err(error) = find_peer(region, primary).await {
+            region.follower.send_modify(|newest| *newest += 1);
+            return Err(error);
+        }
+        return Ok(CALL_INTERVAL);
+    }
+
+    let problem = match call(region, primary).await {
+        Ok((_, _, theirs)) => decision::for_source(&theirs),
+        Err(error) => error,
+    };
+    if primary.with(|core| region::is_standby(core)).await? {
+        return Ok(Duration::ZERO);
+    }
+    if !is_followed() {
+        primary.report_down(&problem).await;
+    }
+    Ok(CALL_INTERVAL)
+}
+
+async fn follow(region: &Region, primary: Primary<'_>) -> Result<Duration, Error> {
+    if primary.with(|core| roles::holds_handover(core)).await? {
+        complete_handover(primary).await?;
+        // The former source calls at once, so there is no need to look for it.
+        return Ok(CALL_INTERVAL);
+    }
+
+    let (connection, own, theirs) = call(region, primary).await?;
+    let step = primary.commit(|core| {
+        let following = Following::of(&core.ks.system).filter(|_| standby::may_follow(core))?;
+        let step = decision::for_standby(following, &own, &theirs);
+        if matches!(step, Ok(Step::Yield)) {
+            roles::await_copy(core, Stage::Superseded);
+        }
+        Some(step)
+    });
+
+    if let Some(Step::Follow(position)) = step.await?.transpose()? {
+        standby::follow(region, primary, connection, position).await?;
+    }
+    Ok(Duration::ZERO)
+}
+
+async fn complete_handover(primary: Primary<'_>) -> Result<(), Error> {
+    // Each attempt that finds uncommitted batches waits for them.
+    loop {
+        let attempt = primary.commit(|core| {
+            let is_ready = roles::holds_handover(core) && region::uncommitted(core).is_none();
+            if is_ready {
+                roles::complete_handover(core, primary.cluster_id());
+            }
+            (is_ready, roles::holds_handover(core))
+        });
+
+        match attempt.await? {
+            (true, _) => break,
+            (false, true) => {}
+            (false, false) => return Ok(()),
+        }
+    }
+
+    tracing::info!("promoted: this service is now the source, and accepts writes");
+    Ok(())
+}
+
+/// Stores that the data must be replaced, which the supervisor then does.
+async fn await_copy(
+    region: &Region,
+    primary: Primary<'_>,
+    stage: Stage,
+) -> Result<Duration, Error> {
+    let stored = primary.commit(|core| {
+        if region::role(core) == Role::Standby(stage) && Following::of(&core.ks.system).is_none() {
+            roles::await_copy(core, stage);
+        }
+    });
+    stored.await?;
+
+    let text = match stage {
+        Stage::Superseded => {
+            "the other region was promoted, so this service accepts no writes; its supervisor \
+             archives its data and takes a new copy"
+        }
+        _ => "the standby is waiting for its supervisor to take a new copy",
+    };
+    primary.report_down(&Error::refused(text)).await;
+
+    // A forced promotion of this service must outrank whatever the other has become.
+    let _ = call(region, primary).await;
+    Ok(CALL_INTERVAL)
+}

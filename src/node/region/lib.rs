@@ -1,0 +1,93 @@
+//! A standby region: a second Raft group that follows the log of the first, and can take its place.
+//!
+//! The two primaries talk over one connection (`wire`). Each side calls the other whenever there is
+//! none (`driver`), and they compare their roles (`decision`). The standby then receives the
+//! source's committed entries (`source`), and proposes their changes as its own (`standby`). Its
+//! first data is a checkpoint (`copy`). Operators promote it through `admin`.
+//!
+//! Invariants:
+//! - A service reports only committed state to the other, and stores everything that it must not
+//!   forget in its own log. A crash at any step therefore needs no cleanup.
+//! - In a handover, the source stops writing in the entry from which the standby learns that it may
+//!   start.
+//! - A service that learns of a later generation than its own stops writing at once.
+
+pub mod admin;
+pub mod connector;
+pub mod copy;
+mod decision;
+mod driver;
+mod primary;
+mod source;
+mod standby;
+mod wire;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+
+use pontoon_common::fault_injection;
+use pontoon_engine::{Engine, region};
+use pontoon_net::transport::Stream;
+use pontoon_proto::RegionHello;
+use pontoon_raft::group::Group;
+
+use self::connector::Connector;
+use self::wire::Connection;
+
+/// How long a starting node waits for the other region.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// One data node's part in a pair of regions. It is idle unless the node is the primary.
+pub struct Region {
+    group: Arc<Group>,
+    connector: Arc<dyn Connector>,
+    /// Makes the driver look at the role again without waiting.
+    changed: Notify,
+    /// The number of the newest connection on which a standby follows. Older ones end.
+    follower: watch::Sender<u64>,
+    /// The token with which an operator is waiting for a handover, or 0.
+    handover: watch::Sender<u64>,
+    /// Held during an operator's change.
+    changing: tokio::sync::Mutex<()>,
+}
+
+impl Region {
+    /// Starts the task that keeps the link up.
+    pub fn start(group: Arc<Group>, connector: Arc<dyn Connector>) -> Arc<Region> {
+        let region = Arc::new(Region {
+            group,
+            connector,
+            changed: Notify::new(),
+            follower: watch::Sender::new(0),
+            handover: watch::Sender::new(0),
+            changing: Default::default(),
+        });
+        tokio::spawn(driver::run(region.clone()));
+        region
+    }
+
+    /// Serves a connection from the other end of the link, which the caller has authenticated.
+    pub async fn serve(self: Arc<Self>, stream: Stream) {
+        if let Err(error) = source::serve(&self, Connection::new(stream)).await {
+            tracing::debug!(%error, "connection from the other region closed");
+        }
+    }
+}
+
+/// Asks the other region for its generation. A node does this before it can become the primary, so
+/// that a source which returns after a forced promotion accepts no write.
+pub async fn check_generation(engine: &Engine, connector: &dyn Connector) {
+    let ask = async {
+        let peer = connector.peer().await.ok()??;
+        let (_, hello) = wire::call(connector, RegionHello::default()).await.ok()?;
+        Some((peer.link, hello.generation))
+    };
+
+    if let Ok(Some((link, generation))) = tokio::time::timeout(START_TIMEOUT, ask).await
+        && !fault_injection::is("returning-source-writes")
+    {
+        region::observe_generation(&mut *engine.locked().await, link, generation);
+    }
+}

@@ -1,0 +1,153 @@
+//! Access to the engine for as long as this node remains the primary.
+//!
+//! Invariant: a [`Primary`] works only within the era in which it was created. Whatever it has read
+//! or applied earlier is therefore still part of the data.
+
+use std::time::Duration;
+
+use pontoon_common::fault_injection;
+use pontoon_engine::region::{self, Role};
+use pontoon_engine::{Engine, EngineState, durability};
+use pontoon_keyspace::region::{Pairing, Stage};
+use pontoon_proto::{RegionHello, RegionRole};
+use pontoon_raft::group::Group;
+
+use crate::connector::Peer;
+use crate::wire::{self, Error};
+
+/// How often a pause of the sessions, as for a switchover, is checked for its end.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Primary<'a> {
+    pub group: &'a Group,
+    era: u64,
+}
+
+fn deposed() -> Error {
+    Error::interrupted("the node is not the primary")
+}
+
+impl<'a> Primary<'a> {
+    pub(crate) fn of(group: &'a Group) -> Result<Primary<'a>, Error> {
+        let era = group.engine.era();
+        let primary = Primary { group, era };
+        group
+            .engine
+            .leading()
+            .then_some(primary)
+            .ok_or_else(deposed)
+    }
+
+    pub(crate) fn engine(self) -> &'a Engine {
+        &self.group.engine
+    }
+
+    pub(crate) fn cluster_id(self) -> &'a str {
+        &self.group.cluster_id
+    }
+
+    /// Calls `work` with the engine's lock. Like a client's request, it waits for a pause to end.
+    pub(crate) async fn with<T>(
+        self,
+        work: impl FnOnce(&mut EngineState) -> T,
+    ) -> Result<T, Error> {
+        let engine = self.engine();
+        loop {
+            {
+                let mut core = engine.locked().await;
+                if core.era() != self.era || !engine.leading() {
+                    return Err(deposed());
+                }
+                if !engine.pause.active() && !engine.settling.active() {
+                    return Ok(work(&mut core));
+                }
+            }
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Like [`Primary::with`], but returns only when all that `work` has seen or changed is
+    /// committed.
+    pub(crate) async fn commit<T>(
+        self,
+        work: impl FnOnce(&mut EngineState) -> T,
+    ) -> Result<T, Error> {
+        let executed = self.with(|core| (work(core), region::uncommitted(core)));
+        let (result, uncommitted) = executed.await?;
+
+        if let Some((era, batch)) = uncommitted
+            && !durability::committed(self.engine(), era, batch).await
+        {
+            return Err(deposed());
+        }
+        Ok(result)
+    }
+
+    /// Describes this service to the other end of `link`.
+    pub(crate) async fn hello(self, link: u64) -> Result<RegionHello, Error> {
+        self.commit(|core| {
+            let pairing = Pairing::of(&core.ks.system).filter(|pairing| pairing.link == link);
+            let role = match region::role(core) {
+                Role::Standby(Stage::HandedOver) if pairing.is_some() => RegionRole::HandedOver,
+                Role::Standby(_) => RegionRole::Standby,
+                Role::Source if pairing.is_some() => RegionRole::Source,
+                Role::Source | Role::Unpaired => RegionRole::Unpaired,
+            };
+
+            let start = pairing.and_then(|pairing| pairing.start.as_ref());
+            RegionHello {
+                cluster_id: self.cluster_id().into(),
+                role: role.into(),
+                generation: pairing.map_or(0, |pairing| pairing.generation),
+                handover: pairing.map_or(0, |pairing| pairing.handover),
+                start: start.map(wire::to_wire),
+            }
+        })
+        .await
+    }
+
+    /// Stops this service's writes if `theirs` shows that it is no longer the source.
+    pub(crate) async fn observe(self, peer: &Peer, theirs: &RegionHello) -> Result<(), Error> {
+        if fault_injection::is("returning-source-writes") {
+            return Ok(());
+        }
+
+        self.with(|core| {
+            // Two sources share a generation only if one was started from an old copy of its disks.
+            let own = Pairing::of(&core.ks.system).map(|pairing| pairing.generation);
+            let is_tied = region::role(core) == Role::Source
+                && theirs.role() == RegionRole::Source
+                && own == Some(theirs.generation);
+
+            let bonus = u64::from(is_tied && peer.wins_ties);
+            region::observe_generation(core, peer.link, theirs.generation.saturating_add(bonus));
+        })
+        .await
+    }
+
+    /// Records that changes are flowing.
+    pub(crate) async fn report_up(self) -> Result<(), Error> {
+        self.with(|core| {
+            let link = region::link_mut(core);
+            link.problem.clear();
+            if !std::mem::replace(&mut link.is_up, true) {
+                tracing::info!(peer = link.peer, "region link is up");
+            }
+        })
+        .await
+    }
+
+    /// Records why no changes are flowing, and logs each new reason once.
+    pub(crate) async fn report_down(self, error: &Error) {
+        let text = error.to_string();
+        let recorded = self.with(|core| {
+            let link = region::link_mut(core);
+            link.is_up = false;
+            if std::mem::replace(&mut link.problem, text) != link.problem {
+                tracing::warn!(peer = link.peer, "region link is down: {error}");
+            }
+        });
+        let _ = recorded.await;
+    }
+}

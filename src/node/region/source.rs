@@ -1,0 +1,272 @@
+//! Answers the other region's calls. A source sends its log or a copy, and grants a handover.
+//!
+//! Invariants: only applied, and so committed, entries are sent. A slow standby delays nothing but
+//! its own connection, because the entries are read from the log as it takes them.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use tokio::time::Instant;
+
+use pontoon_engine::region::{self, Role, roles};
+use pontoon_engine::{EngineState, tiering};
+use pontoon_keyspace::region::{Pairing, Stage};
+use pontoon_proto::{RegionCopy, RegionCopyHeader, RegionEntries, RegionPosition, RegionProgress};
+use pontoon_raft::region_source;
+use pontoon_wal::Log;
+
+use crate::decision::{self, RESYNC};
+use crate::primary::Primary;
+use crate::wire::{Body, Connection, Error, Reader, Writer};
+use crate::{Region, driver};
+
+/// How long new entries gather. Waking for each commit would cost the source more CPU time.
+const SEND_INTERVAL: Duration = Duration::from_millis(10);
+/// How often an idle source sends its time.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// The most bytes of entries in one message. A larger entry is sent on its own.
+const MESSAGE_LEN: usize = 256 * 1024;
+/// The claim on the log is stored again when the standby has advanced by this many bytes, or by a
+/// sixteenth of the limit.
+const CLAIM_STEP_LEN: u64 = 4 << 20;
+/// How long a receiver of a copy may take for one chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) async fn serve(region: &Region, mut connection: Connection) -> Result<(), Error> {
+    let result = answer(region, &mut connection).await;
+    let request = match result {
+        Ok(request) => request,
+        Err(error) => {
+            connection.writer.report(&error).await;
+            return Err(error);
+        }
+    };
+
+    match request {
+        Request::Follow(primary, index) => send_log(region, primary, connection, index).await,
+        Request::Copied => Ok(()),
+    }
+}
+
+enum Request<'a> {
+    /// The standby wants the entries after this index.
+    Follow(Primary<'a>, u64),
+    Copied,
+}
+
+/// Exchanges the first messages, and checks the request that follows them.
+async fn answer<'a>(region: &'a Region, connection: &mut Connection) -> Result<Request<'a>, Error> {
+    let Body::Hello(theirs) = connection.reader.receive().await? else {
+        return Err(Error::unexpected());
+    };
+    let primary = Primary::of(&region.group)?;
+    let peer = driver::find_peer(region, primary).await?;
+    primary.observe(&peer, &theirs).await?;
+
+    let own = primary.hello(peer.link).await?;
+    connection.writer.send(Body::Hello(own)).await?;
+
+    match connection.reader.receive().await? {
+        Body::Follow(position) => {
+            let applied = primary.with(|core| serves_log(primary, core).map(|()| core.applied.0));
+            check_position(primary, &position, applied.await??)?;
+            Ok(Request::Follow(primary, position.index))
+        }
+        Body::Copy(request) => {
+            send_copy(region, primary, peer.link, &request, &mut connection.writer).await?;
+            Ok(Request::Copied)
+        }
+        _ => Err(Error::unexpected()),
+    }
+}
+
+/// Fails unless this service's log is the one that the standby has to follow.
+fn serves_log(primary: Primary<'_>, core: &EngineState) -> Result<(), Error> {
+    let has_log = Pairing::in_log(&core.ks.system, primary.cluster_id()).is_some();
+    match region::role(core) {
+        Role::Source | Role::Standby(Stage::HandedOver) if has_log => Ok(()),
+        _ => Err(Error::interrupted("that service is no longer the source")),
+    }
+}
+
+/// Fails unless the log continues from `position`.
+fn check_position(
+    primary: Primary<'_>,
+    position: &RegionPosition,
+    applied: u64,
+) -> Result<(), Error> {
+    let log = &primary.group.log;
+    let index = position.index;
+    check_retained(log, index)?;
+
+    let found = match log.purged() {
+        Some(purged) if purged.index == index => Some(purged),
+        _ => log.last_of_terms(index..index.saturating_add(1)).pop(),
+    };
+    let is_same_entry = found.is_some_and(|id| id.term == position.term);
+    if position.cluster_id != primary.cluster_id() || index > applied || !is_same_entry {
+        return Err(decision::outdated_source());
+    }
+    Ok(())
+}
+
+fn check_retained(log: &Log, index: u64) -> Result<(), Error> {
+    if log.purged().is_some_and(|purged| purged.index > index) {
+        return Err(Error::refused(format!(
+            "the source no longer has the log that the standby lacks; {RESYNC}"
+        )));
+    }
+    Ok(())
+}
+
+/// Sends the entries after `index`, until the connection ends or a newer one replaces it.
+async fn send_log(
+    region: &Region,
+    primary: Primary<'_>,
+    connection: Connection,
+    index: u64,
+) -> Result<(), Error> {
+    let Connection {
+        mut reader,
+        mut writer,
+    } = connection;
+    region.follower.send_modify(|newest| *newest += 1);
+    let mut newer = region.follower.subscribe();
+    primary.report_up().await?;
+
+    let Err(error) = tokio::select! {
+        result = send_entries(primary, &mut writer, index) => result,
+        result = read_progress(region, primary, &mut reader) => result,
+        _ = newer.changed() => return Ok(()),
+    };
+
+    drop(newer);
+    let is_source = primary.with(|core| region::role(core) == Role::Source);
+    if is_source.await? && region.follower.receiver_count() == 0 {
+        primary.report_down(&error).await;
+        region.changed.notify_one();
+    }
+    Err(error)
+}
+
+async fn send_entries(
+    primary: Primary<'_>,
+    writer: &mut Writer,
+    mut sent: u64,
+) -> Result<std::convert::Infallible, Error> {
+    let log = &primary.group.log;
+    let mut heartbeat_at = Instant::now();
+
+    loop {
+        let read = primary.with(|core| {
+            let message = RegionEntries {
+                time_us: region::time_us(core),
+                data_limit: tiering::data_limit_bytes(core),
+                ..RegionEntries::default()
+            };
+            serves_log(primary, core).map(|()| (core.applied.0, message))
+        });
+        let (applied, mut message) = read.await??;
+
+        if sent < applied {
+            let range = (sent + 1, applied);
+            let entries = region_source::read_entries(primary.group, range, MESSAGE_LEN).await;
+            check_retained(log, sent)?;
+            message.entries = entries.map_err(Error::interrupted)?;
+            sent = message.entries.last().map_or(sent, |entry| entry.index);
+        }
+        message.is_current = sent >= applied;
+        message.lag_bytes = log
+            .bytes_after(sent)
+            .saturating_sub(log.bytes_after(applied));
+
+        let has_entries = !message.entries.is_empty();
+        let must_wait = message.is_current || !has_entries;
+        if has_entries || Instant::now() >= heartbeat_at {
+            writer.send(Body::Entries(message)).await?;
+            heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        }
+
+        if must_wait {
+            tokio::time::sleep(SEND_INTERVAL).await;
+        } else {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+async fn read_progress(
+    region: &Region,
+    primary: Primary<'_>,
+    reader: &mut Reader,
+) -> Result<std::convert::Infallible, Error> {
+    loop {
+        let Body::Progress(progress) = reader.receive().await? else {
+            return Err(Error::unexpected());
+        };
+
+        let has_handed_over = primary.with(|core| {
+            record_progress(primary, core, &progress);
+            progress.handover != 0 && roles::hand_over(core, progress.handover)
+        });
+        if has_handed_over.await? {
+            primary.commit(|_| ()).await?;
+            tracing::info!("handed over to the standby region; this service accepts no writes");
+            region.changed.notify_one();
+        }
+    }
+}
+
+fn record_progress(primary: Primary<'_>, core: &mut EngineState, progress: &RegionProgress) {
+    let log = &primary.group.log;
+    let lag_bytes = log.bytes_after(progress.index);
+    let link = region::link_mut(core);
+    link.lag_bytes = lag_bytes;
+    link.current_ms = progress.current_ms;
+
+    let step = CLAIM_STEP_LEN.min(region_source::log_limit_bytes(primary.group) / 16);
+    roles::record_standby(core, |pairing| {
+        if log.bytes_after(pairing.claim).abs_diff(lag_bytes) >= step {
+            pairing.claim = progress.index;
+            pairing.claim_time_ms = progress.current_ms;
+        }
+        if progress.supported_version != 0 {
+            pairing.standby_version = progress.supported_version;
+        }
+    });
+}
+
+/// Makes this service the source, if it is not yet, and sends a checkpoint that includes that.
+async fn send_copy(
+    region: &Region,
+    primary: Primary<'_>,
+    link: u64,
+    request: &RegionCopy,
+    writer: &mut Writer,
+) -> Result<(), Error> {
+    let attached = primary.commit(|core| {
+        let header = RegionCopyHeader {
+            file_bytes: 0,
+            data_bytes: core.memory(),
+            memory_bytes: tiering::options(core).plan_bytes,
+        };
+        roles::attach(core, link, primary.cluster_id(), request.supported_version).map(|()| header)
+    });
+    let mut header = attached.await?.map_err(|error| {
+        Error::refused(format!("the other service cannot supply a copy: {error}"))
+    })?;
+
+    let failed = |status: tonic::Status| Error::interrupted(status.message());
+    let checkpoint = region_source::checkpoint(&region.group).await;
+    let (mut chunks, file_bytes) = checkpoint.map_err(failed)?;
+    header.file_bytes = file_bytes;
+    tracing::info!(bytes = file_bytes, "sending a copy to the standby region");
+    writer.send(Body::CopyHeader(header)).await?;
+
+    while let Some(chunk) = chunks.next().await {
+        let sending = writer.send(Body::Chunk(chunk.map_err(failed)?));
+        let sent = tokio::time::timeout(CHUNK_TIMEOUT, sending).await;
+        sent.map_err(|_| Error::interrupted("the standby has stopped reading its copy"))??;
+    }
+    Ok(())
+}

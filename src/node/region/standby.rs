@@ -1,0 +1,267 @@
+//! A standby's side of a connection: it applies the source's entries, and reports its progress.
+//!
+//! Invariants: progress is reported only once it has committed. The engine's lock is released
+//! between any two batches of the source once they add up to [`TURN_LEN`].
+
+use std::convert::Infallible;
+use std::task::Waker;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use pontoon_common::background;
+use pontoon_common::disk_space::Space;
+use pontoon_common::memory::pressure;
+use pontoon_engine::EngineState;
+use pontoon_engine::command::table::Flags;
+use pontoon_engine::region::mirror::{self, Assembler, Batch};
+use pontoon_engine::region::{self, Role, roles};
+use pontoon_engine::tiering::{self, Readiness};
+use pontoon_keyspace::region::{Following, Position, Stage};
+use pontoon_proto::{RegionEntries, RegionProgress};
+use pontoon_raft::region_source;
+use pontoon_wal::KIND_NORMAL;
+
+use crate::Region;
+use crate::decision::RESYNC;
+use crate::primary::Primary;
+use crate::wire::{self, Body, Connection, Error, Reader, Writer};
+
+/// The bytes of mutations after which the engine's lock is released.
+const TURN_LEN: usize = 32 * 1024;
+/// Raft's heartbeats move to another thread while more than this many bytes are applied.
+const LONG_TURN_LEN: usize = 1024 * 1024;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the members are asked for their cluster versions.
+const VERSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a standby checks whether a commit or the disk has made room for more changes.
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// After this long without room, the standby reports that it is full.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
+/// The owner of the reads of cold values. No client has this ID.
+const READER_ID: u64 = u64::MAX - 1;
+
+pub(crate) fn may_follow(core: &EngineState) -> bool {
+    matches!(
+        region::role(core),
+        Role::Standby(Stage::Follows | Stage::HandedOver)
+    )
+}
+
+/// Follows from `position`. Returns when the service has another role, or has got its handover.
+pub(crate) async fn follow(
+    region: &Region,
+    primary: Primary<'_>,
+    mut connection: Connection,
+    position: Position,
+) -> Result<(), Error> {
+    let request = Body::Follow(wire::to_wire(&position));
+    connection.writer.send(request).await?;
+
+    let (version_sender, version) = tokio::sync::watch::channel(0);
+    let poll_versions = async {
+        loop {
+            version_sender.send_replace(region_source::supported_version(primary.group).await);
+            tokio::time::sleep(VERSION_POLL_INTERVAL).await;
+        }
+    };
+
+    let first_index = position.index;
+    let writer = &mut connection.writer;
+    let reporting = async {
+        // The reader finds the cause, such as the refusal with which the source has closed.
+        let _ = report_progress(region, primary, writer, first_index, || *version.borrow()).await;
+        poll_never().await
+    };
+
+    tokio::select! {
+        result = apply_messages(primary, &mut connection.reader, position) => result,
+        never = reporting => match never {},
+        never = poll_versions => never,
+    }
+}
+
+async fn poll_never() -> Infallible {
+    std::future::pending().await
+}
+
+async fn report_progress(
+    region: &Region,
+    primary: Primary<'_>,
+    writer: &mut Writer,
+    first_index: u64,
+    supported_version: impl Fn() -> u32,
+) -> Result<Infallible, Error> {
+    let mut handover = region.handover.subscribe();
+    loop {
+        let token = *handover.borrow_and_update();
+        let progress = primary.commit(|core| {
+            let stored = Following::of(&core.ks.system).map_or(0, |own| own.position.index);
+            RegionProgress {
+                index: stored.max(first_index),
+                current_ms: region::link_mut(core).current_ms,
+                supported_version: supported_version(),
+                handover: token,
+            }
+        });
+        writer.send(Body::Progress(progress.await?)).await?;
+
+        let _ = tokio::time::timeout(PROGRESS_INTERVAL, handover.changed()).await;
+    }
+}
+
+async fn apply_messages(
+    primary: Primary<'_>,
+    reader: &mut Reader,
+    position: Position,
+) -> Result<(), Error> {
+    let mut assembler = Assembler::after(position);
+    let mut is_first = true;
+
+    loop {
+        let Body::Entries(message) = reader.receive().await? else {
+            return Err(Error::unexpected());
+        };
+        let checked = primary.with(|core| {
+            if may_follow(core) {
+                mirror::follow_time(core, message.time_us, is_first);
+                region::link_mut(core).lag_bytes = message.lag_bytes;
+            }
+            check_capacity(primary, core, message.data_limit)
+        });
+        checked.await??;
+
+        if !apply_message(primary, &mut assembler, &message).await? {
+            return Ok(());
+        }
+        if std::mem::take(&mut is_first) {
+            primary.report_up().await?;
+        }
+    }
+}
+
+/// Returns whether to go on following.
+async fn apply_message(
+    primary: Primary<'_>,
+    assembler: &mut Assembler,
+    message: &RegionEntries,
+) -> Result<bool, Error> {
+    let mut batches = Vec::new();
+    let mut len = 0;
+    for entry in &message.entries {
+        let payload = (entry.kind == u32::from(KIND_NORMAL)).then_some(&entry.body);
+        let batch = assembler.push((entry.term, entry.index), payload);
+        if let Some(batch) = batch.map_err(explain)? {
+            len += batch.mutations.len();
+            batches.push(batch);
+        }
+
+        if len >= TURN_LEN {
+            if !apply_turn(primary, &batches, assembler.position(), 0).await? {
+                return Ok(false);
+            }
+            batches.clear();
+            len = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    let is_current = message.is_current && !assembler.is_within_batch();
+    let current_ms = if is_current {
+        message.time_us / 1000
+    } else {
+        0
+    };
+    apply_turn(primary, &batches, assembler.position(), current_ms).await
+}
+
+/// Applies whole batches in one hold of the engine's lock. Returns whether to go on following.
+async fn apply_turn(
+    primary: Primary<'_>,
+    batches: &[Batch],
+    position: &Position,
+    current_ms: u64,
+) -> Result<bool, Error> {
+    let len: usize = batches.iter().map(|batch| batch.mutations.len()).sum();
+    let deadline = Instant::now() + ROOM_TIMEOUT;
+
+    while Instant::now() < deadline {
+        let attempt = primary.with(|core| {
+            if !may_follow(core) {
+                return Some(Ok(false));
+            }
+            if !mirror::has_room(core) || !has_values(core, batches) {
+                return None;
+            }
+
+            let mut apply = || mirror::apply(core, batches, position, current_ms);
+            let applied = match len {
+                ..LONG_TURN_LEN => apply(),
+                _ => background::in_place(apply),
+            };
+            Some(applied.map(|()| !roles::holds_handover(core)))
+        });
+
+        match attempt.await? {
+            Some(result) => return result.map_err(explain),
+            None => tokio::time::sleep(ROOM_POLL_INTERVAL).await,
+        }
+    }
+    Err(full())
+}
+
+/// Whether the values that `batches` change are in memory. If not, starts to read them.
+fn has_values(core: &mut EngineState, batches: &[Batch]) -> bool {
+    if !tiering::may_have_cold_keys(core) || batches.is_empty() {
+        return true;
+    }
+
+    let keys = batches.iter();
+    let keys: Vec<_> = keys
+        .flat_map(|batch| tiering::mutated_keys(&batch.mutations))
+        .collect();
+    let flags = Flags::WRITE.union(Flags::DENYOOM);
+    let waker = || Waker::noop().clone();
+    // Values that do not fit together are read one at a time, as they are needed.
+    let readiness = tiering::prepare_request(core, READER_ID, &keys, flags, waker);
+    matches!(readiness, Ok(Readiness::Ready) | Err(_))
+}
+
+/// Fails if the standby has no room for more data. It cannot evict, or it would differ.
+fn check_capacity(
+    primary: Primary<'_>,
+    core: &EngineState,
+    source_limit: u64,
+) -> Result<(), Error> {
+    if primary.group.log.space() != Space::Ok {
+        return Err(Error::refused(
+            "the standby's disk is nearly full; free some space, and it follows again",
+        ));
+    }
+
+    // A standby with the source's limit can hold whatever the source does.
+    let limit = tiering::data_limit_bytes(core);
+    let is_smaller = limit != 0 && (source_limit == 0 || limit < source_limit);
+    let plan_bytes = tiering::options(core).plan_bytes;
+    if is_smaller && tiering::data_bytes(core) > limit
+        || plan_bytes != 0 && core.memory() > plan_bytes
+        || pressure::is_exhausted()
+    {
+        return Err(full());
+    }
+    Ok(())
+}
+
+fn full() -> Error {
+    Error::refused(
+        "the standby's memory is full; restart it with at least the source's --memory, and it \
+         follows again",
+    )
+}
+
+fn explain(error: mirror::Error) -> Error {
+    Error::Refused(match error {
+        mirror::Error::Diverged(_) => format!("{error}; {RESYNC}"),
+        _ => format!("the standby cannot apply the source's log: {error}"),
+    })
+}

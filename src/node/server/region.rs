@@ -1,0 +1,103 @@
+//! What clients see of a standby region: its role and link in INFO, and the scripts that they load.
+//!
+//! Invariant: nothing here changes the data, which must stay equal to the source's.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use pontoon_engine::EngineState;
+use pontoon_engine::command::CommandError;
+use pontoon_engine::region::{self, Role};
+use pontoon_keyspace::SystemTables;
+use pontoon_keyspace::region::Following;
+use pontoon_keyspace::system::Table;
+use pontoon_net::region_link::Receiver;
+
+use crate::Server;
+use crate::replicaof::{Link, State};
+
+/// The limits of the scripts that a standby region keeps besides its source's.
+const SCRIPTS_MAX: usize = 1024;
+const SCRIPTS_BYTES_MAX: usize = 4 << 20;
+
+pub(crate) const IS_STANDBY: CommandError = CommandError::new(
+    "READONLY this service is a standby region; promote it with `pontoon dev promote`",
+);
+
+#[derive(Default)]
+pub(crate) struct RegionState {
+    /// Takes the other region's connections, once the node has started.
+    pub receiver: OnceLock<Receiver>,
+    /// The scripts that clients have loaded into a standby, by SHA-1. They are not replicated, so
+    /// clients load them again after a failover or a promotion, as with Redis.
+    scripts: Mutex<BTreeMap<Vec<u8>, Bytes>>,
+}
+
+/// Passes the connections that ask for the region link to `receiver`.
+pub fn set_receiver(server: &Server, receiver: Receiver) {
+    let _ = server.live.region.receiver.set(receiver);
+}
+
+/// Returns the script with this SHA-1, in lower case.
+pub(crate) fn find_script(server: &Server, core: &EngineState, sha: &[u8]) -> Option<Bytes> {
+    let stored = core.ks.system.table(Table::Scripts).get(sha).cloned();
+    if stored.is_some() || !region::is_standby(core) {
+        return stored;
+    }
+    server.live.region.scripts.lock().get(sha).cloned()
+}
+
+/// Keeps a script on this node alone.
+pub(crate) fn keep_script(server: &Server, sha: &str, body: &[u8]) {
+    let mut scripts = server.live.region.scripts.lock();
+    if body.len() > SCRIPTS_BYTES_MAX || scripts.contains_key(sha.as_bytes()) {
+        return;
+    }
+
+    let bytes: usize = scripts.values().map(Bytes::len).sum();
+    if scripts.len() >= SCRIPTS_MAX || bytes + body.len() > SCRIPTS_BYTES_MAX {
+        scripts.clear();
+    }
+    scripts.insert(sha.into(), Bytes::copy_from_slice(body));
+}
+
+/// Returns the host, port and link of the server that this service follows: its source region, or
+/// else that of REPLICAOF.
+pub(crate) fn upstream(server: &Server, core: &EngineState) -> Option<(String, u16, Link)> {
+    if !region::is_standby(core) {
+        let (host, port) = server.follow.source()?;
+        return Some((host, port, server.follow.link()));
+    }
+
+    let status = region::status(core).link;
+    let (host, port) = status.peer.rsplit_once(':').unwrap_or_default();
+    let mut link = Link::default();
+    link.offset = Following::of(&core.ks.system).map(|following| following.position.index);
+    if status.is_up {
+        link.state = State::Connected;
+        link.heard = Some(std::time::Instant::now());
+    }
+    let host = host.trim_matches(['[', ']']);
+    Some((host.into(), port.parse().unwrap_or(0), link))
+}
+
+/// Returns the fields of `INFO pontoon` that describe the pair.
+pub(crate) fn info_fields(core: &EngineState) -> Vec<(&'static str, String)> {
+    let status = region::status(core);
+    let mut fields = vec![("region_role", status.role.name().into())];
+    if status.role != Role::Unpaired {
+        let link = if status.link.is_up { "up" } else { "down" };
+        fields.extend([
+            ("region_generation", status.generation.to_string()),
+            ("region_link_status", link.into()),
+            ("region_lag_ms", status.lag_ms.to_string()),
+            ("region_lag_bytes", status.link.lag_bytes.to_string()),
+            ("region_peer", status.link.peer),
+            ("region_problem", status.link.problem),
+        ]);
+    }
+    fields
+}
