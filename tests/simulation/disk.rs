@@ -88,6 +88,10 @@ impl SimDisk {
         inner.power_cut_in = Some(n);
     }
 
+    pub(crate) fn cancel_power_cut(&self) {
+        self.0.lock().power_cut_in = None;
+    }
+
     /// Whether the disk has lost power or was stopped.
     pub(crate) fn is_offline(&self) -> bool {
         self.0.lock().is_offline

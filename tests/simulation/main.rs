@@ -24,6 +24,7 @@ mod multi_key;
 mod net;
 mod node;
 mod planted;
+mod regions;
 mod rows;
 mod shards;
 mod trace;
@@ -54,6 +55,8 @@ const SHARDS_VARIABLE: &str = "PONTOON_SIMULATION_SHARDS";
 const TRANSACTIONS_VARIABLE: &str = "PONTOON_SIMULATION_TRANSACTIONS";
 /// The same for `--single`.
 const SINGLE_VARIABLE: &str = "PONTOON_SIMULATION_SINGLE";
+/// The same for `--regions`.
+const REGIONS_VARIABLE: &str = "PONTOON_SIMULATION_REGIONS";
 /// The number of seeds between two progress messages.
 const PROGRESS_INTERVAL: usize = 20;
 
@@ -84,6 +87,9 @@ struct Args {
     /// Runs a single node, which gains and loses a standby by turns
     #[arg(long, env = SINGLE_VARIABLE)]
     single: bool,
+    /// Runs a service and its standby in another region, which are promoted by turns
+    #[arg(long, env = REGIONS_VARIABLE)]
+    regions: bool,
     /// Host turns during which faults are injected, in each seed
     #[arg(long, default_value_t = 50_000)]
     steps: u64,
@@ -112,9 +118,24 @@ impl Args {
             &[(SHARDS_VARIABLE, "true")]
         } else if self.single {
             &[(SINGLE_VARIABLE, "true")]
+        } else if self.regions {
+            &[(REGIONS_VARIABLE, "true")]
         } else {
             &[]
         }
+    }
+
+    /// The command that runs one of these seeds again.
+    fn replay_command(&self, seed: u64, steps: u64) -> String {
+        let modes = [
+            (self.transactions, " --transactions"),
+            (self.shards, " --shards"),
+            (self.single, " --single"),
+            (self.regions, " --regions"),
+        ];
+        let mode = modes.iter().find(|(is_set, _)| *is_set);
+        let flag = mode.map_or("", |(_, flag)| flag);
+        format!("tests/simulation/run{flag} --seed {seed} --steps {steps} --trace")
     }
 }
 
@@ -164,11 +185,14 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
         print: args.trace,
         single: args.single,
     };
-    report_panics(seed, dir.path(), args.shards || args.transactions);
+    let is_strict = args.shards || args.transactions || args.regions;
+    report_panics(seed, dir.path(), is_strict);
     let (violations, trace, coverage) = if args.transactions {
         shards::transactions::run(&plan, dir.path())?
     } else if args.shards {
         shards::run(&plan, dir.path())?
+    } else if args.regions {
+        regions::run(&plan, dir.path())?
     } else {
         let mut world = World::new(&plan, dir.path());
         world.run(&plan);
@@ -203,15 +227,15 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
 }
 
 /// Makes it a violation if a node gives up on a cold value, which it reports by a panic. No
-/// injected fault lasts long enough to justify that. With `has_shards`, any panic is a violation,
-/// because a move would only be retried after it.
-fn report_panics(seed: u64, dir: &std::path::Path, has_shards: bool) {
+/// injected fault lasts long enough to justify that. With `is_strict`, any panic is a violation,
+/// because a move or a region's call would only be retried after it.
+fn report_panics(seed: u64, dir: &std::path::Path, is_strict: bool) {
     let dir = dir.to_owned();
     let previous = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload().downcast_ref::<String>();
         let cold = message.filter(|m| m.starts_with("cold value: ")).cloned();
-        if let Some(message) = cold.or(has_shards.then(|| format!("exit: a node {panic}"))) {
+        if let Some(message) = cold.or(is_strict.then(|| format!("exit: a node {panic}"))) {
             println!("WRONG: seed {seed}: {message}");
             let _ = std::fs::remove_dir_all(&dir);
             std::process::exit(3);
@@ -327,6 +351,9 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
                     for violation in &result.violations {
                         println!("WRONG: {violation}");
                     }
+                    if !result.violations.is_empty() {
+                        println!("  replay: {}", args.replay_command(seed, steps));
+                    }
                     if let Ok(mut reports) = reports.lock() {
                         reports.push((seed, result));
                         if reports.len().is_multiple_of(PROGRESS_INTERVAL) {
@@ -361,6 +388,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
         println!("  {name:<13} {n:>9} in {share:>5.1} % of the seeds");
         if count >= COVERAGE_SEEDS_MIN
             && (REQUIRED_COVERAGE.contains(&name)
+                || regions::REQUIRED_COVERAGE.contains(&name)
                 || shards::REQUIRED_COVERAGE.contains(&name)
                 || shards::transactions::REQUIRED_COVERAGE.contains(&name))
             && share < COVERAGE_PERCENT_MIN
@@ -393,6 +421,7 @@ fn run_seeds(args: &Args) -> anyhow::Result<bool> {
             shards: args.shards,
             transactions: args.transactions,
             single: args.single,
+            regions: args.regions,
             ..Args::parse_from(["simulation"])
         },
     )?;

@@ -47,6 +47,8 @@ pub(crate) struct Inner {
     cut: BTreeSet<(u64, u64)>,
     /// The minimum and maximum time that written data takes to arrive, in microseconds.
     delay_us: (u64, u64),
+    /// The additional delay of long links, by (source, destination).
+    distances: BTreeMap<(u64, u64), Duration>,
     /// The packet loss rate, per 10,000 socket writes. Lost data arrives late, as after a TCP
     /// retransmission.
     loss: u32,
@@ -57,6 +59,12 @@ pub(crate) struct Inner {
     pub broken: u64,
     /// The number of recorded writes of requests on append links.
     pub link_writes: u64,
+}
+
+impl Inner {
+    fn distance(&self, from: u64, to: u64) -> Duration {
+        self.distances.get(&(from, to)).copied().unwrap_or_default()
+    }
 }
 
 /// One direction of a connection.
@@ -135,6 +143,7 @@ impl Net {
             replays: Replays::default(),
             cut: BTreeSet::new(),
             delay_us: (200, 1500),
+            distances: BTreeMap::new(),
             loss: 0,
             listeners: BTreeMap::new(),
             pools: BTreeMap::new(),
@@ -147,6 +156,11 @@ impl Net {
     /// Cuts a link in one direction.
     pub(crate) fn cut(&self, from: u64, to: u64) {
         self.0.lock().cut.insert((from, to));
+    }
+
+    /// Permanently adds a delay to a link in one direction.
+    pub(crate) fn set_distance(&self, from: u64, to: u64, delay: Duration) {
+        self.0.lock().distances.insert((from, to), delay);
     }
 
     /// Restores all links, with normal delays and no loss.
@@ -280,12 +294,13 @@ impl Net {
     }
 
     /// Connects after one round trip. Fails if the link stays cut for [`CONNECT_TIMEOUT`].
-    async fn connect(&self, from: u64, to: u64) -> io::Result<(Socket, Socket)> {
+    pub(crate) async fn connect(&self, from: u64, to: u64) -> io::Result<(Socket, Socket)> {
         let started = Instant::now();
         let pause = {
             let mut inner = self.0.lock();
             let (low, high) = inner.delay_us;
             Duration::from_micros(inner.rng.random_range(2 * low..=2 * high))
+                + 2 * inner.distance(from, to)
         };
         tokio::time::sleep(pause).await;
 
@@ -502,7 +517,7 @@ impl AsyncWrite for Socket {
             if inner.loss > 0 && inner.rng.random_range(0..10_000) < inner.loss {
                 us += inner.rng.random_range(200_000..900_000);
             }
-            Duration::from_micros(us)
+            Duration::from_micros(us) + inner.distance(pipe.from, pipe.to)
         };
 
         let at = (Instant::now() + delay).max(pipe.last_arrival);

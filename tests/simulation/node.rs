@@ -14,9 +14,11 @@ use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::{Clock, Source};
 use pontoon_config as config;
 use pontoon_engine::tiering::{self, Forced};
-use pontoon_net::transport::{BoxFuture, Dial, Listen};
+use pontoon_net::transport::{BoxFuture, Dial, Listen, Stream};
 use pontoon_node::{env::Env, run_with_extras};
 use pontoon_raft::group::Group;
+use pontoon_region::Region;
+use pontoon_region::connector::{Connector, Peer};
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
 use pontoon_store::Backend;
@@ -24,11 +26,15 @@ use pontoon_wal::disk::Disk;
 
 use crate::disk::SimDisk;
 use crate::net::{Net, addr};
+use crate::regions::Site;
 use crate::rows::FileBackend;
 use crate::shards::Membership;
 
 /// The size of a log segment, in bytes.
 pub(crate) const SEGMENT_BYTES: u64 = 64 * 1024;
+/// The most bytes of mutations in a log entry of a paired service, so that even modest transactions
+/// take several entries.
+const PAIRED_PIECE_LEN: usize = 8 * 1024;
 /// Number of times that a host yields to tokio's scheduler in one turn of the simulation. The
 /// scheduler polls up to 61 tasks each time.
 const YIELDS_PER_TURN: usize = 12;
@@ -135,6 +141,8 @@ pub(crate) struct Node {
     pub witness: bool,
     /// The node's place in a service with shards.
     pub shard: Option<Membership>,
+    /// The node's place in a pair of regions.
+    pub site: Option<Site>,
     tiered: Tiered,
     /// The number of times that the node has been started.
     pub starts: u64,
@@ -163,7 +171,21 @@ struct SimEnv {
     clocks: Arc<Clocks>,
     net: Net,
     shard: Option<Membership>,
+    site: Option<Site>,
     handles: Arc<Mutex<Option<NodeHandles>>>,
+}
+
+/// The connector of a service that has no other region.
+struct Unpaired;
+
+impl Connector for Unpaired {
+    fn peer(&self) -> BoxFuture<'_, anyhow::Result<Option<Peer>>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn connect(&self) -> BoxFuture<'_, anyhow::Result<Stream>> {
+        Box::pin(async { anyhow::bail!("there is no other region") })
+    }
 }
 
 impl Env for SimEnv {
@@ -210,11 +232,27 @@ impl Env for SimEnv {
         Box::pin(async { joined.transpose().map(|_| pool) })
     }
 
+    fn region_connector(&self, _: &config::Node) -> Arc<dyn Connector> {
+        match &self.site {
+            Some(site) => Arc::new(site.clone()),
+            None => Arc::new(Unpaired),
+        }
+    }
+
+    fn region_started(&self, region: &Arc<Region>) {
+        if let Some(site) = &self.site {
+            site.listen(region);
+        }
+    }
+
     fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
         // The simulated data is tiny, so nothing would leave memory by itself.
         tiering::options_mut(&mut server.engine.lock()).forced = Forced::Idle;
         if let Some(shard) = &self.shard {
             shard.allow_moves(group, server);
+        }
+        if self.site.is_some() {
+            server.engine.lock().set_piece_len(PAIRED_PIECE_LEN);
         }
         *self.handles.lock() = Some(NodeHandles {
             group: group.clone(),
@@ -254,6 +292,7 @@ impl Node {
             witness: members.iter().any(|m| m.id == id && !m.data),
             members,
             shard: None,
+            site: None,
             tiered,
             process: None,
             starts: 0,
@@ -267,10 +306,11 @@ impl Node {
     fn config(&self) -> config::Node {
         config::Node {
             node_id: self.id,
-            cluster_id: self
-                .shard
-                .as_ref()
-                .map_or("sim".into(), Membership::cluster_id),
+            cluster_id: match (&self.shard, &self.site) {
+                (Some(shard), _) => shard.cluster_id(),
+                (_, Some(site)) => site.cluster_id.clone(),
+                _ => "sim".into(),
+            },
             data_dir: self.dir.clone(),
             client_addr: addr(self.id),
             peer_addr: addr(self.id),
@@ -316,6 +356,7 @@ impl Node {
             clocks: self.clocks.clone(),
             net: self.net.clone(),
             shard: self.shard.clone(),
+            site: self.site.clone(),
             handles: handles.clone(),
         };
 

@@ -6,7 +6,7 @@
 
 use anyhow::ensure;
 
-use crate::{SHARDS_VARIABLE, SINGLE_VARIABLE, TRANSACTIONS_VARIABLE, run_world};
+use crate::{REGIONS_VARIABLE, SHARDS_VARIABLE, SINGLE_VARIABLE, TRANSACTIONS_VARIABLE, run_world};
 
 /// The number of seeds within which each bug must be caught.
 const SEEDS_MAX: u64 = 100;
@@ -53,6 +53,13 @@ const fn of_transactions(bug: &'static str, breaks: &'static [&'static str]) -> 
     }
 }
 
+const fn of_regions(bug: &'static str, breaks: &'static [&'static str]) -> Case {
+    Case {
+        mode: Some(REGIONS_VARIABLE),
+        ..case(bug, breaks)
+    }
+}
+
 /// The invariants that can be the first to show that a key has the wrong value.
 const WRONG_VALUE: &[&str] = &["cold value", "state equality", "linearizable", "whole"];
 
@@ -62,7 +69,7 @@ const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 /// The invariants that can be the first to show that a transaction is not atomic or not isolated.
 const TORN: &[&str] = &["whole", "serializable", "expiry"];
 
-const CASES: [Case; 53] = [
+const CASES: [Case; 58] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -128,6 +135,11 @@ const CASES: [Case; 53] = [
     of_transactions("finish-applied-twice", TORN),
     of_transactions("read-lock-outlives-lease", TORN),
     of_transactions("restore-cuts-transaction", &["restore"]),
+    of_regions("early-promotion", &["one source"]),
+    of_regions("purge-claimed-log", &["copy"]),
+    of_regions("split-batch", &["prefix", "whole"]),
+    of_regions("returning-source-writes", &["fence"]),
+    of_regions("standby-by-own-clock", &["expiry"]),
 ];
 
 /// Tests the bugs in `only`, or all bugs if it is empty, and prints a Markdown table. Returns true

@@ -53,7 +53,7 @@ const BURSTS_MAX: usize = 24;
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The violations, the trace, and how often each kind of event has occurred.
-type Outcome = (Vec<String>, Trace, Vec<(&'static str, u64)>);
+pub(crate) type Outcome = (Vec<String>, Trace, Vec<(&'static str, u64)>);
 
 /// How a simulated service is set up.
 #[derive(Clone, Copy)]

@@ -1,0 +1,201 @@
+//! Watches the nodes of both regions while the simulation runs.
+//!
+//! Checks:
+//! - `one source`: both regions are writable only after a forced promotion.
+//! - `fence`: a source that must know of a forced promotion is not writable.
+//! - `prefix`: each state that a standby commits is one that its source has committed, and not an
+//!   earlier one than the last. A source commits only whole transactions.
+//! - `copy`: a service asks for a copy, or for an operator, only after a forced promotion or when
+//!   it is further behind than its source's log may grow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use pontoon_engine::EngineState;
+use pontoon_engine::clock::ClusterClock;
+use pontoon_engine::ext::EngineStateExt;
+use pontoon_engine::region::{self, Role};
+use pontoon_keyspace::region::{Following, Stage};
+use pontoon_raft::region_source;
+
+use super::Side;
+use super::clients::Shared;
+use crate::node::{Node, NodeHandles};
+
+/// How often the nodes' reports are read. Doing so in every round would be too slow.
+const REPORT_INTERVAL: Duration = Duration::from_millis(40);
+
+#[derive(Default)]
+pub(super) struct Invariants {
+    /// The clusters whose data the operator has given up.
+    pub abandoned: BTreeSet<String>,
+    /// The clusters that have been further behind than their source's log may grow.
+    pub overrun: BTreeSet<String>,
+    clusters: BTreeMap<String, Commits>,
+    /// How often each node's process has set its time from the wall clocks.
+    guesses: BTreeMap<u64, u64>,
+    reports_read_at: Option<Instant>,
+}
+
+/// What one cluster has committed.
+#[derive(Default)]
+struct Commits {
+    index: u64,
+    /// The digest after each change.
+    digests: Vec<u128>,
+    /// The cluster that it last followed, and how many of that one's digests it has passed.
+    source: String,
+    passed: usize,
+    /// Its position in that cluster's log.
+    source_index: u64,
+    /// Whether it has set its time from the wall clocks, and not heard from a source since.
+    has_guessed_time: bool,
+}
+
+/// The cluster ID and the handles of a running data node.
+fn data_node(node: &Node) -> Option<(&str, NodeHandles)> {
+    let handles = node.handles().filter(|_| !node.witness)?;
+    Some((&node.site.as_ref()?.cluster_id, handles))
+}
+
+impl Invariants {
+    /// Records what a node did in its turn, before any other host can learn of it.
+    pub(super) fn observe(&mut self, node: &Node, shared: &Shared) {
+        let Some((cluster_id, handles)) = data_node(node) else {
+            self.guesses.remove(&node.id);
+            return;
+        };
+        let engine = &handles.server.engine;
+        let mut core = engine.lock();
+        let mut own = self.clusters.remove(cluster_id).unwrap_or_default();
+
+        // As in a single region, nothing can tell how long all machines were off.
+        let guesses = ClusterClock::of(engine).starts_from_wall_clocks();
+        if guesses > self.guesses.insert(node.id, guesses).unwrap_or(0) {
+            own.has_guessed_time = true;
+        }
+        if own.has_guessed_time && core.is_primary() {
+            if !region::is_standby(&core) {
+                shared.time_guessed_at.set(Instant::now());
+                own.has_guessed_time = false;
+            } else if region::link_mut(&mut core).is_up {
+                own.has_guessed_time = false;
+            }
+        }
+
+        if core.role != pontoon_engine::Role::Loading && core.applied.0 > own.index {
+            self.record_commits(&mut own, &core, shared);
+        }
+        self.clusters.insert(cluster_id.into(), own);
+    }
+
+    fn record_commits(&self, own: &mut Commits, core: &EngineState, shared: &Shared) {
+        let following = Following::of(&core.ks.system).filter(|own| own.stage == Stage::Follows);
+        if let Some(position) = following.map(|following| &following.position) {
+            own.source_index = position.index;
+            if own.source != position.cluster_id {
+                own.source = position.cluster_id.clone();
+                own.passed = 0;
+            }
+        } else {
+            own.source.clear();
+        }
+
+        let first = std::mem::replace(&mut own.index, core.applied.0) + 1;
+        for index in first..=own.index {
+            let digest = core.digest_at(index);
+            let Some(digest) = digest.filter(|digest| own.digests.last() != Some(digest)) else {
+                continue;
+            };
+            own.digests.push(digest);
+            let Some(source) = self.clusters.get(&own.source) else {
+                continue;
+            };
+
+            let mut later = source.digests[own.passed..].iter();
+            let Some(skipped) = later.position(|theirs| *theirs == digest) else {
+                return shared.violate(format!(
+                    "prefix: at its index {index}, the standby has data that {} never had, or had \
+                     before the standby's previous data",
+                    own.source
+                ));
+            };
+            own.passed += skipped;
+            shared.count("mirrored");
+        }
+    }
+
+    pub(super) fn check(&mut self, nodes: &[Node], shared: &Shared) {
+        self.check_writers(nodes, shared);
+
+        let read_at = self.reports_read_at;
+        if read_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            self.reports_read_at = Some(Instant::now());
+            for (cluster_id, handles) in nodes.iter().filter_map(data_node) {
+                self.note_overrun(cluster_id, &handles);
+                self.check_report(cluster_id, &handles, shared);
+            }
+        }
+    }
+
+    fn check_writers(&self, nodes: &[Node], shared: &Shared) {
+        let mut writers = Vec::new();
+        for node in nodes {
+            let Some((cluster_id, handles)) = data_node(node) else {
+                continue;
+            };
+            let engine = &handles.server.engine;
+            let core = engine.lock();
+            if !core.is_serving() || !engine.lease_valid() || region::is_standby(&core) {
+                continue;
+            }
+
+            if shared.is_fenced(cluster_id) {
+                let id = node.id;
+                shared.violate(format!("fence: node {id} of {cluster_id} is writable"));
+            }
+            if !self.abandoned.contains(cluster_id) {
+                writers.push(node.id);
+            }
+        }
+
+        if writers
+            .iter()
+            .any(|id| Side::of(*id) != Side::of(writers[0]))
+        {
+            shared.violate(format!("one source: nodes {writers:?} are writable"));
+        }
+    }
+
+    /// Notes the standbys for which this node need not keep its log.
+    fn note_overrun(&mut self, cluster_id: &str, handles: &NodeHandles) {
+        // The source's claim trails the standby's position by a sixteenth, and by a report's delay.
+        let limit = region_source::log_limit_bytes(&handles.group) / 4 * 3;
+        for (standby, commits) in &self.clusters {
+            if commits.source == cluster_id
+                && handles.group.log.bytes_after(commits.source_index) > limit
+            {
+                self.overrun.insert(standby.clone());
+            }
+        }
+    }
+
+    fn check_report(&self, cluster_id: &str, handles: &NodeHandles, shared: &Shared) {
+        if self.abandoned.contains(cluster_id) {
+            return;
+        }
+
+        let status = region::status(&handles.server.engine.lock());
+        let problem = &status.link.problem;
+        let is_excused =
+            self.overrun.contains(cluster_id) && problem.contains("no longer has the log");
+        let needs_operator = problem.contains("`pontoon ") && !is_excused;
+        let needs_copy = matches!(
+            status.role,
+            Role::Standby(Stage::Superseded | Stage::Outdated)
+        );
+        if needs_operator || needs_copy {
+            shared.violate(format!("copy: {cluster_id} reports {status:?}"));
+        }
+    }
+}
