@@ -13,6 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 use pontoon_common::transfer::SNAPSHOT_HEADER_PREFIX;
 use pontoon_net::tls::peer::{ALPN_GRPC, BufferedStream, Credentials, connect_buffered};
 use pontoon_proto::admin_client::AdminClient;
+use pontoon_proto::regions_client::RegionsClient;
 
 use crate::limits;
 
@@ -25,6 +26,9 @@ const HTTP2_FRAME_LEN: u32 = 512 << 10;
 
 /// The client of a node's Admin service.
 pub type Client = AdminClient<Channel>;
+
+/// The client of a node's Regions service.
+pub type RegionClient = RegionsClient<Channel>;
 
 /// Why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +54,24 @@ pub async fn connect(
     client(stream, addr).await
 }
 
+/// Like [`connect`], for the Regions service of node `id`.
+pub async fn connect_to_regions(
+    credentials: &Arc<Credentials>,
+    addr: &str,
+    id: u64,
+    timeout: Duration,
+) -> Result<RegionClient, Error> {
+    let stream = open_stream(credentials, addr, Some(id), ALPN_GRPC, timeout).await?;
+    Ok(RegionsClient::new(channel(stream, addr).await?))
+}
+
 /// Creates a gRPC client on a connection from [`open_stream`].
 pub(super) async fn client(stream: BufferedStream, addr: &str) -> Result<Client, Error> {
+    let client = AdminClient::new(channel(stream, addr).await?);
+    Ok(client.max_decoding_message_size(limits::ADMIN_MESSAGE_LEN_MAX))
+}
+
+async fn channel(stream: BufferedStream, addr: &str) -> Result<Channel, Error> {
     // The connector returns the existing stream once, so tonic cannot reconnect. After the stream
     // closes, requests fail.
     let mut stream = Some(TokioIo::new(stream));
@@ -62,7 +82,7 @@ pub(super) async fn client(stream: BufferedStream, addr: &str) -> Result<Client,
         async move { taken }
     });
 
-    let channel = Endpoint::from_static("http://node.pontoon")
+    Endpoint::from_static("http://node.pontoon")
         .max_frame_size(HTTP2_FRAME_LEN)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
@@ -72,8 +92,7 @@ pub(super) async fn client(stream: BufferedStream, addr: &str) -> Result<Client,
         .map_err(|e| Error {
             addr: addr.to_string(),
             reason: chain(&e),
-        })?;
-    Ok(AdminClient::new(channel).max_decoding_message_size(limits::ADMIN_MESSAGE_LEN_MAX))
+        })
 }
 
 /// Opens a TLS connection to a node's peer port for the protocol `alpn`.

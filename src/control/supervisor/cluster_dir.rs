@@ -207,6 +207,11 @@ impl ClusterDir {
     /// # Errors
     /// Fails if a file cannot be written. The call can then be repeated.
     pub fn become_one(mut self, id: u64, cluster: &str) -> anyhow::Result<()> {
+        // A fork has moved to another port, and must not speak for the original in its pair.
+        if spec::read_unchecked(&self.dir)?.is_some_and(|saved| saved.port != self.spec.port) {
+            crate::region::remove_link(&self.dir)?;
+        }
+
         self.spec.nodes.retain(|n| n.id == id);
         if let Some(placement) = &mut self.spec.engines {
             // Record the old Docker label. Containers that have it are later stopped, but not
@@ -230,11 +235,23 @@ impl ClusterDir {
     ///
     /// # Errors
     /// Fails if a file cannot be written. The call can then be repeated.
-    pub fn become_restored(mut self, mut node: Node, cluster: &str) -> anyhow::Result<()> {
+    pub fn become_restored(self, node: Node, cluster: &str) -> anyhow::Result<()> {
         replaced::record(&self.dir, &self.spec)?;
+        self.adopt_nodes(vec![node], cluster)
+    }
 
-        node.began = true;
-        self.spec.nodes = vec![node];
+    /// Like [`ClusterDir::become_restored`], for the `nodes` of a copy from another region.
+    pub(crate) fn become_copy(self, nodes: Vec<Node>, cluster: &str) -> anyhow::Result<()> {
+        if self.spec.formed {
+            replaced::record(&self.dir, &self.spec)?;
+        }
+        self.adopt_nodes(nodes, cluster)
+    }
+
+    /// Makes `nodes`, which already have their data, the members of `cluster`.
+    fn adopt_nodes(mut self, mut nodes: Vec<Node>, cluster: &str) -> anyhow::Result<()> {
+        nodes.iter_mut().for_each(|node| node.began = true);
+        self.spec.nodes = nodes;
         self.spec.formed = true;
         let dir = self.dir.clone();
         self.set_cluster_id(cluster)?;

@@ -27,6 +27,7 @@ pub mod managed;
 mod node_variables;
 mod preflight;
 mod process;
+pub mod region;
 pub mod replaced;
 mod replica_port;
 mod run;

@@ -278,8 +278,7 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
                 out.display()
             );
 
-            let key: [u8; 32] = rand::random();
-            secret::write(&out, &hex::encode(key)).with_context(|| out.display().to_string())?;
+            create_master_key(&out)?;
             eprintln!(
                 "created {}; keep a copy of it separate from the backups",
                 out.display()
@@ -503,6 +502,11 @@ fn discard(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
         eprintln!("backup: cannot remove {}: {error}", dir.display());
     }
+}
+
+fn create_master_key(file: &Path) -> anyhow::Result<()> {
+    let key: [u8; 32] = rand::random();
+    secret::write(file, &hex::encode(key)).with_context(|| file.display().to_string())
 }
 
 fn read_master_key(file: &Path) -> anyhow::Result<MasterKey> {

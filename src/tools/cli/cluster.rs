@@ -1,24 +1,28 @@
 //! `pontoon cluster`: the command line of the supervisor library. This file only parses arguments
 //! and prints results.
 
+pub(crate) mod region;
 mod reshard;
 mod status;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use pontoon_common::{input, preflight, telemetry};
 use pontoon_console_controller::Integrations;
+use pontoon_supervisor::region::lacks_first_copy;
 use pontoon_supervisor::{
-    Cluster, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile, Stopped,
-    default_dir, parse_host, parse_setting, shards,
+    Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile,
+    Stopped, default_dir, parse_host, parse_setting, shards,
 };
 use pontoon_term::progress::waited;
-use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime};
+use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime, shutdown_signal};
 use serde_json::json;
 
+use self::region::standby::{self, Source};
 use crate::backup::delete;
 
 /// Run and manage a cluster without a console
@@ -58,6 +62,8 @@ Examples:
       --service-host cache.example.com                      accept remote clients
   pontoon cluster start --dir ./one --plan hobbyist --port 6400 \\
       --set durability=async --set maxmemory-policy=allkeys-s3fifo
+  pontoon cluster start --dir ./west --port 6380 \\
+      --standby-of ./cluster                                add a standby region
   pontoon cluster start --dir ./big --engines hosts.toml    run nodes in Docker")]
     Start(Box<Start>),
     #[command(flatten)]
@@ -92,6 +98,11 @@ pub(super) struct Start {
     /// [default: the saved value, or 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(shards::SHARDS_MAX)))]
     shards: Option<u16>,
+    /// Create the service as the standby region of another, given by its directory or by a file
+    /// from `invite`. It has that service's data, users and password, and by default its plan and
+    /// memory, and refuses writes until `promote`
+    #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["shards", "single_shard", "engines", "console"])]
+    standby_of: Option<PathBuf>,
     /// Supervise only the shard in --dir, as a console does
     #[arg(long, hide = true, conflicts_with_all = ["shards", "check"])]
     single_shard: bool,
@@ -274,6 +285,8 @@ Example:
         program: Option<PathBuf>,
     },
     Reshard(reshard::Args),
+    #[command(flatten)]
+    Region(region::Action),
     Delete(delete::Args),
     /// Delete the containers and volumes of a stopped cluster, without archiving their data
     #[command(after_help = "Example:\n  pontoon cluster purge --dir ./cluster")]
@@ -366,11 +379,22 @@ impl Start {
             preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
         }
         if self.console.is_some_and(|port| port != 0) {
+            ensure!(
+                !pontoon_supervisor::region::link_path(&dir).exists(),
+                "a console cannot manage a service that is paired with another region; omit --console"
+            );
             super::console::check::bundled_console(&dir, integrations)?;
         }
 
+        let runtime = runtime(2)?;
+        let mut overrides = self.overrides();
+        let source = match &self.standby_of {
+            Some(source) => runtime.block_on(Source::find(source, &dir, &mut overrides))?,
+            None => None,
+        };
+
         if self.check {
-            let warnings = shards::check_start(&dir, self.shards, &self.overrides())?;
+            let warnings = shards::check_start(&dir, self.shards, &overrides)?;
             warnings.iter().for_each(|w| eprintln!("warning: {w}"));
             let text = || {
                 format!(
@@ -386,17 +410,42 @@ impl Start {
             return Ok(ExitStatus::Yes);
         }
 
-        let clusters = if self.single_shard {
-            vec![shards::open_one(&dir, &self.overrides())?]
-        } else {
-            shards::open(&dir, self.shards, &self.overrides())?
-        };
+        let clusters = self.open(&dir, &overrides)?;
         // Start logging only after the cluster directory exists. Otherwise, opening a log file
         // inside it would create the directory with world-readable permissions.
         let log_file = self.log_file.as_deref();
         telemetry::start(self.log_format.into(), "info", log_file).map_err(|e| anyhow!(e))?;
 
+        if let Some(source) = source {
+            source.link(&clusters[0])?;
+        }
+        runtime.block_on(self.supervise(clusters, &overrides))?;
+        Ok(ExitStatus::Yes)
+    }
+
+    fn open(&self, dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<ClusterDir>> {
+        if self.single_shard {
+            return Ok(vec![shards::open_one(dir, overrides)?]);
+        }
+        shards::open(dir, self.shards, overrides)
+    }
+
+    /// Runs the service until a shutdown signal. A standby region restarts for each new copy.
+    async fn supervise(
+        &self,
+        mut clusters: Vec<ClusterDir>,
+        overrides: &SpecOverrides,
+    ) -> anyhow::Result<()> {
+        let mut signal = pin!(shutdown_signal());
         let dir = clusters[0].dir.clone();
+        if lacks_first_copy(&clusters[0])? {
+            tokio::select! {
+                copied = standby::take_first_copy(clusters.remove(0)) => copied?,
+                received = &mut signal => return received,
+            }
+            clusters = self.open(&dir, overrides)?;
+        }
+
         let output = self.output;
         let announce = |primary: u64, files: &[StatusFile]| match files {
             _ if self.single_shard => {}
@@ -410,8 +459,24 @@ impl Start {
             }
             _ => status::announce_shards(output, &dir, files),
         };
-        runtime(2)?.block_on(shards::run(clusters, &self.overrides(), announce))?;
-        Ok(ExitStatus::Yes)
+
+        loop {
+            let mut copy = None;
+            let stop = async {
+                tokio::select! {
+                    received = &mut signal => return received,
+                    ready = standby::next_copy(&dir) => copy = Some(ready),
+                }
+                Ok(())
+            };
+            shards::run(clusters, overrides, announce, stop).await?;
+
+            let Some(copy) = copy else {
+                return Ok(());
+            };
+            copy.install(pontoon_supervisor::hold(&dir)?);
+            clusters = self.open(&dir, overrides)?;
+        }
     }
 }
 
@@ -422,7 +487,9 @@ impl Manage {
 
     async fn execute(self) -> anyhow::Result<ExitStatus> {
         match self {
-            Manage::Status(target) => return status::print_status(target.output, &target.dir()?),
+            Manage::Status(target) => {
+                return status::print_status(target.output, &target.dir()?).await;
+            }
             Manage::Stop(target) => {
                 let stopped = stop(&target.dir()?).await?;
                 for warning in &stopped.warnings {
@@ -483,6 +550,7 @@ impl Manage {
                 target.print(text, json!({ "plan": plan.name(), "memory_mib": memory }));
             }
             Manage::Reshard(args) => reshard::run(&args).await?,
+            Manage::Region(action) => action.run().await?,
             Manage::Delete(args) => delete::run(&args).await?,
             Manage::Purge(target) => {
                 target.cluster()?.purge().await?;

@@ -14,8 +14,6 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tracing::{Instrument, Span};
 
-use pontoon_term::shutdown_signal;
-
 use super::{DIRECTORY, dir_of, directory, read_layout, resumed, root_of};
 use crate::run::run_until;
 use crate::{ClusterDir, SpecOverrides, StatusFile};
@@ -23,9 +21,9 @@ use crate::{ClusterDir, SpecOverrides, StatusFile};
 /// How often the number of shards and their nodes are checked.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Supervises the shards that [`super::open`] or [`super::open_one`] returned until this process
-/// receives a shutdown signal, and then stops them. `announce` is called once, when each has had a
-/// primary, with the ID of the last such primary.
+/// Supervises the shards that [`super::open`] or [`super::open_one`] returned until `signal`
+/// completes, and then stops them. `announce` is called once, when each has had a primary, with the
+/// ID of the last such primary.
 ///
 /// # Errors
 /// Fails if a shard cannot be started.
@@ -33,8 +31,8 @@ pub async fn run(
     shards: Vec<ClusterDir>,
     overrides: &SpecOverrides,
     announce: impl Fn(u64, &[StatusFile]),
+    signal: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    let signal = shutdown_signal();
     tokio::pin!(signal);
     let root = root_of(&shards[0].dir).unwrap_or_else(|| shards[0].dir.clone());
     directory::write(&root)?;

@@ -56,6 +56,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     let service = read_spec(&root)?.map(|spec| spec.cluster_id);
     shards::refuse_shard(&root, "--dir")?;
     managed::refuse(&root, "use `pontoon service delete`")?;
+    crate::cluster::region::check_can_delete(&root).await?;
     ensure!(
         args.yes,
         "this deletes {} with every file in it; confirm with --yes",

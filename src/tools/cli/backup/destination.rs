@@ -65,6 +65,17 @@ impl Destination {
             .with_context(|| format!("{} is corrupt; take a backup to replace it", path.display()))
     }
 
+    /// A directory as the store. It and the master key are created if they do not exist.
+    pub(crate) fn local(store: &Path, master_key: PathBuf) -> anyhow::Result<Destination> {
+        std::fs::create_dir_all(store).with_context(|| store.display().to_string())?;
+        if !master_key.exists() {
+            super::create_master_key(&master_key)?;
+        }
+
+        let store = store.display().to_string();
+        Ok(Destination { store, master_key })
+    }
+
     /// Archives the log of the running shard in `dir`, after a full backup if that needs one.
     pub(crate) async fn archive(&self, dir: &Path) -> anyhow::Result<()> {
         // A key that came through a pipe cannot be read again.

@@ -72,6 +72,11 @@ pub(crate) struct Args {
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let root = &args.target.dir()?;
     let wanted = args.count;
+    ensure!(
+        !pontoon_supervisor::region::link_path(root).exists(),
+        "the service is paired with another region, which cannot follow shards; run `pontoon dev \
+         detach` first"
+    );
     let _lock = lock(root)?;
     let survey = check(args, root).await?;
     let mut result = json!({ "shards": wanted, "survey": survey });

@@ -13,7 +13,7 @@ use pontoon_supervisor::{Cluster, Status, StatusFile, shards};
 use pontoon_term::{ExitStatus, Output, print};
 
 /// Prints the status. The result is negative if a shard has no primary.
-pub(super) fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitStatus> {
+pub(super) async fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitStatus> {
     let Status { supervisor, file } = Cluster::at(dir).status()?;
     let mut files = vec![file];
     for shard in &shards::dirs(dir)?[1..] {
@@ -40,9 +40,14 @@ pub(super) fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitSta
         document["resharding_to"] = json!(goal);
     }
     document["supervisor"] = json!(supervisor);
-    print(output, || lines.join("\n"), || document);
 
     let has_primary = |file: &StatusFile| file.nodes.iter().any(|n| n.role == "primary");
+    if let Some((text, region)) = super::region::summary(dir, has_primary(&files[0])).await {
+        lines.push(text);
+        document["region"] = region;
+    }
+
+    print(output, || lines.join("\n"), || document);
     Ok(ExitStatus::yes_if(files.iter().all(has_primary)))
 }
 

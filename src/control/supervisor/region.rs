@@ -1,0 +1,212 @@
+//! The files with which a cluster directory takes part in a pair of regions: the link, the
+//! invitation that carries its other end, and a copy that is about to replace the nodes' data.
+//!
+//! Invariants: a copy takes effect with one write of `cluster.json`, after all its nodes are
+//! complete. A standby that has no copy yet never starts as an empty service.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
+
+use pontoon_common::{fs, input, lock_file, secret};
+use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
+
+use crate::replaced::unless_missing;
+use crate::spec::{self, Spec, new_cluster_id};
+use crate::status_file::{SERVICE_PASSWORD, node_dir};
+use crate::{ClusterDir, Plan, certs, managed, shards};
+
+/// The directory in which a copy is downloaded, and its nodes are built.
+const STAGING: &str = "copy";
+const LOCK: &str = "region-lock";
+
+/// What a standby needs from its source. It has secrets, and so no `Debug`.
+#[derive(Serialize, Deserialize)]
+pub struct Invitation {
+    pub link: Link,
+    /// The users are replicated, and may refer to this password.
+    password: String,
+    service_password: Option<String>,
+    pub plan: Plan,
+    pub memory_mib: u64,
+}
+
+pub fn link_path(dir: &Path) -> PathBuf {
+    dir.join(FILE_NAME)
+}
+
+/// Reads the link of the cluster in `dir`, if it has one.
+pub fn link(dir: &Path) -> anyhow::Result<Option<Link>> {
+    Link::read(&link_path(dir))
+}
+
+/// Deletes the link, after which the other region cannot connect.
+pub fn remove_link(dir: &Path) -> anyhow::Result<()> {
+    let path = link_path(dir);
+    unless_missing(std::fs::remove_file(&path), &path)?;
+    Ok(fs::sync_dir(dir)?)
+}
+
+/// The `host:port` at which the other region reaches a service.
+pub fn endpoint(spec: &Spec) -> String {
+    format!("{}:{}", spec.host(), spec.port)
+}
+
+/// Fails for a kind of cluster that cannot be part of a pair.
+pub fn check_supported(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
+    managed::refuse(dir, "a console cannot manage a pair of regions")?;
+    let obstacles = [
+        (shards::root_of(dir).is_some(), "has shards"),
+        (spec.engines.is_some(), "runs on Docker hosts"),
+        (spec.console_port != 0, "has a console"),
+    ];
+    for (applies, obstacle) in obstacles {
+        ensure!(
+            !applies,
+            "the service in {} {obstacle}, so it cannot be paired with another region",
+            dir.display()
+        );
+    }
+    Ok(())
+}
+
+impl Invitation {
+    /// Gives the cluster in `dir` a new link to a standby at `standby`, in place of any other.
+    pub fn create(dir: &Path, standby: &str) -> anyhow::Result<Invitation> {
+        let spec = spec::require(dir)?;
+        check_supported(dir, &spec)?;
+
+        let (own, link) = Link::create(&endpoint(&spec), standby)?;
+        let service_password = dir.join(SERVICE_PASSWORD);
+        let invitation = Invitation {
+            link,
+            password: certs::password(dir)?,
+            service_password: input::read_password(&service_password).ok(),
+            plan: spec.plan,
+            memory_mib: spec.memory_mib,
+        };
+        own.write(&link_path(dir))?;
+        Ok(invitation)
+    }
+
+    pub fn read(path: &Path) -> anyhow::Result<Invitation> {
+        let shown = path.display();
+        let text = input::read_text(path).with_context(|| format!("cannot read {shown}"))?;
+        let invitation: Invitation = parse_secret(&text).with_context(|| {
+            format!("{shown} is not an invitation; create one with `pontoon dev invite`")
+        })?;
+
+        invitation.link.check().with_context(|| shown.to_string())?;
+        Ok(invitation)
+    }
+
+    /// Writes the invitation to a new file, for its owner alone.
+    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+        let text = serde_json::to_vec_pretty(self)?;
+        secret::write_new(path, &text).with_context(|| path.display().to_string())
+    }
+
+    /// Makes a cluster that has never run the invited standby. It still needs its copy.
+    pub fn accept(&self, cluster: &ClusterDir) -> anyhow::Result<()> {
+        let passwords = [
+            (certs::PASSWORD, Some(&self.password)),
+            (SERVICE_PASSWORD, self.service_password.as_ref()),
+        ];
+        for (name, password) in passwords {
+            let path = cluster.dir.join(name);
+            if let Some(password) = password {
+                secret::write(&path, password).with_context(|| path.display().to_string())?;
+            }
+        }
+        self.link.write(&link_path(&cluster.dir))
+    }
+}
+
+/// Whether the cluster is a standby that has not got its first copy.
+pub fn lacks_first_copy(cluster: &ClusterDir) -> anyhow::Result<bool> {
+    Ok(!cluster.spec.formed && link(&cluster.dir)?.is_some_and(|link| link.end == End::Second))
+}
+
+/// Keeps a forced promotion and the switch to a new copy apart. Returns `None` during the other.
+pub fn try_lock(dir: &Path) -> anyhow::Result<Option<File>> {
+    let path = dir.join(LOCK);
+    lock_file::take(&path).with_context(|| path.display().to_string())
+}
+
+/// The nodes that a copy will become. Their files are deleted when this is dropped.
+pub struct Replacement {
+    staging: PathBuf,
+    /// The cluster's definition before the copy.
+    before: Spec,
+    pub spec: Spec,
+}
+
+impl Replacement {
+    /// Plans a node for each of those in `dir`, and creates an empty directory for them. A cluster
+    /// that has run gets a new ID, because its log and its archive end here.
+    pub fn plan(dir: &Path) -> anyhow::Result<Replacement> {
+        let before = spec::require(dir)?;
+        let mut spec = before.clone();
+        if before.formed {
+            spec.cluster_id = new_cluster_id();
+            for old in &before.nodes {
+                let node = spec.new_node(dir, before.is_witness(old), true)?;
+                spec.nodes.push(node);
+            }
+            spec.nodes.drain(..before.nodes.len());
+        }
+
+        let staging = dir.join(STAGING);
+        unless_missing(std::fs::remove_dir_all(&staging), &staging)?;
+        shards::create_dir(&staging)?;
+        Ok(Replacement {
+            staging,
+            before,
+            spec,
+        })
+    }
+
+    /// Where to download the copy. The directory does not exist yet.
+    pub fn download_dir(&self) -> PathBuf {
+        self.staging.join("checkpoint")
+    }
+
+    /// Where to build the data of node `id`.
+    pub fn data_dir(&self, id: u64) -> PathBuf {
+        node_dir(&self.staging, id)
+    }
+
+    /// Makes the built nodes those of the stopped `cluster`. Its previous nodes are kept as after a
+    /// restore.
+    pub fn install(self, mut cluster: ClusterDir) -> anyhow::Result<()> {
+        let ids = |spec: &Spec| spec.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
+        let current = &cluster.spec;
+        ensure!(
+            current.cluster_id == self.before.cluster_id
+                && current.next_id == self.before.next_id
+                && ids(current) == ids(&self.before),
+            "the cluster's nodes have changed during the copy"
+        );
+
+        for id in ids(&self.spec) {
+            let dir = cluster.node_dir(id);
+            let data = dir.join("data");
+            unless_missing(std::fs::remove_dir_all(&data), &data)?;
+            shards::create_dir(&dir)?;
+            fs::put(&self.data_dir(id), &data).with_context(|| data.display().to_string())?;
+        }
+        fs::sync_dir(&cluster.dir)?;
+
+        cluster.spec.next_id = self.spec.next_id;
+        cluster.become_copy(self.spec.nodes.clone(), &self.spec.cluster_id)
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        // The next copy deletes whatever remains.
+        let _ = std::fs::remove_dir_all(&self.staging);
+    }
+}

@@ -1,0 +1,429 @@
+//! The commands for a pair of regions: `invite`, `promote`, `resync` and `detach`, and the pair's
+//! part of `status`. `standby` creates a standby, and replaces its data.
+
+pub(super) mod standby;
+
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::Subcommand;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use pontoon_admin_client::grpc::RegionClient;
+use pontoon_common::input;
+use pontoon_common::time::stamp;
+use pontoon_proto::{Empty, RegionPromotion, RegionStatus};
+use pontoon_supervisor::region::{self, Invitation};
+use pontoon_supervisor::{Cluster, read_spec};
+use pontoon_term::progress::{grouped, reported, waited};
+
+use super::Target;
+use crate::admin::TargetArgs;
+
+/// How long the primary may take for a request that waits for nothing but a commit or a call.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Write the file from which a standby on another machine is created
+    ///
+    /// The file holds the service's password, and a key that can follow this service and take its
+    /// place. Copy it over a secure channel, pass it to --standby-of, and then delete it.
+    #[command(after_help = "\
+Example:
+  pontoon cluster invite --dir ./east --standby west.example.com:6379 \\
+      --out west.json")]
+    Invite {
+        #[command(flatten)]
+        target: Target,
+        /// Service endpoint that the standby will have
+        #[arg(long, value_name = "HOST:PORT", value_parser = parse_endpoint)]
+        standby: String,
+        /// File to write; it must not exist
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Make a standby region the source
+    ///
+    /// The source stops its writes, the standby applies the last of them, and the two swap roles.
+    /// Nothing is lost or copied, and the command is safe to repeat.
+    ///
+    /// With --force, the source is not asked, and writes that have not arrived are left behind.
+    /// Nothing can stop a source that is unreachable: keep clients away from it until it has seen
+    /// the new one.
+    #[command(after_help = "\
+Examples:
+  pontoon cluster promote --dir ./west            swap the roles
+  pontoon cluster promote --dir ./west --check    show how far behind it is
+  pontoon cluster promote --dir ./west --force    the source is lost")]
+    Promote(Promote),
+    /// Replace a standby's data with a new copy from its source
+    ///
+    /// The standby serves its old data during the copy, and then restarts. Its old nodes are kept as
+    /// after a restore.
+    #[command(after_help = "Example:\n  pontoon cluster resync --dir ./west --yes")]
+    Resync {
+        #[command(flatten)]
+        target: Target,
+        /// Confirm that this service's data is replaced
+        #[arg(long)]
+        yes: bool,
+    },
+    /// End the pairing of a source with its standby region
+    ///
+    /// The source revokes the standby's key, and stops keeping its log for it. The standby keeps its
+    /// data, and stays read-only until you promote it with --force and detach it too.
+    #[command(after_help = "Example:\n  pontoon cluster detach --dir ./east --yes")]
+    Detach {
+        #[command(flatten)]
+        target: Target,
+        /// Confirm that the service no longer has a standby
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Promote {
+    #[command(flatten)]
+    target: Target,
+    /// Promote without the source, and lose the writes that have not arrived
+    #[arg(long)]
+    force: bool,
+    /// With --force, do not ask for confirmation on a terminal
+    #[arg(long, requires = "force")]
+    yes: bool,
+    /// Only show how far behind the standby is
+    #[arg(long)]
+    check: bool,
+    /// Time to wait for the standby to catch up and take over
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    timeout: u64,
+}
+
+fn parse_endpoint(text: &str) -> anyhow::Result<String> {
+    let text = input::trim(text);
+    ensure!(pontoon_config::is_host_port(text), "expected HOST:PORT");
+    Ok(text.into())
+}
+
+/// Connects to the primary of the cluster in `dir`.
+async fn connect(dir: &Path) -> anyhow::Result<RegionClient> {
+    Cluster::at(dir).spec()?;
+    TargetArgs::of_dir(dir).open()?.region_client().await
+}
+
+type Reply = Result<tonic::Response<RegionStatus>, tonic::Status>;
+
+async fn call(
+    timeout: Duration,
+    request: impl Future<Output = Reply>,
+) -> anyhow::Result<RegionStatus> {
+    let unknown = "check with `pontoon dev status`, or repeat the command";
+    let reply = tokio::time::timeout(timeout, request).await;
+    let reply = reply.map_err(|_| anyhow!("the primary has not answered in time; {unknown}"))?;
+
+    reply
+        .map(tonic::Response::into_inner)
+        .map_err(|status| match status.code() {
+            Code::FailedPrecondition => anyhow!("{}", status.message()),
+            Code::Unimplemented => anyhow!("the nodes run a release without regions; upgrade them"),
+            _ => anyhow!("{}; {unknown}", status.message()),
+        })
+}
+
+async fn query(dir: &Path) -> anyhow::Result<RegionStatus> {
+    call(REQUEST_TIMEOUT, connect(dir).await?.status(Empty {})).await
+}
+
+/// Fails unless the running cluster in `dir` can get a standby.
+async fn check_can_invite(dir: &Path) -> anyhow::Result<()> {
+    region::check_supported(dir, &Cluster::at(dir).spec()?)?;
+    let shown = dir.display();
+    let status = query(dir).await;
+    let status = status.with_context(|| format!("the service in {shown} must be running"))?;
+
+    match status.role.as_str() {
+        "source" => bail!(
+            "the service in {shown} already has a standby, and can have only one; to replace it, \
+             first run `pontoon dev detach --dir {shown}`"
+        ),
+        "standby" => bail!("the service in {shown} is a standby itself, and cannot have one"),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the deletion of the cluster in `dir` could leave a standby without its source.
+pub(crate) async fn check_can_delete(dir: &Path) -> anyhow::Result<()> {
+    let link = region::link_path(dir);
+    if !link.exists() || query(dir).await.is_ok_and(|status| status.role != "source") {
+        return Ok(());
+    }
+    bail!(
+        "nothing was deleted, because the service may be the source of a standby region; promote \
+         that, or run `pontoon dev detach` here. If the service cannot start, delete {}",
+        link.display()
+    )
+}
+
+impl Action {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        match self {
+            Action::Invite {
+                target,
+                standby,
+                out,
+            } => invite(&target, &standby, &out).await,
+            Action::Promote(args) => args.run().await,
+            Action::Resync { target, yes } => resync(&target, yes).await,
+            Action::Detach { target, yes } => detach(&target, yes).await,
+        }
+    }
+}
+
+async fn invite(target: &Target, standby: &str, out: &Path) -> anyhow::Result<()> {
+    let dir = target.dir()?;
+    let shown = out.display();
+    ensure!(
+        !out.exists(),
+        "{shown} already exists; choose another --out"
+    );
+    check_can_invite(&dir).await?;
+
+    let invitation = Invitation::create(&dir, standby)?;
+    invitation.write(out)?;
+    let source = &invitation.link.peer;
+    let text = format!(
+        "wrote {shown}; the standby will connect to {source}\n\
+         copy the file to {standby}, and run there: pontoon dev --standby-of FILE --dir DIR"
+    );
+    target.print(text, json!({ "file": out, "source": source }));
+    Ok(())
+}
+
+impl Promote {
+    async fn run(&self) -> anyhow::Result<()> {
+        let dir = self.target.dir()?;
+        let mut client = connect(&dir).await?;
+        let status = call(REQUEST_TIMEOUT, client.status(Empty {})).await?;
+        if self.check {
+            self.target.print(describe(&status), document(&status));
+            return Ok(());
+        }
+
+        let mut lock = None;
+        if self.force && status.role == "standby" {
+            self.confirm(&status)?;
+            let busy = "the service is switching to a new copy; repeat this when it has restarted";
+            lock = Some(region::try_lock(&dir)?.context(busy)?);
+        }
+
+        let timeout = Duration::from_secs(self.timeout);
+        let request = client.promote(RegionPromotion {
+            force: self.force,
+            timeout_ms: timeout.as_millis() as u64,
+        });
+        let promotion = call(timeout + REQUEST_TIMEOUT, request);
+        let before = waited("waiting for the source to hand over", promotion).await?;
+        drop(lock);
+
+        let is_changed = before.role == "standby";
+        let text = match (is_changed, self.force) {
+            (false, _) => "the service already is the source".into(),
+            (true, false) => format!(
+                "promoted: this service accepts writes, and {} is its standby",
+                before.peer
+            ),
+            (true, true) => format!(
+                "promoted by force: this service accepts writes, and has those {}\n\
+                 the old source accepts writes too until it sees this one; keep clients away from it",
+                extent(&before)
+            ),
+        };
+        let result = json!({
+            "promoted": is_changed, "forced": is_changed && self.force, "before": document(&before),
+        });
+        self.target.print(text, result);
+        Ok(())
+    }
+
+    /// Shows what a forced promotion loses, and lets a person decline.
+    fn confirm(&self, status: &RegionStatus) -> anyhow::Result<()> {
+        eprintln!(
+            "The standby has the source's writes {}, which is {} behind. Later ones are left behind.",
+            extent(status),
+            seconds(status.lag_ms)
+        );
+        if status.link_up {
+            eprintln!(
+                "The source is reachable, so a promotion without --force would lose nothing."
+            );
+        }
+        if self.yes || !std::io::stdin().is_terminal() {
+            return Ok(());
+        }
+
+        eprint!("Promote it? [y/N] ");
+        let mut answer = String::new();
+        std::io::stdin().read_line(&mut answer)?;
+        let is_confirmed = input::find(&answer, ["y", "yes"]).is_some();
+        ensure!(is_confirmed, "nothing was changed");
+        Ok(())
+    }
+}
+
+async fn resync(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
+    let dir = target.dir()?;
+    let cluster = Cluster::at(&dir);
+    let old_id = cluster.spec()?.cluster_id;
+    ensure!(
+        region::link(&dir)?.is_some(),
+        "the service is not paired with another region; create a standby with `pontoon dev \
+         --standby-of DIR`"
+    );
+    ensure!(
+        is_confirmed,
+        "this replaces the data in {} with the other region's; confirm with --yes",
+        dir.display()
+    );
+    call(REQUEST_TIMEOUT, connect(&dir).await?.resync(Empty {})).await?;
+
+    let follows_again = async {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let is_new = read_spec(&dir)?.is_some_and(|spec| spec.cluster_id != old_id);
+            match query(&dir).await {
+                Ok(status) if is_new && status.link_up => return anyhow::Ok(status),
+                Ok(status) if status.role == "source" => {
+                    bail!("the service was promoted meanwhile")
+                }
+                _ => {}
+            }
+
+            // The supervisor's lock is free for a moment while it switches to the copy.
+            let is_stopped = || Ok::<_, anyhow::Error>(cluster.status()?.supervisor.is_none());
+            if is_stopped()? {
+                tokio::time::sleep(REQUEST_TIMEOUT).await;
+                ensure!(
+                    !is_stopped()?,
+                    "the supervisor has stopped; it takes the copy at its next start"
+                );
+            }
+        }
+    };
+    let status = reported("resync", || standby::progress(&dir), follows_again).await?;
+    target.print(describe(&status), document(&status));
+    Ok(())
+}
+
+async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
+    let dir = target.dir()?;
+    let mut client = connect(&dir).await?;
+    ensure!(
+        is_confirmed,
+        "after this, the service has no standby region; confirm with --yes"
+    );
+
+    let before = call(REQUEST_TIMEOUT, client.detach(Empty {})).await?;
+    let was_paired = before.role != "none" || region::link_path(&dir).exists();
+    region::remove_link(&dir)?;
+    let text = if was_paired {
+        "detached: the service has no standby region"
+    } else {
+        "the service was not paired with another region"
+    };
+    target.print(text.into(), json!({ "detached": was_paired }));
+    Ok(())
+}
+
+/// Returns the pair's lines and JSON for `status`, if the cluster in `dir` is part of one.
+pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Value)> {
+    let has_link = region::link_path(dir).exists();
+    let status = if is_running {
+        query(dir).await.ok()
+    } else {
+        None
+    };
+    let (mut text, mut result) = match status {
+        Some(status) if has_link || status.role != "none" => (describe(&status), document(&status)),
+        None if has_link => (
+            "region: unknown without a primary".into(),
+            json!({ "role": "unknown" }),
+        ),
+        _ => return None,
+    };
+
+    let progress = standby::progress(dir);
+    if !progress.is_empty() {
+        text += &format!("\n  copy: {progress}");
+        result["copy"] = json!(progress);
+    }
+    if let Some(command) = standby::fork_command(dir) {
+        text += &format!("\n  its data from before it last gave way can be forked: {command}");
+        result["fork_command"] = json!(command);
+    }
+    Some((text, result))
+}
+
+fn seconds(ms: u64) -> String {
+    format!("{:.1} s", ms as f64 / 1000.0)
+}
+
+/// Describes up to where a standby has its source's writes.
+fn extent(status: &RegionStatus) -> String {
+    let time = stamp(status.current_ms);
+    match status.index {
+        0 => format!("up to {time}"),
+        index => format!("up to {time} (its log index {index})"),
+    }
+}
+
+fn describe(status: &RegionStatus) -> String {
+    let peer = &status.peer;
+    let mut text = match status.role.as_str() {
+        "source" => format!("region: source, with its standby at {peer}"),
+        "standby" => format!("region: standby of {peer}"),
+        _ => return "region: not paired".into(),
+    };
+
+    text += &format!("; generation {}", status.generation);
+    if status.link_up {
+        let lag = seconds(status.lag_ms);
+        let bytes = grouped(status.lag_bytes);
+        return text + &format!("\n  link up; the standby is {lag} and {bytes} bytes behind");
+    }
+
+    let problem = match status.problem.as_str() {
+        "" => "connecting",
+        problem => problem,
+    };
+    text += &format!("\n  link down: {problem}");
+    if !status.needs_copy {
+        text += &format!(
+            "\n  the standby has the writes {}, {} ago",
+            extent(status),
+            seconds(status.lag_ms)
+        );
+    }
+    text
+}
+
+fn document(status: &RegionStatus) -> Value {
+    json!({
+        "role": status.role,
+        "generation": status.generation,
+        "peer": status.peer,
+        "link_up": status.link_up,
+        "problem": status.problem,
+        "lag_ms": status.lag_ms,
+        "lag_bytes": status.lag_bytes,
+        "current_time_ms": status.current_ms,
+        "source_index": status.index,
+        "needs_copy": status.needs_copy,
+    })
+}
