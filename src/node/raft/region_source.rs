@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
+use openraft::rt::WatchReceiver as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -15,7 +17,9 @@ use pontoon_keyspace::region::Pairing;
 use pontoon_proto::{LogEntry, SnapshotChunk};
 
 use crate::backup_source::{self, Transfer};
+use crate::extent::fetch_extent;
 use crate::group::Group;
+use crate::types::NodeId;
 
 /// The most bytes of log that a source keeps for its standby. The other half of the log's cap is
 /// left to the archive and to the members.
@@ -35,6 +39,39 @@ pub async fn read_entries(
         None => background::blocking(move || log.read(first..last + 1, max_bytes)).await??,
     };
     Ok(entries.into_iter().map(backup_source::to_proto).collect())
+}
+
+/// Which other node has a part of the log.
+#[derive(Debug, Clone, Copy)]
+pub enum Holder {
+    Node(NodeId),
+    /// None of those that answered, but some did not.
+    Unknown,
+    Nobody,
+}
+
+/// Looks for another voting data node whose log has all entries after `index`.
+pub async fn find_holder(group: &Group, index: u64) -> Holder {
+    let metrics = group.raft.server_metrics();
+    let stored = metrics.borrow_watched().membership_config.clone();
+    let membership = stored.membership();
+    let mut requests = Vec::new();
+    for id in membership.voter_ids().filter(|id| *id != group.id) {
+        if let Some(node) = membership.get_node(&id).filter(|node| node.data) {
+            requests
+                .push(async move { (id, fetch_extent(&group.peers, id, &node.peer_addr).await) });
+        }
+    }
+
+    let mut holder = Holder::Nobody;
+    for (id, extent) in join_all(requests).await {
+        match extent {
+            Some(extent) if (1..=index + 1).contains(&extent.first) => return Holder::Node(id),
+            Some(_) => {}
+            None => holder = Holder::Unknown,
+        }
+    }
+    holder
 }
 
 /// Returns the chunks of a checkpoint that includes every entry applied before this call, and the

@@ -17,6 +17,7 @@ pub mod connector;
 pub mod copy;
 mod decision;
 mod driver;
+mod gap;
 mod primary;
 mod source;
 mod standby;
@@ -51,6 +52,8 @@ pub struct Region {
     handover: watch::Sender<u64>,
     /// Held during an operator's change.
     changing: tokio::sync::Mutex<()>,
+    /// Held while a switchover for the standby's sake is prepared; see `gap`.
+    switching: tokio::sync::Mutex<()>,
 }
 
 impl Region {
@@ -63,6 +66,7 @@ impl Region {
             follower: watch::Sender::new(0),
             handover: watch::Sender::new(0),
             changing: Default::default(),
+            switching: Default::default(),
         });
         tokio::spawn(driver::run(region.clone()));
         region

@@ -15,10 +15,9 @@ use pontoon_proto::{RegionCopy, RegionCopyHeader, RegionEntries, RegionPosition,
 use pontoon_raft::region_source;
 use pontoon_wal::Log;
 
-use crate::decision::{self, RESYNC};
 use crate::primary::Primary;
 use crate::wire::{Body, Connection, Error, Reader, Writer};
-use crate::{Region, driver};
+use crate::{Region, decision, driver, gap};
 
 /// How long new entries gather. Waking for each commit would cost the source more CPU time.
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,6 +43,7 @@ pub(crate) async fn serve(region: &Region, mut connection: Connection) -> Result
 
     match request {
         Request::Follow(primary, index) => send_log(region, primary, connection, index).await,
+        Request::Purged(primary, index) => gap::handle(region, primary, connection, index).await,
         Request::Copied => Ok(()),
     }
 }
@@ -51,6 +51,8 @@ pub(crate) async fn serve(region: &Region, mut connection: Connection) -> Result
 enum Request<'a> {
     /// The standby wants the entries after this index.
     Follow(Primary<'a>, u64),
+    /// The same, but this node lacks some of them.
+    Purged(Primary<'a>, u64),
     Copied,
 }
 
@@ -69,7 +71,15 @@ async fn answer<'a>(region: &'a Region, connection: &mut Connection) -> Result<R
     match connection.reader.receive().await? {
         Body::Follow(position) => {
             let applied = primary.with(|core| serves_log(primary, core).map(|()| core.applied.0));
-            check_position(primary, &position, applied.await??)?;
+            let applied = applied.await??;
+            if position.cluster_id != primary.cluster_id() {
+                return Err(decision::outdated_source());
+            }
+            if is_purged(&primary.group.log, position.index) {
+                return Ok(Request::Purged(primary, position.index));
+            }
+
+            check_position(primary, &position, applied)?;
             Ok(Request::Follow(primary, position.index))
         }
         Body::Copy(request) => {
@@ -97,26 +107,20 @@ fn check_position(
 ) -> Result<(), Error> {
     let log = &primary.group.log;
     let index = position.index;
-    check_retained(log, index)?;
-
     let found = match log.purged() {
         Some(purged) if purged.index == index => Some(purged),
         _ => log.last_of_terms(index..index.saturating_add(1)).pop(),
     };
     let is_same_entry = found.is_some_and(|id| id.term == position.term);
-    if position.cluster_id != primary.cluster_id() || index > applied || !is_same_entry {
+    if index > applied || !is_same_entry {
         return Err(decision::outdated_source());
     }
     Ok(())
 }
 
-fn check_retained(log: &Log, index: u64) -> Result<(), Error> {
-    if log.purged().is_some_and(|purged| purged.index > index) {
-        return Err(Error::refused(format!(
-            "the source no longer has the log that the standby lacks; {RESYNC}"
-        )));
-    }
-    Ok(())
+/// Whether any entry after `index` has been purged.
+fn is_purged(log: &Log, index: u64) -> bool {
+    log.purged().is_some_and(|purged| purged.index > index)
 }
 
 /// Sends the entries after `index`, until the connection ends or a newer one replaces it.
@@ -171,7 +175,9 @@ async fn send_entries(
         if sent < applied {
             let range = (sent + 1, applied);
             let entries = region_source::read_entries(primary.group, range, MESSAGE_LEN).await;
-            check_retained(log, sent)?;
+            if is_purged(log, sent) {
+                return Err(gap::purged());
+            }
             message.entries = entries.map_err(Error::interrupted)?;
             sent = message.entries.last().map_or(sent, |entry| entry.index);
         }
