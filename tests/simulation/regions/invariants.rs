@@ -24,6 +24,8 @@ use crate::node::{Node, NodeHandles};
 
 /// How often the nodes' reports are read. Doing so in every round would be too slow.
 const REPORT_INTERVAL: Duration = Duration::from_millis(40);
+/// How long it takes until all nodes have polled the primary's time, and saved it.
+const TIME_SPREAD_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Invariants {
@@ -48,8 +50,34 @@ struct Commits {
     passed: usize,
     /// Its position in that cluster's log.
     source_index: u64,
-    /// Whether it has set its time from the wall clocks, and not heard from a source since.
-    has_guessed_time: bool,
+    time: Time,
+}
+
+/// Where a standby's time comes from.
+#[derive(Default, Clone, Copy)]
+enum Time {
+    #[default]
+    Known,
+    /// The wall clocks, because it has not heard from a source since all its machines started.
+    Guessed,
+    /// The primary of this epoch has had the source's time since this moment, but the other nodes
+    /// and the saved anchors may still have the guess.
+    Spreading(u64, Instant),
+}
+
+impl Time {
+    /// The state after a turn of the primary.
+    fn next(self, core: &mut EngineState) -> Time {
+        let epoch = core.sequence.epoch;
+        match self {
+            Time::Spreading(since_epoch, _) if since_epoch != epoch => Time::Guessed,
+            Time::Spreading(_, since) if since.elapsed() > TIME_SPREAD_MAX => Time::Known,
+            Time::Guessed if region::is_standby(core) && region::link_mut(core).is_up => {
+                Time::Spreading(epoch, Instant::now())
+            }
+            unchanged => unchanged,
+        }
+    }
 }
 
 /// The cluster ID and the handles of a running data node.
@@ -72,14 +100,14 @@ impl Invariants {
         // As in a single region, nothing can tell how long all machines were off.
         let guesses = ClusterClock::of(engine).starts_from_wall_clocks();
         if guesses > self.guesses.insert(node.id, guesses).unwrap_or(0) {
-            own.has_guessed_time = true;
+            own.time = Time::Guessed;
         }
-        if own.has_guessed_time && core.is_primary() {
-            if !region::is_standby(&core) {
+        if core.is_primary() && engine.lease_valid() {
+            own.time = own.time.next(&mut core);
+            if matches!(own.time, Time::Guessed) && !region::is_standby(&core) {
                 shared.time_guessed_at.set(Instant::now());
-                own.has_guessed_time = false;
-            } else if region::link_mut(&mut core).is_up {
-                own.has_guessed_time = false;
+                shared.count("time-guesses");
+                own.time = Time::Known;
             }
         }
 
@@ -181,14 +209,20 @@ impl Invariants {
     }
 
     fn check_report(&self, cluster_id: &str, handles: &NodeHandles, shared: &Shared) {
-        if self.abandoned.contains(cluster_id) {
+        // A follower may have heard of a handover that it has yet to apply.
+        if self.abandoned.contains(cluster_id) || !handles.server.engine.leading() {
             return;
         }
 
         let status = region::status(&handles.server.engine.lock());
         let problem = &status.link.problem;
+        if problem.contains("is about to take over") {
+            shared.count("log-gaps");
+        }
+
+        let is_overrun = |side| self.overrun.contains(&shared.cluster_id(side));
         let is_excused =
-            self.overrun.contains(cluster_id) && problem.contains("no longer has the log");
+            problem.contains("no longer has the log") && Side::BOTH.into_iter().any(is_overrun);
         let needs_operator = problem.contains("`pontoon ") && !is_excused;
         let needs_copy = matches!(
             status.role,

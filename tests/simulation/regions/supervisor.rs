@@ -2,6 +2,8 @@
 //!
 //! Invariant: every copy starts a cluster with a new ID, so an ID names one continuous history.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use rand::Rng;
@@ -17,6 +19,8 @@ use super::clients::Cluster;
 use super::{Side, Site, Violated, World};
 use crate::node::{self, Node, SEGMENT_BYTES, Tiered};
 use crate::rows::FileBackend;
+
+const SEGMENT_HEADER_LEN: usize = 4096;
 
 impl World {
     /// One node, three nodes, or two and a witness. Nine successive seeds have all pairs of these.
@@ -137,6 +141,23 @@ impl World {
                 },
             });
         }
-        checkpoint.seed(&NewCluster { id, members }, disks)
+        checkpoint.seed(&NewCluster { id, members }, disks)?;
+
+        let mut nodes = self.nodes.iter().filter(|node| Side::of(node.id) == side);
+        Ok(nodes.try_for_each(|node| remove_spare_segment(&node.dir.join("log")))?)
     }
+}
+
+/// A log's thread may or may not have prepared another segment before it was stopped. That race
+/// would make two runs of a seed differ.
+fn remove_spare_segment(dir: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        let bytes = std::fs::read(&path)?;
+        let records = bytes.get(SEGMENT_HEADER_LEN..);
+        if records.is_some_and(|records| records.iter().all(|byte| *byte == 0)) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
