@@ -185,19 +185,31 @@ impl Encoder {
         Ok(replies.len() - rest.len())
     }
 
-    /// Ends a pipeline's JSON with one error in place of all missing results, and returns whether
-    /// that was possible. The Python SDK would repeat the request if the body were cut off.
+    /// Ends the JSON with one error in place of all missing results, and returns whether that was
+    /// possible. The Python SDK would repeat the request if the body were cut off.
     pub fn abandon(&mut self, message: &str, out: &mut Vec<u8>) -> bool {
-        let is_open_list = self.kind == Kind::Pipeline && self.is_started && !self.is_done();
-        if !is_open_list || self.format == Format::Resp2 || !self.is_between_replies() {
+        let is_list = self.kind == Kind::Pipeline;
+        let is_within_json =
+            !self.is_between_replies() && matches!(self.style, Style::Text | Style::Base64);
+        let is_open = is_within_json || is_list && self.is_started;
+        if !is_open || self.is_done() || self.format == Format::Resp2 {
             return false;
         }
 
-        if self.written > 0 {
-            out.push(b',');
+        let error = error_body(message);
+        if is_within_json {
+            let is_within_string = self.expected != Expected::Header;
+            out.extend_from_slice(if is_within_string { b"\"" } else { b"null" });
+            out.extend(self.arrays.drain(..).map(|_| b']'));
+            // A parser keeps the last of two equal names, so no client gets the partial result.
+            out.extend_from_slice(br#","result":null,"#);
+            out.extend_from_slice(&error[1..]);
+        } else {
+            out.extend((self.written > 0).then_some(b','));
+            out.extend_from_slice(&error);
         }
-        out.extend_from_slice(&error_body(message));
-        out.push(b']');
+
+        out.extend(is_list.then_some(b']'));
         self.replies_left = 0;
         true
     }

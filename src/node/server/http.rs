@@ -18,6 +18,7 @@ mod request;
 mod response;
 mod socket;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ enum Phase {
 pub(crate) struct State {
     /// Each connection holds one receiver until it has sent its last response.
     phase: watch::Sender<Phase>,
+    /// Each response that may collect a large pipeline's replies holds a clone of this.
+    large_buffers: Arc<()>,
     pub requests: AtomicU64,
     /// The requests that have failed before any of their commands was started.
     pub refusals: AtomicU64,

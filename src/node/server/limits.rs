@@ -164,6 +164,8 @@ pub(crate) const HTTP_RESPONSE_BUFFER_MAX: usize = 256 * 1024;
 /// The same for a pipeline while memory is not short. It is higher because a later command may
 /// still have an unknown outcome, which only the status can report.
 pub(crate) const HTTP_PIPELINE_BUFFER_MAX: usize = 8 * 1024 * 1024;
+/// All such buffers take at most the plan's memory divided by this. Further pipelines are streamed.
+pub(crate) const HTTP_PIPELINE_BUFFERS_SHARE: usize = 8;
 
 /// Returns the maximum size in bytes of the slow log, of each command log and of ACL LOG: 1/64 of
 /// the plan's memory, clamped to between 4 and 256 MiB. A larger log drops its oldest entries.

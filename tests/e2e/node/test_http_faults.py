@@ -1,6 +1,7 @@
 """An HTTP request that may have run gets a response, because the SDKs would otherwise repeat it."""
 
 import contextlib
+import json
 import os
 import signal
 import threading
@@ -93,3 +94,41 @@ def test_a_write_without_a_majority_gets_an_error(new_cluster):
         with suspended(cluster, cluster.nodes("standby")):
             status, body = client.post("/incr/n")
         assert (status, body["error"].split()[0]) == (503, "UNKNOWN")
+
+
+def test_a_response_whose_session_ends_is_whole_json(new_cluster):
+    cluster = new_cluster("hobbyist", "--unrestricted", "--set=http=yes")
+    admin = cluster.client()
+    admin.set("large", b"x" * (30 << 20))
+
+    with HttpClient(cluster) as client:
+        session = client.call("CLIENT", "ID")
+        client.send("/pipeline", [["INCR", "count"], ["GET", "large"], ["GET", "large"]])
+        response = client.connection.getresponse()
+        admin.client_kill_filter(_id=session)
+        results = json.load(response)
+
+    assert results[0] == {"result": 1}
+    assert results[-1]["error"].startswith("UNKNOWN") and results[-1].get("result") is None
+
+
+@pytest.mark.heavy
+def test_a_full_node_cuts_off_no_response_to_many_large_pipelines(new_cluster):
+    cluster = new_cluster("hobbyist", "--memory", 128, "--set=http=yes")
+    admin = cluster.client()
+    for first in range(0, 3600, 100):
+        admin.mset({f"key:{first + n}": b"x" * 20_000 for n in range(100)})
+
+    def fetch(_):
+        with HttpClient(cluster) as client:
+            status, results = client.post("/pipeline", [["GET", f"key:{n}"] for n in range(450)])
+
+        last = results[-1] if status == 200 else results
+        if "error" in last:
+            assert last["error"].startswith("UNKNOWN")
+            return "evicted"
+        assert results == [{"result": "x" * 20_000}] * 450
+        return "complete"
+
+    with ThreadPoolExecutor(60) as pool:
+        assert "complete" in list(pool.map(fetch, range(60)))

@@ -140,6 +140,15 @@ impl Account {
         total
     }
 
+    /// Makes writes wait while a socket holds `bytes` that it cannot send yet. Unlike a smaller
+    /// buffer, this does not limit the bytes in flight, and so the throughput.
+    pub fn limit_unsent(&self, bytes: u32) {
+        for socket in self.0.sockets.lock().iter() {
+            // Without the option, the socket only holds more.
+            let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes);
+        }
+    }
+
     /// Makes the sockets discard their queues when they close, instead of delivering them.
     pub fn discard_on_close(&self) {
         self.0.discards.store(true, Relaxed);

@@ -76,16 +76,27 @@ fn a_pipeline_has_each_error_in_its_place() {
 }
 
 #[test]
-fn a_pipeline_can_be_abandoned_only_between_replies() {
-    let request = crate::parse("/pipeline", "", TWO.as_bytes(), refuse, &mut Vec::new());
-    let mut encoder = Encoder::new(request.unwrap(), Text);
-    let mut out = Vec::new();
+fn an_abandoned_response_is_whole_json_that_ends_with_the_error() {
+    let abandoned = |path, body: &str, replies: &[u8]| {
+        let request = crate::parse(path, "", body.as_bytes(), refuse, &mut Vec::new());
+        let mut encoder = Encoder::new(request.unwrap(), Base64);
+        let mut out = Vec::new();
+        encoder.push(replies, &mut out).unwrap();
+        assert!(encoder.abandon("ERR a", &mut out) && encoder.is_done());
+        serde_json::from_slice::<serde_json::Value>(&out).unwrap()
+    };
 
-    encoder.push(b"*1\r\n", &mut out).unwrap();
-    assert!(!encoder.abandon("ERR a", &mut out));
-    encoder.push(b":1\r\n", &mut out).unwrap();
-    assert!(encoder.abandon("ERR a", &mut out) && encoder.is_done());
-    assert_eq!(out, br#"[{"result":[1]},{"error":"ERR a"}]"#);
+    let reply = b"*2\r\n*1\r\n$5\r\nvalue\r\n:2\r\n";
+    let replies = [&b":1\r\n"[..], reply].concat();
+    for len in 4..replies.len() {
+        let list = abandoned("/pipeline", TWO, &replies[..len]);
+        assert_eq!(list[0]["result"], 1);
+        assert!(list[1]["error"] == "ERR a" && list[1]["result"].is_null());
+    }
+    for len in 4..reply.len() {
+        let single = abandoned("/a", "", &reply[..len]);
+        assert!(single["error"] == "ERR a" && single["result"].is_null());
+    }
 }
 
 #[test]

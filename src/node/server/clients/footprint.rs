@@ -88,8 +88,12 @@ impl Footprint {
 
     /// Marks the client as evicted, so that its sockets are reset if they hold data. This makes no
     /// system call, so the caller may hold the engine lock.
+    ///
+    /// An HTTP client still gets the end of its response, or its SDK would repeat the request. Its
+    /// socket holds little, and the socket guard can reset it.
     pub(crate) fn discard_on_close(&self) {
-        if let Some(sockets) = self.sockets() {
+        let is_http = self.http.get() > 0;
+        if let Some(sockets) = self.sockets().filter(|_| !is_http) {
             sockets.discard_on_close();
         }
     }

@@ -37,6 +37,8 @@ use crate::{Server, Session, forward};
 const FIXED_BYTES: usize = 24 * 1024;
 /// Estimated bytes by which large messages can grow the buffers of hyper and the pipe for good.
 const RETAINED_BYTES_MAX: usize = 96 * 1024;
+/// The bytes of a response that the kernel holds for a client that reads slowly.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// How often a waiting request checks that its primary has a majority.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a request waits at a primary without a majority.
@@ -98,6 +100,8 @@ pub(crate) async fn serve(
         pipe,
     ));
     let account = Account::current().unwrap_or_default();
+    // The memory guard would reset a connection with a large queue, and the SDK repeat its request.
+    account.limit_unsent(UNSENT_BYTES_MAX);
     let running = account.scope(Conn::open(session_end, server, session).run());
     let mut session_task = tokio::task::spawn_local(running);
 

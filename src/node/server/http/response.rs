@@ -1,10 +1,11 @@
 //! Builds responses. Small ones are sent whole; large ones and events are streamed.
 //!
 //! Invariant: a response that lacks some replies never looks complete. It is replaced by an error
-//! or, if it has started, ends with one. In the middle of a reply it can only be cut off.
+//! or, if it has started, ends with one. Only raw RESP and events are cut off instead.
 
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,13 +15,15 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
 use tokio::time::{Sleep, sleep};
 
-use pontoon_common::memory::pressure;
+use pontoon_common::memory::{self, pressure};
 use pontoon_rest::{Encoder, KEEPALIVE_EVENT, Kind};
 
 use super::Phase;
 use super::connection::{Connection, Stage};
 use super::failure::Failure;
-use crate::limits::{HTTP_PIPELINE_BUFFER_MAX, HTTP_RESPONSE_BUFFER_MAX};
+use crate::limits::{
+    HTTP_PIPELINE_BUFFER_MAX, HTTP_PIPELINE_BUFFERS_SHARE, HTTP_RESPONSE_BUFFER_MAX,
+};
 
 static SYNC_TOKEN: HeaderName = HeaderName::from_static("upstash-sync-token");
 
@@ -36,6 +39,8 @@ pub(super) struct Replies {
     kind: Kind,
     pub encoder: Encoder,
     unsent: Vec<u8>,
+    /// Counts this response among those with a large buffer; see [`super::State::large_buffers`].
+    large_buffer: Option<Arc<()>>,
 }
 
 impl Replies {
@@ -44,6 +49,7 @@ impl Replies {
             kind,
             encoder,
             unsent: Vec::with_capacity(256),
+            large_buffer: None,
         }
     }
 
@@ -55,12 +61,30 @@ impl Replies {
     ) -> Poll<Result<(), Failure>> {
         let len = match self.kind {
             Kind::Events => 1,
-            Kind::Pipeline if !pressure::is_low() => HTTP_PIPELINE_BUFFER_MAX,
             _ => HTTP_RESPONSE_BUFFER_MAX,
         };
-        let polled = self.poll_fill(connection, cx, len);
+        let mut polled = self.poll_fill(connection, cx, len);
+
+        let is_unfinished = matches!(polled, Poll::Ready(Ok(()))) && !self.encoder.is_done();
+        if is_unfinished && self.kind == Kind::Pipeline && self.reserve_large_buffer(connection) {
+            polled = self.poll_fill(connection, cx, HTTP_PIPELINE_BUFFER_MAX);
+        }
         connection.count_memory(self.unsent.capacity());
         polled
+    }
+
+    /// Returns whether this response may collect more. Without a common limit, many large pipelines
+    /// would get their clients evicted.
+    fn reserve_large_buffer(&mut self, connection: &Connection) -> bool {
+        let shared = &connection.server.clients.http.large_buffers;
+        let bytes_max = memory::share_of_plan(HTTP_PIPELINE_BUFFERS_SHARE).unwrap_or(usize::MAX);
+        // A buffer doubles as it grows.
+        let count_max = (bytes_max / (2 * HTTP_PIPELINE_BUFFER_MAX)).max(1);
+
+        if self.large_buffer.is_none() && Arc::strong_count(shared) <= count_max {
+            self.large_buffer = Some(shared.clone());
+        }
+        self.large_buffer.is_some() && !pressure::is_low()
     }
 
     /// Encodes replies until all have arrived, or `len` bytes are unsent.
