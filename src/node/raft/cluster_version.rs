@@ -190,3 +190,41 @@ impl Group {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_engine::Engine;
+    use pontoon_keyspace::region::{Following, NAME, Stage};
+    use pontoon_keyspace::{Effects, Mutate, new_keyspace};
+
+    use super::*;
+
+    #[test]
+    fn the_version_waits_for_the_other_region() {
+        let engine = Engine::new(new_keyspace(1, Default::default()), Default::default());
+        let mut core = engine.lock();
+        core.ks.set_cluster_version(version::supported() - 1);
+        assert!(can_raise_version(&core));
+
+        let mut can_raise_with = |table: Table, value: Vec<u8>| {
+            let put = Mutation::SystemPut {
+                table: table as u8,
+                name: NAME,
+                value: &value,
+            };
+            core.ks.mutate(&put, &mut Effects::default()).unwrap();
+            can_raise_version(&core)
+        };
+        let pairing = |standby_version| Pairing {
+            standby_version,
+            ..Pairing::default()
+        };
+
+        let older = pairing(version::supported() - 1);
+        assert!(!can_raise_with(Table::Pairing, older.encode()));
+        let upgraded = pairing(version::supported());
+        assert!(can_raise_with(Table::Pairing, upgraded.encode()));
+        let following = Following::at_stage(Stage::Follows);
+        assert!(!can_raise_with(Table::Following, following.encode()));
+    }
+}

@@ -25,6 +25,8 @@ use crate::admin::TargetArgs;
 
 /// How long the primary may take for a request that waits for nothing but a commit or a call.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long `status` waits for a primary that may hang.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
@@ -344,11 +346,12 @@ async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
 /// Returns the pair's lines and JSON for `status`, if the cluster in `dir` is part of one.
 pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Value)> {
     let has_link = region::link_path(dir).exists();
-    let status = if is_running {
-        query(dir).await.ok()
-    } else {
-        None
-    };
+    let mut status = None;
+    if is_running {
+        let reply = tokio::time::timeout(STATUS_TIMEOUT, query(dir)).await;
+        status = reply.ok().and_then(Result::ok);
+    }
+
     let (mut text, mut result) = match status {
         Some(status) if has_link || status.role != "none" => (describe(&status), document(&status)),
         None if has_link => (
