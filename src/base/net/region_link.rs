@@ -30,7 +30,7 @@ use pontoon_common::limits::PEER_SILENCE_SECONDS;
 use crate::limits::PEER_READ_LEN;
 use crate::socket::tune;
 use crate::tls::provider;
-use crate::transport::{PeerStream, Stream, rehome};
+use crate::transport::{BoxFuture, PeerStream, Stream, rehome};
 
 /// The name under which a node looks for the file beside its peer CA.
 pub const FILE_NAME: &str = "region-link.json";
@@ -38,8 +38,9 @@ pub const FILE_NAME: &str = "region-link.json";
 pub const ALPN: &[u8] = b"pontoon-region/1";
 const VERSION: u32 = 1;
 
-/// Takes over a connection to the client port that has asked for [`ALPN`].
-pub type Receiver = Arc<dyn Fn(StartHandshake<TcpStream>) + Send + Sync>;
+/// Takes over a connection to the client port that has asked for [`ALPN`]. It closes the connection
+/// when the future completes.
+pub type Receiver = Arc<dyn Fn(StartHandshake<TcpStream>, BoxFuture<'static, ()>) + Send + Sync>;
 
 /// An end of a link. It does not change with a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,8 +198,8 @@ impl Link {
         let socket = BufReader::with_capacity(PEER_READ_LEN, tcp);
         let connected = connector.connect(self.peer_name()?, socket).await;
         Ok(Box::new(connected.context(
-            "the TLS handshake failed; that service may be starting, may lack this link's other \
-             file, or may have an allow-list without this host",
+            "the TLS handshake failed; that service may be starting, may have been detached or \
+             paired anew, or may have an allow-list without this host",
         )?))
     }
 

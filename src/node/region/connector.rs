@@ -60,7 +60,7 @@ impl LinkFile {
         let runtime = Handle::current();
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
 
-        Arc::new(move |start| {
+        Arc::new(move |start, revoked| {
             let permit = permits.clone().try_acquire_owned().ok();
             let Some((permit, region)) = permit.zip(region.upgrade()) else {
                 return;
@@ -70,7 +70,10 @@ impl LinkFile {
             runtime.spawn(async move {
                 let handshake = async { file.require().await?.accept(start).await };
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                    Ok(Ok(stream)) => region.serve(stream).await,
+                    Ok(Ok(stream)) => tokio::select! {
+                        () = region.clone().serve(stream) => {}
+                        () = revoked => region.changed.notify_one(),
+                    },
                     Ok(Err(error)) => tracing::debug!("region link refused: {error:#}"),
                     Err(_) => tracing::debug!("region link refused: its handshake timed out"),
                 }

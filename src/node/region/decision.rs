@@ -37,6 +37,13 @@ pub(crate) fn for_standby(
             }
             _ => Err(replaced_source()),
         },
+        // A standby that had asked for this handover would be the source by now.
+        RegionRole::HandedOver if is_same_log && theirs.generation == own.generation => {
+            Err(Error::refused(
+                "the source has handed over to another standby, which was created from the same \
+                 invitation or directory; delete this one, and set the source's `peer` to the other",
+            ))
+        }
         RegionRole::Source | RegionRole::HandedOver if is_same_log => {
             Ok(Step::Follow(following.position.clone()))
         }
@@ -68,7 +75,8 @@ pub(crate) fn for_source(theirs: &RegionHello) -> Error {
 fn replaced_source() -> Error {
     Error::refused(format!(
         "the source was restored, recovered or detached, so its log does not continue the \
-         standby's data; {RESYNC}, or `pontoon dev promote --force` to keep the standby's data"
+         standby's data; {RESYNC}. To keep that data instead, run `pontoon dev promote --force` \
+         there, and `pontoon dev resync` on the old source"
     ))
 }
 
@@ -124,6 +132,7 @@ mod tests {
         for (theirs, expected) in [
             ((Source, "a", 2, 0), "follow a"),
             ((HandedOver, "a", 3, 5), "follow a"),
+            ((HandedOver, "a", 2, 5), "another standby"),
             ((Source, "a", 4, 0), "yield"),
             ((Source, "a", 1, 0), "old copy"),
             ((Source, "recovered", 2, 0), "was restored"),

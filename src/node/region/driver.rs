@@ -91,7 +91,7 @@ async fn watch_standby(region: &Region, primary: Primary<'_>) -> Result<Duration
     if is_followed() {
         // Deleting the link file revokes the standby's access.
         if let Err(error) = find_peer(region, primary).await {
-            region.follower.send_modify(|newest| *newest += 1);
+            region.follower.send_replace(String::new());
             return Err(error);
         }
         return Ok(CALL_INTERVAL);

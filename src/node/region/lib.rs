@@ -46,8 +46,9 @@ pub struct Region {
     connector: Arc<dyn Connector>,
     /// Makes the driver look at the role again without waiting.
     changed: Notify,
-    /// The number of the newest connection on which a standby follows. Older ones end.
-    follower: watch::Sender<u64>,
+    /// The cluster ID of the standby that follows. Its connection subscribes, and ends when this is
+    /// set again.
+    follower: watch::Sender<String>,
     /// The token with which an operator is waiting for a handover, or 0.
     handover: watch::Sender<u64>,
     /// Held during an operator's change.
@@ -63,7 +64,7 @@ impl Region {
             group,
             connector,
             changed: Notify::new(),
-            follower: watch::Sender::new(0),
+            follower: watch::Sender::default(),
             handover: watch::Sender::new(0),
             changing: Default::default(),
             switching: Default::default(),

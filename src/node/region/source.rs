@@ -42,16 +42,19 @@ pub(crate) async fn serve(region: &Region, mut connection: Connection) -> Result
     };
 
     match request {
-        Request::Follow(primary, index) => send_log(region, primary, connection, index).await,
+        Request::Follow(primary, index, standby) => {
+            region.follower.send_replace(standby);
+            send_log(region, primary, connection, index).await
+        }
         Request::Purged(primary, index) => gap::handle(region, primary, connection, index).await,
         Request::Copied => Ok(()),
     }
 }
 
 enum Request<'a> {
-    /// The standby wants the entries after this index.
-    Follow(Primary<'a>, u64),
-    /// The same, but this node lacks some of them.
+    /// The standby with this cluster ID wants the entries after this index.
+    Follow(Primary<'a>, u64, String),
+    /// It wants entries that this node lacks.
     Purged(Primary<'a>, u64),
     Copied,
 }
@@ -68,7 +71,15 @@ async fn answer<'a>(region: &'a Region, connection: &mut Connection) -> Result<R
     let own = primary.hello(peer.link).await?;
     connection.writer.send(Body::Hello(own)).await?;
 
-    match connection.reader.receive().await? {
+    let request = connection.reader.receive().await?;
+    if region.follower.receiver_count() > 0 && *region.follower.borrow() != theirs.cluster_id {
+        // A standby that has just been replaced may not have closed its connection yet.
+        return Err(Error::interrupted(
+            "the source already has another standby; an invitation serves only one",
+        ));
+    }
+
+    match request {
         Body::Follow(position) => {
             let applied = primary.with(|core| serves_log(primary, core).map(|()| core.applied.0));
             let applied = applied.await??;
@@ -80,7 +91,7 @@ async fn answer<'a>(region: &'a Region, connection: &mut Connection) -> Result<R
             }
 
             check_position(primary, &position, applied)?;
-            Ok(Request::Follow(primary, position.index))
+            Ok(Request::Follow(primary, position.index, theirs.cluster_id))
         }
         Body::Copy(request) => {
             send_copy(region, primary, peer.link, &request, &mut connection.writer).await?;
@@ -134,7 +145,6 @@ async fn send_log(
         mut reader,
         mut writer,
     } = connection;
-    region.follower.send_modify(|newest| *newest += 1);
     let mut newer = region.follower.subscribe();
     primary.report_up().await?;
 

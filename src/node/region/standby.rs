@@ -17,7 +17,7 @@ use pontoon_engine::command::table::Flags;
 use pontoon_engine::region::mirror::{self, Assembler, Batch};
 use pontoon_engine::region::{self, Role, roles};
 use pontoon_engine::tiering::{self, Readiness};
-use pontoon_keyspace::region::{Following, Position, Stage};
+use pontoon_keyspace::region::{Following, Pairing, Position, Stage};
 use pontoon_proto::{RegionEntries, RegionProgress};
 use pontoon_raft::region_source;
 use pontoon_wal::KIND_NORMAL;
@@ -48,7 +48,7 @@ pub(crate) fn may_follow(core: &EngineState) -> bool {
     )
 }
 
-/// Follows from `position`. Returns when the service has another role, or has got its handover.
+/// Follows from `position`. Returns when the service has another role, or has applied a handover.
 pub(crate) async fn follow(
     region: &Region,
     primary: Primary<'_>,
@@ -194,12 +194,16 @@ async fn apply_turn(
                 return None;
             }
 
+            let generation = generation_of(core);
             let mut apply = || mirror::apply(core, batches, position, current_ms);
             let applied = match len {
                 ..LONG_TURN_LEN => apply(),
                 _ => background::in_place(apply),
             };
-            Some(applied.map(|()| !roles::holds_handover(core)))
+
+            // A handover ends the source's log, even if it is meant for another standby.
+            let has_ended = roles::holds_handover(core) || generation_of(core) != generation;
+            Some(applied.map(|()| !has_ended))
         });
 
         match attempt.await? {
@@ -208,6 +212,10 @@ async fn apply_turn(
         }
     }
     Err(full())
+}
+
+fn generation_of(core: &EngineState) -> Option<u64> {
+    Pairing::of(&core.ks.system).map(|pairing| pairing.generation)
 }
 
 /// Whether the values that `batches` change are in memory. If not, starts to read them.

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pontoon_keyspace::Effects;
 use pontoon_keyspace::rules::Rules;
@@ -13,6 +14,9 @@ use pontoon_net::allowlist::Allow;
 use pontoon_net::ext::AllowExt;
 
 use super::Server;
+
+/// How often the list is checked for a connection that is not a client's.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Server {
     /// Applies the allow-list and the ACL users from `rules` (the service's stored users and
@@ -33,6 +37,13 @@ impl Server {
     /// Whether the allow-list permits connections from `addr`.
     pub(crate) fn allows_address(&self, addr: IpAddr) -> bool {
         self.live.allow.load().allows(addr)
+    }
+
+    /// Completes when the allow-list excludes `addr`.
+    pub(crate) async fn until_disallowed(self: Arc<Self>, addr: IpAddr) {
+        while self.allows_address(addr) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Disconnects the clients that the allow-list no longer permits, including forwarded ones.

@@ -459,7 +459,7 @@ async fn serve_tls(
     let Ok(permit) = handshakes.acquire().await else {
         return;
     };
-    let handshake = tokio::time::timeout(timeout, accept_tls(tcp, &server, &tls)).await;
+    let handshake = tokio::time::timeout(timeout, accept_tls(tcp, addr, &server, &tls)).await;
     drop(permit);
 
     match handshake {
@@ -482,14 +482,15 @@ async fn serve_tls(
 /// Performs a client's handshake. Returns `None` if the connection is another region's link.
 async fn accept_tls(
     tcp: TcpStream,
-    server: &Server,
+    addr: SocketAddr,
+    server: &Arc<Server>,
     tls: &TlsAcceptor,
 ) -> std::io::Result<Option<TlsStream<Metered<TcpStream>>>> {
     let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
     let protocols = start.client_hello().alpn();
     if protocols.is_some_and(|names| names.eq([region_link::ALPN])) {
         if let Some(receive) = server.live.region.receiver.get() {
-            receive(start);
+            receive(start, Box::pin(server.clone().until_disallowed(addr.ip())));
         }
         return Ok(None);
     }

@@ -208,6 +208,33 @@ def test_a_fork_of_the_standby_does_not_join_the_pair(new_cluster, stack, tmp_pa
     wait_equal(east, west)
 
 
+def test_a_second_standby_from_one_invitation_is_refused(new_cluster, stack, tmp_path):
+    east = new_cluster()
+    west, _ = start_standby(stack, east, "hobbyist")
+    west.stop()
+    invitation = west.args[west.args.index("--standby-of") + 1]
+    other = new_cluster("hobbyist", "--standby-of", invitation, directory=tmp_path / "other")
+    wait_equal(east, other)
+
+    west.start()
+    wait_problem(west, "already has another standby")
+    wait_equal(east, other)
+
+    dev("promote", other)
+    wait_problem(west, "handed over to another standby")
+
+
+def test_an_allow_list_closes_the_link(new_cluster, stack):
+    east = new_cluster()
+    west, _ = start_standby(stack, east, "hobbyist")
+
+    east.command("CONFIG", "SET", "allow-list", "192.0.2.0/24")
+    wait_problem(west, "allow-list")
+
+    east.command("CONFIG", "SET", "allow-list", "")
+    wait_equal(east, west)
+
+
 def test_a_full_standby_stops_and_follows_again_with_more_memory(new_cluster, stack):
     east = new_cluster("hobbyist", "--memory", 256)
     west, _ = start_standby(stack, east, "hobbyist", "--memory", 64)

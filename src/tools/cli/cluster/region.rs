@@ -5,7 +5,7 @@ pub(super) mod standby;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
@@ -122,6 +122,11 @@ async fn connect(dir: &Path) -> anyhow::Result<RegionClient> {
 
 type Reply = Result<tonic::Response<RegionStatus>, tonic::Status>;
 
+/// A failure that repeating the request would not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
 async fn call(
     timeout: Duration,
     request: impl Future<Output = Reply>,
@@ -133,14 +138,43 @@ async fn call(
     reply
         .map(tonic::Response::into_inner)
         .map_err(|status| match status.code() {
-            Code::FailedPrecondition => anyhow!("{}", status.message()),
-            Code::Unimplemented => anyhow!("the nodes run a release without regions; upgrade them"),
+            Code::FailedPrecondition => Refusal(status.message().into()).into(),
+            Code::Unimplemented => {
+                Refusal("the nodes run a release without regions; upgrade them".into()).into()
+            }
             _ => anyhow!("{}; {unknown}", status.message()),
         })
 }
 
 async fn query(dir: &Path) -> anyhow::Result<RegionStatus> {
-    call(REQUEST_TIMEOUT, connect(dir).await?.status(Empty {})).await
+    let mut status = call(REQUEST_TIMEOUT, connect(dir).await?.status(Empty {})).await?;
+
+    // A primary knows the address only after its first call.
+    if status.peer.is_empty() && status.role != "none" {
+        let link = region::link(dir).ok().flatten();
+        status.peer = link.map_or("an unknown address".into(), |link| link.peer);
+    }
+    Ok(status)
+}
+
+/// Repeats a request until `deadline`, while the running cluster in `dir` elects a primary.
+async fn through_elections(
+    dir: &Path,
+    deadline: Instant,
+    request: impl AsyncFn() -> anyhow::Result<RegionStatus>,
+) -> anyhow::Result<RegionStatus> {
+    let is_running = || {
+        Cluster::at(dir)
+            .status()
+            .is_ok_and(|s| s.supervisor.is_some())
+    };
+    loop {
+        match request().await {
+            Err(error) if !error.is::<Refusal>() && Instant::now() < deadline && is_running() => {}
+            result => return result,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Fails unless the running cluster in `dir` can get a standby.
@@ -200,9 +234,10 @@ async fn invite(target: &Target, standby: &str, out: &Path) -> anyhow::Result<()
     let invitation = Invitation::create(&dir, standby)?;
     invitation.write(out)?;
     let source = &invitation.link.peer;
+    let host = standby.rsplit_once(':').map_or(standby, |(host, _)| host);
     let text = format!(
         "wrote {shown}; the standby will connect to {source}\n\
-         copy the file to {standby}, and run there: pontoon dev --standby-of FILE --dir DIR"
+         copy the file to {host}, and run there: pontoon dev --standby-of FILE --dir DIR"
     );
     target.print(text, json!({ "file": out, "source": source }));
     Ok(())
@@ -211,8 +246,10 @@ async fn invite(target: &Target, standby: &str, out: &Path) -> anyhow::Result<()
 impl Promote {
     async fn run(&self) -> anyhow::Result<()> {
         let dir = self.target.dir()?;
-        let mut client = connect(&dir).await?;
-        let status = call(REQUEST_TIMEOUT, client.status(Empty {})).await?;
+        let timeout = Duration::from_secs(self.timeout);
+        let querying =
+            through_elections(&dir, Instant::now() + timeout, async || query(&dir).await);
+        let status = waited("waiting for a primary", querying).await?;
         if self.check {
             self.target.print(describe(&status), document(&status));
             return Ok(());
@@ -225,15 +262,28 @@ impl Promote {
             lock = Some(region::try_lock(&dir)?.context(busy)?);
         }
 
-        let timeout = Duration::from_secs(self.timeout);
-        let request = client.promote(RegionPromotion {
-            force: self.force,
-            timeout_ms: timeout.as_millis() as u64,
+        let deadline = Instant::now() + timeout;
+        let promotion = through_elections(&dir, deadline, async || {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let request = RegionPromotion {
+                force: self.force,
+                timeout_ms: left.as_millis() as u64,
+            };
+            call(
+                left + REQUEST_TIMEOUT,
+                connect(&dir).await?.promote(request),
+            )
+            .await
         });
-        let promotion = call(timeout + REQUEST_TIMEOUT, request);
-        let before = waited("waiting for the source to hand over", promotion).await?;
+        let found = waited("waiting for the source to hand over", promotion).await?;
         drop(lock);
 
+        // An attempt whose reply was lost may have succeeded.
+        let before = if found.role == "standby" {
+            found
+        } else {
+            status
+        };
         let is_changed = before.role == "standby";
         let text = match (is_changed, self.force) {
             (false, _) => "the service already is the source".into(),
@@ -243,7 +293,8 @@ impl Promote {
             ),
             (true, true) => format!(
                 "promoted by force: this service accepts writes, and has those {}\n\
-                 the old source accepts writes too until it sees this one; keep clients away from it",
+                 the old source accepts writes too until it sees this one; keep clients away from it\n\
+                 if it was restored, it gives way only when you run `pontoon dev resync` there",
                 extent(&before)
             ),
         };
@@ -263,7 +314,8 @@ impl Promote {
         );
         if status.link_up {
             eprintln!(
-                "The source is reachable, so a promotion without --force would lose nothing."
+                "The source was reachable seconds ago. If it still is, a promotion without --force \
+                 loses nothing."
             );
         }
         if self.yes || !std::io::stdin().is_terminal() {
@@ -291,6 +343,12 @@ async fn resync(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
     ensure!(
         is_confirmed,
         "this replaces the data in {} with the other region's; confirm with --yes",
+        dir.display()
+    );
+    ensure!(
+        cluster.status()?.supervisor.is_some(),
+        "nothing was changed, because the supervisor takes the copy, and is not running; start it \
+         with `pontoon dev --dir {}`",
         dir.display()
     );
     call(REQUEST_TIMEOUT, connect(&dir).await?.resync(Empty {})).await?;
