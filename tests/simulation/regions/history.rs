@@ -26,6 +26,12 @@ const PARTS: usize = 8;
 const LARGE_PART_LEN: usize = 6000;
 /// One in this many transactions is large.
 const LARGE_INTERVAL: usize = 25;
+/// The number of further large values in a huge transaction, which takes several of the link's
+/// messages. Only then does a standby have time to commit between two entries of one batch.
+const HUGE_VALUES: usize = 100;
+/// One in this many transactions is huge, in one of [`HUGE_SEED_INTERVAL`] seeds.
+const HUGE_INTERVAL: u64 = 100;
+const HUGE_SEED_INTERVAL: u64 = 10;
 
 #[derive(Default)]
 pub(super) struct History {
@@ -58,15 +64,19 @@ impl History {
     }
 }
 
-pub(super) fn start(local: &LocalSet, shared: &Rc<Shared>, has_async_writes: bool) {
+pub(super) fn start(local: &LocalSet, shared: &Rc<Shared>, seed: u64) {
+    let has_async_writes = seed % 5 < 2;
+    let has_huge_writes = seed % HUGE_SEED_INTERVAL == 1;
+
     for side in Side::BOTH {
-        local.spawn_local(write(shared.clone(), Client::new(shared, side)));
+        let client = Client::new(shared, side);
+        local.spawn_local(write(shared.clone(), client, has_huge_writes));
         local.spawn_local(read(shared.clone(), Client::new(shared, side)));
 
         if has_async_writes {
             let mut client = Client::new(shared, side);
             client.is_async = true;
-            local.spawn_local(write(shared.clone(), client));
+            local.spawn_local(write(shared.clone(), client, false));
         }
     }
 }
@@ -103,21 +113,27 @@ async fn read(shared: Rc<Shared>, mut client: Client) {
     }
 }
 
-async fn write(shared: Rc<Shared>, mut client: Client) {
+async fn write(shared: Rc<Shared>, mut client: Client, has_huge_writes: bool) {
     while shared.pause(60).await {
         shared.history.borrow_mut().last_number += 1;
         let number = shared.history.borrow().last_number;
         let is_large = shared.is_flooding.get() || shared.random(0..LARGE_INTERVAL) == 0;
+        let is_huge = has_huge_writes && number.is_multiple_of(HUGE_INTERVAL);
+        let is_large = is_large || is_huge;
         let padding = ".".repeat(if is_large { LARGE_PART_LEN } else { 40 });
 
         let mut commands = reads();
         commands.extend((0..PARTS).map(|part| format!("SET part:{part} {number}{padding}")));
+        if is_huge {
+            commands.extend((0..HUGE_VALUES).map(|_| format!("SET filler {number}{padding}")));
+        }
         commands.push(format!("RPUSH history {number}"));
         let sent_at = Instant::now();
 
         match client.transact(&commands).await {
             Outcome::Replied(replies) => {
                 shared.add("large-writes", u64::from(is_large));
+                shared.add("huge-writes", u64::from(is_huge));
                 record_write(&shared, &client, number, &replies);
                 if shared.was_fenced(&client.cluster_id, sent_at) {
                     let cluster_id = &client.cluster_id;

@@ -35,7 +35,7 @@ impl World {
     pub(super) fn operate(&mut self, steps: u64) -> Result<(), Violated> {
         self.create_cluster(Side::First);
         self.nodes.iter_mut().for_each(Node::start);
-        history::start(&self.local, &self.shared, self.seed % 5 < 2);
+        history::start(&self.local, &self.shared, self.seed);
         locks::start(&self.local, &self.shared);
         self.await_writes(Side::First)?;
         self.copy_source(0)?;

@@ -99,11 +99,10 @@ impl Assembler {
             Entry::Shift { .. } => return Err(Error::Diverged(index)),
         };
 
-        if header.more && !header.cut && fault_injection::is("split-batch") {
+        if header.more && fault_injection::is("split-batch") {
             self.parts += 1;
-            let mut first = std::mem::take(&mut self.partial);
-            first.extend_from_slice(mutations);
-            let mutations = first.into();
+            self.partial.extend_from_slice(mutations);
+            let mutations = self.partial.clone().into();
             return Ok(Some(Batch {
                 header,
                 index,
@@ -191,9 +190,13 @@ fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
     let diverged = || Error::Diverged(batch.index);
     let is_tiered = tiering::has_tiered_rows(&state.ks);
     let tracks_access = is_tiered || evict::ranks_by_use(state.settings.eviction.policy);
+    let is_unchecked = batch.header.more && fault_injection::is("split-batch");
     let mut previous_key = None;
 
     for mutation in Reader::new(&batch.mutations) {
+        if is_unchecked && mutation.is_err() {
+            break;
+        }
         let mutation = mutation.map_err(entry::Error::from)?;
         match mutation {
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
@@ -221,7 +224,6 @@ fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
         ctx.mutate_unchecked(mutation).map_err(|_| diverged())?;
     }
 
-    let is_unchecked = batch.header.more && fault_injection::is("split-batch");
     if state.ks.digest() != batch.header.digest && !is_unchecked {
         return Err(diverged());
     }
