@@ -219,8 +219,9 @@ impl Invariants {
 
     /// Notes the standbys for which this node need not keep its log.
     fn note_overrun(&mut self, cluster_id: &str, handles: &NodeHandles) {
-        // The source's claim trails the standby's position by a sixteenth, and by a report's delay.
-        let limit = region_source::log_limit_bytes(&handles.group) / 4 * 3;
+        // The source's claim trails the standby's position by a sixteenth, and by a report's delay,
+        // in which a huge transaction may fall.
+        let limit = region_source::log_limit_bytes(&handles.group) / 2;
         for (standby, commits) in &self.clusters {
             if commits.source == cluster_id
                 && handles.group.log.bytes_after(commits.source_index) > limit
