@@ -53,8 +53,6 @@ pub(crate) const REQUIRED_COVERAGE: [&str; 7] = [
 ];
 /// The turns of a round with one Raft group, so that `--steps` stands for the same simulated time.
 const STEPS_PER_ROUND: u64 = 4;
-/// The longest delay of the link in one direction.
-const DISTANCE_MAX_MS: u64 = 40;
 /// How far the second region's wall clocks may be ahead of the first's, or behind.
 const SKEWS_US: [i64; 3] = [700_000, 20_000_000, 3_600_000_000];
 /// How long any one step of the operator may take, with all the faults that delay it.
@@ -138,7 +136,7 @@ impl World {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         let trace = Trace::new(plan.print);
         let net = Net::new(rng.random(), trace.clone());
-        let distance = Duration::from_millis(rng.random_range(2..=DISTANCE_MAX_MS));
+        let distance = Duration::from_millis(rng.random_range(2..=40));
         long_links().for_each(|(from, to)| net.set_distance(from, to, distance));
 
         let skew_us = SKEWS_US.choose(&mut rng).copied().unwrap_or_default();

@@ -48,8 +48,6 @@ pub(super) struct Shared {
     fenced: RefCell<BTreeMap<String, Instant>>,
     /// When a source last started from a time that it had taken from the wall clocks.
     pub time_guessed_at: Cell<Instant>,
-    /// When a source last resumed the time that it had before an earlier handover.
-    pub time_resumed_at: Cell<Instant>,
     /// Whether all transactions are to be large.
     pub is_flooding: Cell<bool>,
     pub is_stopping: Cell<bool>,
@@ -67,7 +65,6 @@ impl Shared {
             clusters: RefCell::default(),
             fenced: RefCell::default(),
             time_guessed_at: Cell::new(Instant::now()),
-            time_resumed_at: Cell::new(Instant::now()),
             is_flooding: Cell::new(false),
             is_stopping: Cell::new(false),
             history: RefCell::default(),

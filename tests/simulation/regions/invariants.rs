@@ -50,20 +50,18 @@ struct Commits {
     passed: usize,
     /// Its position in that cluster's log.
     source_index: u64,
-    /// Whether it may still have a time from the wall clocks.
-    guess: Time,
-    /// Whether it may still have the time from before its handover, which its successor trails.
-    handover: Time,
+    time: Time,
 }
 
-/// How far a standby has got with replacing a time of its own by its source's.
+/// Where a standby's time comes from.
 #[derive(Default, Clone, Copy)]
 enum Time {
     #[default]
     Known,
-    Own,
+    /// The wall clocks, because it has not heard from a source since all its machines started.
+    Guessed,
     /// The primary of this epoch has had the source's time since this moment, but the other nodes
-    /// and the saved anchors may still have the old one.
+    /// and the saved anchors may still have the guess.
     Spreading(u64, Instant),
 }
 
@@ -72,37 +70,12 @@ impl Time {
     fn next(self, core: &mut EngineState) -> Time {
         let epoch = core.sequence.epoch;
         match self {
-            Time::Spreading(since_epoch, _) if since_epoch != epoch => Time::Own,
+            Time::Spreading(since_epoch, _) if since_epoch != epoch => Time::Guessed,
             Time::Spreading(_, since) if since.elapsed() > TIME_SPREAD_MAX => Time::Known,
-            Time::Own if region::is_standby(core) && region::link_mut(core).is_up => {
+            Time::Guessed if region::is_standby(core) && region::link_mut(core).is_up => {
                 Time::Spreading(epoch, Instant::now())
             }
             unchanged => unchanged,
-        }
-    }
-}
-
-impl Commits {
-    /// Tells the clients when the primary starts to write with a time that no source has confirmed.
-    fn observe_time(&mut self, core: &mut EngineState, shared: &Shared) {
-        self.guess = self.guess.next(core);
-        self.handover = match region::role(core) {
-            Role::Standby(Stage::HandedOver) => Time::Own,
-            _ => self.handover.next(core),
-        };
-        if region::is_standby(core) {
-            return;
-        }
-
-        for (time, since, name) in [
-            (&mut self.guess, &shared.time_guessed_at, "time-guesses"),
-            (&mut self.handover, &shared.time_resumed_at, "old-times"),
-        ] {
-            if matches!(time, Time::Own) {
-                *time = Time::Known;
-                since.set(Instant::now());
-                shared.count(name);
-            }
         }
     }
 }
@@ -127,10 +100,15 @@ impl Invariants {
         // As in a single region, nothing can tell how long all machines were off.
         let guesses = ClusterClock::of(engine).starts_from_wall_clocks();
         if guesses > self.guesses.insert(node.id, guesses).unwrap_or(0) {
-            own.guess = Time::Own;
+            own.time = Time::Guessed;
         }
         if core.is_primary() && engine.lease_valid() {
-            own.observe_time(&mut core, shared);
+            own.time = own.time.next(&mut core);
+            if matches!(own.time, Time::Guessed) && !region::is_standby(&core) {
+                shared.time_guessed_at.set(Instant::now());
+                shared.count("time-guesses");
+                own.time = Time::Known;
+            }
         }
 
         if core.role != pontoon_engine::Role::Loading && core.applied.0 > own.index {
@@ -219,9 +197,8 @@ impl Invariants {
 
     /// Notes the standbys for which this node need not keep its log.
     fn note_overrun(&mut self, cluster_id: &str, handles: &NodeHandles) {
-        // The source's claim trails the standby's position by a sixteenth, and by a report's delay,
-        // in which a huge transaction may fall.
-        let limit = region_source::log_limit_bytes(&handles.group) / 2;
+        // The source's claim trails the standby's position by a sixteenth, and by a report's delay.
+        let limit = region_source::log_limit_bytes(&handles.group) / 4 * 3;
         for (standby, commits) in &self.clusters {
             if commits.source == cluster_id
                 && handles.group.log.bytes_after(commits.source_index) > limit

@@ -5,8 +5,7 @@
 //! promotion has lost from one that has expired.
 //!
 //! As in a single region, a lock is exempt if a source has since had to take its time from the wall
-//! clocks. A lock may also lose the link's delay if a former source fails over right after its
-//! handover, and is then promoted before it hears from its successor again.
+//! clocks.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -15,8 +14,8 @@ use tokio::task::LocalSet;
 
 use pontoon_resp::Value;
 
+use super::Side;
 use super::clients::{Client, Outcome, Shared, number_in};
-use super::{DISTANCE_MAX_MS, Side};
 
 const TTLS: [Duration; 3] = [
     Duration::from_secs(2),
@@ -93,12 +92,7 @@ impl Holder {
             let cluster_id = &self.client.cluster_id;
             let left = Duration::from_millis(u64::try_from(*left_ms).unwrap_or(0));
             let due = self.ttl.saturating_sub(sent_at.elapsed());
-            let mut tolerance = self.ttl / 100 + ROUNDING;
-            if self.shared.time_resumed_at.get() >= sent_at {
-                tolerance += Duration::from_millis(DISTANCE_MAX_MS);
-            }
-
-            if left + tolerance < due {
+            if left + self.ttl / 100 + ROUNDING < due {
                 return self.shared.violate(format!(
                     "expiry: a lock of {ms} ms from {taken_at} has {left_ms} ms left at \
                      {cluster_id}, instead of {due:?}"
