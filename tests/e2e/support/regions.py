@@ -4,6 +4,7 @@ import contextlib
 import json
 import queue
 import socket
+import threading
 
 from delayed_links import deliver, in_background, receive
 from harness import Cluster, pontoon, wait_for
@@ -15,6 +16,8 @@ class Relay:
 
     def __init__(self, port, delay):
         self.target, self.delay, self.is_cut, self.sockets = port, delay, False, []
+        # A cut must neither miss a new connection nor close it while it is being set up.
+        self.lock = threading.Lock()
         self.listener = socket.create_server(("127.0.0.1", free_port()))
         self.endpoint = "{}:{}".format(*self.listener.getsockname())
         in_background(self.accept)
@@ -22,7 +25,9 @@ class Relay:
     def accept(self):
         with contextlib.suppress(OSError):
             while True:
-                self.connect(self.listener.accept()[0])
+                near, _ = self.listener.accept()
+                with self.lock:
+                    self.connect(near)
 
     def connect(self, near):
         try:
@@ -40,7 +45,8 @@ class Relay:
             in_background(deliver, chunks, target)
 
     def cut(self):
-        self.is_cut = True
+        with self.lock:
+            self.is_cut = True
         while self.sockets:
             with contextlib.suppress(OSError), self.sockets.pop() as opened:
                 opened.shutdown(socket.SHUT_RDWR)
