@@ -199,7 +199,7 @@ impl Link {
         let connected = connector.connect(self.peer_name()?, socket).await;
         Ok(Box::new(connected.context(
             "the TLS handshake failed; that service may be starting, may have been detached or \
-             paired anew, or may have an allow-list without this host",
+             given a new link, or may have an allow-list without this host",
         )?))
     }
 
