@@ -219,7 +219,17 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
         Err(reported.unwrap_or_else(crashed).into())
     };
 
-    let started = tokio::time::timeout(START_TIMEOUT, started).await;
+    let started = {
+        let mut started = std::pin::pin!(started);
+        loop {
+            // A standby's first copy takes as long as its source's data needs.
+            let is_copying = crate::region::awaits_first_copy(dir);
+            match tokio::time::timeout(START_TIMEOUT, &mut started).await {
+                Err(_) if is_copying => {}
+                result => break result,
+            }
+        }
+    };
     // Reaps the supervisor if it exits before this process does.
     tokio::spawn(async move { child.wait().await });
     started.map_err(|_| Error::TimedOut {

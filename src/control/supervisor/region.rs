@@ -16,11 +16,18 @@ use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
 use crate::replaced::unless_missing;
 use crate::spec::{self, Spec, new_cluster_id};
 use crate::status_file::{SERVICE_PASSWORD, node_dir};
-use crate::{ClusterDir, Plan, certs, managed, shards};
+use crate::{ClusterDir, Plan, certs, shards};
 
 /// The directory in which a copy is downloaded, and its nodes are built.
 const STAGING: &str = "copy";
 const LOCK: &str = "region-lock";
+/// The file in which the supervisor describes a copy for other processes.
+pub const PROGRESS_FILE: &str = "copy-progress";
+/// The backup store for a superseded service's data, its master key, and the file that names the
+/// newest archive there.
+pub const UNREPLICATED_STORE: &str = "unreplicated";
+pub const UNREPLICATED_KEY: &str = "unreplicated.key";
+pub const UNREPLICATED_ID: &str = "unreplicated.id";
 
 /// What a standby needs from its source. It has secrets, and so no `Debug`.
 #[derive(Serialize, Deserialize)]
@@ -56,7 +63,6 @@ pub fn endpoint(spec: &Spec) -> String {
 
 /// Fails for a kind of cluster that cannot be part of a pair.
 pub fn check_supported(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
-    managed::refuse(dir, "a console cannot manage a pair of regions")?;
     let obstacles = [
         (shards::root_of(dir).is_some(), "has shards"),
         (spec.engines.is_some(), "runs on Docker hosts"),
@@ -110,23 +116,40 @@ impl Invitation {
 
     /// Makes a cluster that has never run the invited standby. It still needs its copy.
     pub fn accept(&self, cluster: &ClusterDir) -> anyhow::Result<()> {
+        self.accept_in(&cluster.dir)
+    }
+
+    /// Like [`Invitation::accept`], for a cluster that a supervisor has yet to create in `dir`.
+    pub fn accept_in(&self, dir: &Path) -> anyhow::Result<()> {
+        shards::create_dir(dir)?;
         let passwords = [
             (certs::PASSWORD, Some(&self.password)),
             (SERVICE_PASSWORD, self.service_password.as_ref()),
         ];
         for (name, password) in passwords {
-            let path = cluster.dir.join(name);
+            let path = dir.join(name);
             if let Some(password) = password {
                 secret::write(&path, password).with_context(|| path.display().to_string())?;
             }
         }
-        self.link.write(&link_path(&cluster.dir))
+        self.link.write(&link_path(dir))
     }
 }
 
 /// Whether the cluster is a standby that has not got its first copy.
 pub fn lacks_first_copy(cluster: &ClusterDir) -> anyhow::Result<bool> {
     Ok(!cluster.spec.formed && link(&cluster.dir)?.is_some_and(|link| link.end == End::Second))
+}
+
+/// Like [`lacks_first_copy`], for a directory that another process may be creating.
+pub fn awaits_first_copy(dir: &Path) -> bool {
+    let is_invited = link(dir).is_ok_and(|link| link.is_some_and(|link| link.end == End::Second));
+    is_invited && spec::read_spec(dir).is_ok_and(|spec| spec.is_none_or(|spec| !spec.formed))
+}
+
+/// Whether a process holds the lock of [`try_lock`]. A concurrent attempt to take it may fail.
+pub fn is_locked(dir: &Path) -> bool {
+    lock_file::held(&dir.join(LOCK))
 }
 
 /// Keeps a forced promotion and the switch to a new copy apart. Returns `None` during the other.

@@ -17,7 +17,7 @@ use pontoon_common::input;
 use pontoon_common::time::stamp;
 use pontoon_proto::{Empty, RegionPromotion, RegionStatus};
 use pontoon_supervisor::region::{self, Invitation};
-use pontoon_supervisor::{Cluster, read_spec};
+use pontoon_supervisor::{Cluster, managed, read_spec};
 use pontoon_term::progress::{grouped, reported, waited};
 
 use super::Target;
@@ -179,6 +179,7 @@ async fn through_elections(
 
 /// Fails unless the running cluster in `dir` can get a standby.
 async fn check_can_invite(dir: &Path) -> anyhow::Result<()> {
+    managed::refuse(dir, "create an invitation in that console")?;
     region::check_supported(dir, &Cluster::at(dir).spec()?)?;
     let shown = dir.display();
     let status = query(dir).await;

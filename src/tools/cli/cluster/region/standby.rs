@@ -17,7 +17,8 @@ use pontoon_raft::force_recover::seed::{Disk, NewCluster};
 use pontoon_raft::types::Member;
 use pontoon_region::connector::LinkFile;
 use pontoon_region::copy::{self, Download};
-use pontoon_supervisor::region::{self, Invitation, Replacement};
+use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE, Replacement};
+use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
 use pontoon_supervisor::{Cluster, ClusterDir, Spec, SpecOverrides, read_spec};
 use pontoon_term::progress::reported;
 
@@ -31,13 +32,6 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first and the longest delay after a failed copy.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
-/// The file in which the supervisor describes a copy for other commands.
-const PROGRESS_FILE: &str = "copy-progress";
-/// The backup store for a superseded service's data, its master key, and the file that names the
-/// newest archive there.
-const UNREPLICATED_STORE: &str = "unreplicated";
-const UNREPLICATED_KEY: &str = "unreplicated.key";
-const UNREPLICATED_ID: &str = "unreplicated.id";
 
 /// The value of --standby-of, for a standby that has no link yet.
 pub(crate) enum Source {
@@ -108,6 +102,7 @@ impl Source {
 pub(crate) async fn take_first_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     let meter = Meter::default();
     let copying = build_nodes(&cluster.dir, 0, &meter);
+    let copying = with_progress(&cluster.dir, &meter, copying);
     let built = reported("standby", || meter.describe(), copying).await;
     let context = "cannot copy the source's data; repeat this command to try again";
     built.context(context)?.install(cluster)
@@ -169,14 +164,8 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
 
     tracing::info!("taking a new copy from the other region");
     let meter = Meter::default();
-    let mut copying = std::pin::pin!(build_nodes(dir, status.generation, &meter));
-    let replacement = loop {
-        match tokio::time::timeout(POLL_INTERVAL, &mut copying).await {
-            Ok(built) => break built?,
-            Err(_) => set_progress(dir, &meter.describe()),
-        }
-    };
-    set_progress(dir, "");
+    let copying = build_nodes(dir, status.generation, &meter);
+    let replacement = with_progress(dir, &meter, copying).await?;
 
     // A forced promotion during the copy has made the old data the one to keep.
     let lock = region::try_lock(dir)?.context("the service is being promoted")?;
@@ -231,6 +220,19 @@ fn set_progress(dir: &Path, text: &str) {
         "" => std::fs::remove_file(path),
         _ => std::fs::write(path, text),
     };
+}
+
+/// Awaits `copying`, and meanwhile describes its progress for other processes.
+async fn with_progress<T>(dir: &Path, meter: &Meter, copying: impl Future<Output = T>) -> T {
+    let mut copying = std::pin::pin!(copying);
+    let result = loop {
+        match tokio::time::timeout(POLL_INTERVAL, &mut copying).await {
+            Ok(result) => break result,
+            Err(_) => set_progress(dir, &meter.describe()),
+        }
+    };
+    set_progress(dir, "");
+    result
 }
 
 /// Downloads a copy, and builds a node from it for each of those in `dir`.
