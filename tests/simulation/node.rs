@@ -183,7 +183,7 @@ impl Connector for Unpaired {
         Box::pin(async { Ok(None) })
     }
 
-    fn connect(&self) -> BoxFuture<'_, anyhow::Result<Stream>> {
+    fn connect(&self, _: &str) -> BoxFuture<'_, anyhow::Result<Stream>> {
         Box::pin(async { anyhow::bail!("there is no other region") })
     }
 }

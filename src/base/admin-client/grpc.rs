@@ -28,7 +28,7 @@ const HTTP2_FRAME_LEN: u32 = 512 << 10;
 pub type Client = AdminClient<Channel>;
 
 /// The client of a node's Regions service.
-pub type RegionClient = RegionsClient<Channel>;
+pub(crate) type RegionClient = RegionsClient<Channel>;
 
 /// Why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub async fn connect(
 }
 
 /// Like [`connect`], for the Regions service of node `id`.
-pub async fn connect_to_regions(
+pub(crate) async fn connect_to_regions(
     credentials: &Arc<Credentials>,
     addr: &str,
     id: u64,

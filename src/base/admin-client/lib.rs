@@ -5,6 +5,7 @@
 pub mod clock;
 pub mod grpc;
 pub mod limits;
+pub mod region;
 pub mod reshard;
 pub mod resp_client;
 #[cfg(test)]

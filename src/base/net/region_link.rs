@@ -74,8 +74,12 @@ pub struct Link {
     /// Below 2^53, so that any JSON editor keeps it.
     pub id: u64,
     pub end: End,
-    /// The other service's endpoint, as `host:port`.
+    /// The other service's endpoint, as `host:port`. If it is empty, the first end uses the one
+    /// that the second has announced.
     pub peer: String,
+    /// The endpoint that the second end announces, which may not exist when the link is created.
+    #[serde(default)]
+    pub own: String,
     ca: String,
     certificate: String,
     key: String,
@@ -84,7 +88,8 @@ pub struct Link {
 impl PeerStream for tokio_rustls::client::TlsStream<BufReader<TcpStream>> {}
 
 impl Link {
-    /// Creates both ends of a new link between the services at these endpoints.
+    /// Creates both ends of a new link between the services at these endpoints. The `second`
+    /// may be empty.
     pub fn create(first: &str, second: &str) -> anyhow::Result<(Link, Link)> {
         let id = rand::random_range(1..1 << 53);
         let mut params = CertificateParams::default();
@@ -109,6 +114,7 @@ impl Link {
                 id,
                 end,
                 peer: peer.into(),
+                own: String::new(),
                 ca: ca.clone(),
                 certificate: params.signed_by(&key, &issuer)?.pem(),
                 key: key.serialize_pem(),
@@ -189,9 +195,9 @@ impl Link {
         Ok(self.end.other().dns_name().try_into()?)
     }
 
-    /// Connects to the other end. The caller must apply a timeout.
-    pub async fn connect(&self) -> anyhow::Result<Stream> {
-        let tcp = TcpStream::connect(&self.peer).await?;
+    /// Connects to the other end at `endpoint`. The caller must apply a timeout.
+    pub async fn connect(&self, endpoint: &str) -> anyhow::Result<Stream> {
+        let tcp = TcpStream::connect(endpoint).await?;
         tune(&tcp, PEER_SILENCE_SECONDS)?;
 
         let connector = TlsConnector::from(Arc::new(self.client_config()?));
@@ -239,11 +245,10 @@ mod tests {
     /// Whether a byte gets from `client` to `server`.
     async fn connects(client: &Link, server: &Link) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = client.clone();
-        client.peer = listener.local_addr().unwrap().to_string();
+        let endpoint = listener.local_addr().unwrap().to_string();
 
         let sending = async {
-            let mut stream = client.connect().await?;
+            let mut stream = client.connect(&endpoint).await?;
             stream.write_u8(7).await?;
             stream.flush().await?;
             anyhow::Ok(stream)

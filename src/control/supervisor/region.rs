@@ -79,12 +79,13 @@ pub fn check_supported(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
 }
 
 impl Invitation {
-    /// Gives the cluster in `dir` a new link to a standby at `standby`, in place of any other.
-    pub fn create(dir: &Path, standby: &str) -> anyhow::Result<Invitation> {
+    /// Gives the cluster in `dir` a new link, in place of any other. `standby` overrides the
+    /// endpoint that the standby will announce.
+    pub fn create(dir: &Path, standby: Option<&str>) -> anyhow::Result<Invitation> {
         let spec = spec::require(dir)?;
         check_supported(dir, &spec)?;
 
-        let (own, link) = Link::create(&endpoint(&spec), standby)?;
+        let (own, link) = Link::create(&endpoint(&spec), standby.unwrap_or_default())?;
         let service_password = dir.join(SERVICE_PASSWORD);
         let invitation = Invitation {
             link,
@@ -134,6 +135,18 @@ impl Invitation {
         }
         self.link.write(&link_path(dir))
     }
+}
+
+/// Makes a cluster that was created as a standby announce its current endpoint.
+pub fn announce_endpoint(cluster: &ClusterDir) -> anyhow::Result<()> {
+    let own = endpoint(&cluster.spec);
+    let found = link(&cluster.dir)?.filter(|link| link.end == End::Second && link.own != own);
+    let Some(mut link) = found else {
+        return Ok(());
+    };
+
+    link.own = own;
+    link.write(&link_path(&cluster.dir))
 }
 
 /// Whether the cluster is a standby that has not got its first copy.

@@ -21,6 +21,8 @@ use crate::{EngineState, durability};
 pub(crate) struct Region {
     /// A link, and the highest generation that its other end has reported.
     seen: Option<(u64, u64)>,
+    /// A link, and the endpoint that its other end has announced.
+    announced: Option<(u64, String)>,
     link: LinkState,
 }
 
@@ -83,6 +85,15 @@ pub fn follows(state: &EngineState) -> bool {
 fn seen_generation(state: &EngineState, link: u64) -> u64 {
     let seen = state.region.seen.filter(|(seen_on, _)| *seen_on == link);
     seen.map_or(0, |(_, generation)| generation)
+}
+
+/// The endpoint that the second end of `link` has last announced; empty if that is unknown.
+pub fn announced_endpoint(state: &EngineState, link: u64) -> String {
+    let stored = Pairing::of(&state.ks.system).filter(|pairing| pairing.link == link);
+    match &state.region.announced {
+        Some((announced_on, endpoint)) if *announced_on == link => endpoint.clone(),
+        _ => stored.map_or(String::new(), |pairing| pairing.second_endpoint.clone()),
+    }
 }
 
 /// Whether the other service has reported a promotion that this node's data does not include.

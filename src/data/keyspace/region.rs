@@ -44,6 +44,8 @@ pub struct Pairing {
     pub claim_time_ms: u64,
     /// The newest cluster version that the standby supports.
     pub standby_version: u32,
+    /// The endpoint that the service which was created as the standby has announced.
+    pub second_endpoint: String,
 }
 
 /// Why a service accepts no writes.
@@ -132,6 +134,7 @@ impl Pairing {
         for field in [self.claim, self.claim_time_ms, self.standby_version.into()] {
             put_u64(&mut row, field);
         }
+        put_bytes(&mut row, self.second_endpoint.as_bytes());
 
         put_u64(&mut row, self.start.is_some().into());
         if let Some(start) = &self.start {
@@ -151,6 +154,7 @@ impl Pairing {
             claim: get_u64(rest)?,
             claim_time_ms: get_u64(rest)?,
             standby_version: get_u64(rest)?.try_into().map_err(|_| Error::Number)?,
+            second_endpoint: get_text(rest)?,
             start: match get_u64(rest)? {
                 0 => None,
                 _ => Some(Position::get(rest)?),
@@ -233,8 +237,11 @@ mod tests {
             claim: 10,
             claim_time_ms: 11,
             standby_version: 5,
+            second_endpoint: "e".into(),
         };
-        let row = [7, 8, 9, 1, b'd', 10, 11, 5, 1, 1, b'c', 2, 3, 4, 5, 6];
+        let row = [
+            7, 8, 9, 1, b'd', 10, 11, 5, 1, b'e', 1, 1, b'c', 2, 3, 4, 5, 6,
+        ];
         assert_eq!(pairing.encode(), row);
         assert_eq!(Pairing::decode(&row), Ok(pairing));
         assert!(Pairing::decode(&row[..12]).is_err());

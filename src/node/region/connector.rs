@@ -25,10 +25,22 @@ const CONNECTIONS_MAX: usize = 64;
 #[derive(Debug, Clone)]
 pub struct Peer {
     pub link: u64,
-    /// Its service endpoint, for messages.
+    /// Its service endpoint, or empty if the link leaves that to its announcement.
     pub endpoint: String,
+    /// The endpoint that this service announces to it, if any.
+    pub own_endpoint: String,
     /// Whether it stays the source if both services claim the same generation.
     pub wins_ties: bool,
+}
+
+impl Peer {
+    /// Uses the endpoint that the other service has `announced`, unless the link names one.
+    pub(crate) fn or_at(mut self, announced: &str) -> Peer {
+        if self.endpoint.is_empty() {
+            self.endpoint = announced.into();
+        }
+        self
+    }
 }
 
 pub trait Connector: Send + Sync {
@@ -36,7 +48,7 @@ pub trait Connector: Send + Sync {
     fn peer(&self) -> BoxFuture<'_, anyhow::Result<Option<Peer>>>;
 
     /// Opens an authenticated connection to the other service. The caller applies a timeout.
-    fn connect(&self) -> BoxFuture<'_, anyhow::Result<Stream>>;
+    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, anyhow::Result<Stream>>;
 }
 
 /// The [`Connector`] of a real machine: the path of its link file.
@@ -90,11 +102,12 @@ impl Connector for LinkFile {
                 link: link.id,
                 wins_ties: link.end == End::First,
                 endpoint: link.peer,
+                own_endpoint: link.own,
             }))
         })
     }
 
-    fn connect(&self) -> BoxFuture<'_, anyhow::Result<Stream>> {
-        Box::pin(async { self.require().await?.connect().await })
+    fn connect<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, anyhow::Result<Stream>> {
+        Box::pin(async { self.require().await?.connect(endpoint).await })
     }
 }

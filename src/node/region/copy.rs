@@ -18,7 +18,9 @@ use pontoon_keyspace::region::{Following, NAME, Position, Stage};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Sequence, rows};
 use pontoon_proto::snapshot_chunk::Part;
-use pontoon_proto::{BaseHeader, RegionCopy, RegionCopyHeader, RegionHello, RegionRole};
+use pontoon_proto::{
+    BaseHeader, RegionCopy, RegionCopyHeader, RegionHello, RegionRole, RegionStatus,
+};
 use pontoon_raft::force_recover::seed::{Disk, NewCluster};
 use pontoon_raft::snapshot_stream::{self, Receiver, SnapshotDir};
 use pontoon_store as store;
@@ -43,14 +45,22 @@ pub struct Checkpoint {
 }
 
 impl Download {
-    /// Asks the other region for a copy. `generation` is that of the data to be replaced, or 0.
-    pub async fn start(connector: &dyn Connector, generation: u64) -> Result<Download, Error> {
+    /// Asks the other region for a copy. `status` is that of the service whose data is to be
+    /// replaced, or the default for a first copy.
+    pub async fn start(
+        connector: &dyn Connector,
+        status: &RegionStatus,
+    ) -> Result<Download, Error> {
+        let peer = connector.peer().await;
+        let peer = peer.map_err(|error| Error::refused(format!("{error:#}")))?;
+        let peer = peer.ok_or_else(|| Error::refused("the link file is missing"))?;
+
         let hello = RegionHello {
             role: RegionRole::Standby.into(),
-            generation,
+            generation: status.generation,
             ..RegionHello::default()
         };
-        let (mut connection, _) = wire::call(connector, hello).await?;
+        let (mut connection, _) = wire::call(connector, &peer.or_at(&status.peer), hello).await?;
 
         let supported_version = version::supported();
         let request = Body::Copy(RegionCopy { supported_version });

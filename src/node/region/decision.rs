@@ -109,6 +109,7 @@ mod tests {
             generation,
             handover,
             start: (handover != 0).then(|| wire::to_wire(&in_log("b"))),
+            ..RegionHello::default()
         };
         let own = RegionHello {
             generation: 2,

@@ -66,11 +66,13 @@ pub(crate) async fn find_peer(region: &Region, primary: Primary<'_>) -> Result<P
         )
     })?;
 
-    let endpoint = peer.endpoint.clone();
-    primary
-        .with(|core| region::link_mut(core).peer = endpoint)
-        .await?;
-    Ok(peer)
+    let resolved = primary.with(|core| {
+        let announced = region::announced_endpoint(core, peer.link);
+        let peer = peer.or_at(&announced);
+        region::link_mut(core).peer.clone_from(&peer.endpoint);
+        peer
+    });
+    resolved.await
 }
 
 /// Calls the other region. Returns the connection, this service's state, and the other's.
@@ -80,7 +82,7 @@ pub(crate) async fn call(
 ) -> Result<(Connection, RegionHello, RegionHello), Error> {
     let peer = find_peer(region, primary).await?;
     let own = primary.hello(peer.link).await?;
-    let (connection, theirs) = wire::call(&*region.connector, own.clone()).await?;
+    let (connection, theirs) = wire::call(&*region.connector, &peer, own.clone()).await?;
     primary.observe(&peer, &theirs).await?;
     Ok((connection, own, theirs))
 }

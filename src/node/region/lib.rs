@@ -86,7 +86,11 @@ impl Region {
 pub async fn check_generation(engine: &Engine, connector: &dyn Connector) {
     let ask = async {
         let peer = connector.peer().await.ok()??;
-        let (_, hello) = wire::call(connector, RegionHello::default()).await.ok()?;
+        let announced = region::announced_endpoint(&*engine.locked().await, peer.link);
+        let peer = peer.or_at(&announced);
+        let (_, hello) = wire::call(connector, &peer, RegionHello::default())
+            .await
+            .ok()?;
         Some((peer.link, hello.generation))
     };
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use pontoon_common::fault_injection;
-use pontoon_engine::region::{self, Role};
+use pontoon_engine::region::{self, Role, roles};
 use pontoon_engine::{Engine, EngineState, durability};
 use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_proto::{RegionHello, RegionRole};
@@ -102,18 +102,24 @@ impl<'a> Primary<'a> {
                 generation: pairing.map_or(0, |pairing| pairing.generation),
                 handover: pairing.map_or(0, |pairing| pairing.handover),
                 start: start.map(wire::to_wire),
+                ..RegionHello::default()
             }
         })
         .await
     }
 
-    /// Stops this service's writes if `theirs` shows that it is no longer the source.
+    /// Records the other service's endpoint, and stops this service's writes if `theirs` shows
+    /// that it is no longer the source.
     pub(crate) async fn observe(self, peer: &Peer, theirs: &RegionHello) -> Result<(), Error> {
         if fault_injection::is("returning-source-writes") {
             return Ok(());
         }
 
         self.with(|core| {
+            if !theirs.endpoint.is_empty() {
+                roles::record_endpoint(core, peer.link, wire::one_line(&theirs.endpoint));
+            }
+
             // Two sources share a generation only if one was started from an old copy of its disks.
             let own = Pairing::of(&core.ks.system).map(|pairing| pairing.generation);
             let is_tied = region::role(core) == Role::Source

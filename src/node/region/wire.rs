@@ -17,7 +17,7 @@ pub(crate) use pontoon_proto::region_message::Body;
 use pontoon_proto::{RegionHello, RegionMessage, RegionPosition};
 use pontoon_raft::limits::PEER_MESSAGE_LEN_MAX;
 
-use crate::connector::Connector;
+use crate::connector::{Connector, Peer};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,9 +76,15 @@ impl Connection {
 /// Connects to the other region, and exchanges the first messages.
 pub(crate) async fn call(
     connector: &dyn Connector,
-    hello: RegionHello,
+    peer: &Peer,
+    mut hello: RegionHello,
 ) -> Result<(Connection, RegionHello), Error> {
-    let connected = timeout(CONNECT_TIMEOUT, connector.connect()).await;
+    if peer.endpoint.is_empty() {
+        return Err(Error::interrupted("the other region has not called yet"));
+    }
+    hello.endpoint.clone_from(&peer.own_endpoint);
+
+    let connected = timeout(CONNECT_TIMEOUT, connector.connect(&peer.endpoint)).await;
     let connected = connected.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out")));
     let stream = connected
         .map_err(|error| Error::interrupted(error.context("cannot connect to the other region")))?;
@@ -135,7 +141,7 @@ impl Reader {
 }
 
 /// The peer's text ends up in INFO and in logs.
-fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(500).collect()
 }
 

@@ -13,7 +13,7 @@ use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use pontoon_common::{input, preflight, telemetry};
 use pontoon_console_controller::Integrations;
-use pontoon_supervisor::region::lacks_first_copy;
+use pontoon_supervisor::region::{announce_endpoint, lacks_first_copy};
 use pontoon_supervisor::{
     Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile,
     Stopped, default_dir, parse_host, parse_setting, shards,
@@ -438,6 +438,11 @@ impl Start {
     ) -> anyhow::Result<()> {
         let mut signal = pin!(shutdown_signal());
         let dir = clusters[0].dir.clone();
+        if shards::refuse_shard(&dir, "--dir").is_ok()
+            && let Err(error) = announce_endpoint(&clusters[0])
+        {
+            tracing::warn!("cannot update the link to the other region: {error:#}");
+        }
         if lacks_first_copy(&clusters[0])? {
             tokio::select! {
                 copied = standby::take_first_copy(clusters.remove(0)) => copied?,

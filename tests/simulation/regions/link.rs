@@ -71,12 +71,13 @@ impl Connector for Site {
         let peer = Peer {
             link: LINK_ID,
             endpoint: format!("{:?}:7379", side.other()),
+            own_endpoint: String::new(),
             wins_ties: side == Side::First,
         };
         Box::pin(async { Ok(Some(peer)) })
     }
 
-    fn connect(&self) -> BoxFuture<'_, anyhow::Result<Stream>> {
+    fn connect(&self, _: &str) -> BoxFuture<'_, anyhow::Result<Stream>> {
         Box::pin(async {
             let other = Side::of(self.host).other();
             let primary = self.endpoints.0.lock().primaries[other as usize];

@@ -10,6 +10,7 @@ use rand::Rng;
 
 use pontoon_common::transfer::Meter;
 use pontoon_config as config;
+use pontoon_proto::RegionStatus;
 use pontoon_raft::force_recover::seed::{Disk, NewCluster};
 use pontoon_region::copy::{Checkpoint, Download};
 use pontoon_store as store;
@@ -108,7 +109,11 @@ impl World {
         let site = self.site(side.hosts()[0], "");
         let dir = self.dir.join(format!("download-{}", self.steps));
         let downloaded = self.complete("copy: a download hangs", async move {
-            let download = Download::start(&site, generation).await?;
+            let status = RegionStatus {
+                generation,
+                ..Default::default()
+            };
+            let download = Download::start(&site, &status).await?;
             download.finish(dir, &Meter::default()).await
         })?;
 

@@ -64,6 +64,7 @@ fn new_pairing(state: &mut EngineState, link: u64, generation: u64, cluster_id: 
         claim: state.applied.0,
         claim_time_ms: state.tick(),
         standby_version: state.ks.system.cluster_version(),
+        second_endpoint: super::announced_endpoint(state, link),
         ..Pairing::default()
     }
 }
@@ -119,6 +120,17 @@ pub fn record_standby(state: &mut EngineState, change: impl FnOnce(&mut Pairing)
     if pairing != *stored {
         store_pairing(state, Some(&pairing));
     }
+}
+
+/// Records the endpoint that the other end of `link` has announced. A source stores it, because it
+/// must be able to ask for the other's generation after a restart.
+pub fn record_endpoint(state: &mut EngineState, link: u64, endpoint: String) {
+    record_standby(state, |pairing| {
+        if pairing.link == link {
+            pairing.second_endpoint.clone_from(&endpoint);
+        }
+    });
+    state.region.announced = Some((link, endpoint));
 }
 
 /// Returns the token with which a standby asks for a handover. It must commit before it is sent.

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use futures_util::StreamExt;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 
 use pontoon_admin_client::grpc::{self, Client};
+use pontoon_admin_client::region;
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_common::input;
 use pontoon_config as config;
@@ -257,19 +256,10 @@ impl Cluster {
         }
     }
 
-    /// Connects to the Regions service of the first node that serves as the primary. Unlike
-    /// [`Cluster::leader`], this does not wait for a node that hangs.
-    pub(crate) async fn region_client(&self) -> anyhow::Result<grpc::RegionClient> {
-        let mut queries: FuturesUnordered<_> = self.addrs.iter().map(|a| self.query(a)).collect();
-        while let Some(reply) = queries.next().await {
-            if let Some(Node { status, addr, .. }) = reply.ok().filter(|n| n.status.serving) {
-                let credentials = &self.credentials;
-                return Ok(
-                    grpc::connect_to_regions(credentials, &addr, status.id, self.timeout).await?,
-                );
-            }
-        }
-        bail!("the service has no primary; see `pontoon dev status`")
+    /// Connects to the primary for requests about a pair of regions.
+    pub(crate) async fn region_client(&self) -> anyhow::Result<region::Client> {
+        let connected = region::Client::connect(&self.credentials, &self.addrs).await;
+        connected.map_err(|error| anyhow!("{error}; see `pontoon dev status`"))
     }
 
     /// Opens an admin session on a node.

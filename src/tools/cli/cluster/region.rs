@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
 use serde_json::{Value, json};
-use tonic::Code;
 
-use pontoon_admin_client::grpc::RegionClient;
+use pontoon_admin_client::region::{Client, Error as RequestError, REQUEST_TIMEOUT};
 use pontoon_common::input;
 use pontoon_common::time::stamp;
-use pontoon_proto::{Empty, RegionPromotion, RegionStatus};
+use pontoon_proto::RegionStatus;
 use pontoon_supervisor::region::{self, Invitation};
 use pontoon_supervisor::{Cluster, managed, read_spec};
 use pontoon_term::progress::{grouped, reported, waited};
@@ -23,8 +22,6 @@ use pontoon_term::progress::{grouped, reported, waited};
 use super::Target;
 use crate::admin::TargetArgs;
 
-/// How long the primary may take for a request that waits for nothing but a commit or a call.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long `status` waits for a primary that may hang.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,14 +34,13 @@ pub(crate) enum Action {
     /// place. Copy it over a secure channel, pass it to --standby-of, and then delete it.
     #[command(after_help = "\
 Example:
-  pontoon cluster invite --dir ./east --standby west.example.com:6379 \\
-      --out west.json")]
+  pontoon cluster invite --dir ./east --out west.json")]
     Invite {
         #[command(flatten)]
         target: Target,
-        /// Service endpoint that the standby will have
+        /// Address at which this service reaches the standby [default: the standby's endpoint]
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_endpoint)]
-        standby: String,
+        standby: Option<String>,
         /// File to write; it must not exist
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
@@ -115,44 +111,26 @@ fn parse_endpoint(text: &str) -> anyhow::Result<String> {
 }
 
 /// Connects to the primary of the cluster in `dir`.
-async fn connect(dir: &Path) -> anyhow::Result<RegionClient> {
+async fn connect(dir: &Path) -> anyhow::Result<Client> {
     Cluster::at(dir).spec()?;
     TargetArgs::of_dir(dir).open()?.region_client().await
 }
 
-type Reply = Result<tonic::Response<RegionStatus>, tonic::Status>;
-
-/// A failure that repeating the request would not help.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Refusal(String);
-
-async fn call(
-    timeout: Duration,
-    request: impl Future<Output = Reply>,
-) -> anyhow::Result<RegionStatus> {
-    let unknown = "check with `pontoon dev status`, or repeat the command";
-    let reply = tokio::time::timeout(timeout, request).await;
-    let reply = reply.map_err(|_| anyhow!("the primary has not answered in time; {unknown}"))?;
-
-    reply
-        .map(tonic::Response::into_inner)
-        .map_err(|status| match status.code() {
-            Code::FailedPrecondition => Refusal(status.message().into()).into(),
-            Code::Unimplemented => {
-                Refusal("the nodes run a release without regions; upgrade them".into()).into()
-            }
-            _ => anyhow!("{}; {unknown}", status.message()),
-        })
+/// Adds advice to an error after which the request may have taken effect.
+fn explain(error: RequestError) -> anyhow::Error {
+    match error {
+        RequestError::Refused(_) => error.into(),
+        _ => anyhow!("{error}; check with `pontoon dev status`, or repeat the command"),
+    }
 }
 
 async fn query(dir: &Path) -> anyhow::Result<RegionStatus> {
-    let mut status = call(REQUEST_TIMEOUT, connect(dir).await?.status(Empty {})).await?;
+    let mut status = connect(dir).await?.status().await.map_err(explain)?;
 
     // A primary knows the address only after its first call.
     if status.peer.is_empty() && status.role != "none" {
         let link = region::link(dir).ok().flatten();
-        status.peer = link.map_or("an unknown address".into(), |link| link.peer);
+        status.peer = link.map(|link| link.peer).unwrap_or_default();
     }
     Ok(status)
 }
@@ -170,7 +148,8 @@ async fn through_elections(
     };
     loop {
         match request().await {
-            Err(error) if !error.is::<Refusal>() && Instant::now() < deadline && is_running() => {}
+            Err(error)
+                if !error.is::<RequestError>() && Instant::now() < deadline && is_running() => {}
             result => return result,
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -215,7 +194,7 @@ impl Action {
                 target,
                 standby,
                 out,
-            } => invite(&target, &standby, &out).await,
+            } => invite(&target, standby.as_deref(), &out).await,
             Action::Promote(args) => args.run().await,
             Action::Resync { target, yes } => resync(&target, yes).await,
             Action::Detach { target, yes } => detach(&target, yes).await,
@@ -223,7 +202,7 @@ impl Action {
     }
 }
 
-async fn invite(target: &Target, standby: &str, out: &Path) -> anyhow::Result<()> {
+async fn invite(target: &Target, standby: Option<&str>, out: &Path) -> anyhow::Result<()> {
     let dir = target.dir()?;
     let shown = out.display();
     ensure!(
@@ -235,10 +214,9 @@ async fn invite(target: &Target, standby: &str, out: &Path) -> anyhow::Result<()
     let invitation = Invitation::create(&dir, standby)?;
     invitation.write(out)?;
     let source = &invitation.link.peer;
-    let host = standby.rsplit_once(':').map_or(standby, |(host, _)| host);
     let text = format!(
         "wrote {shown}; the standby will connect to {source}\n\
-         copy the file to {host}, and run there: pontoon dev --standby-of FILE --dir DIR"
+         copy the file to the standby's host, and run there: pontoon dev --standby-of FILE --dir DIR"
     );
     target.print(text, json!({ "file": out, "source": source }));
     Ok(())
@@ -266,15 +244,8 @@ impl Promote {
         let deadline = Instant::now() + timeout;
         let promotion = through_elections(&dir, deadline, async || {
             let left = deadline.saturating_duration_since(Instant::now());
-            let request = RegionPromotion {
-                force: self.force,
-                timeout_ms: left.as_millis() as u64,
-            };
-            call(
-                left + REQUEST_TIMEOUT,
-                connect(&dir).await?.promote(request),
-            )
-            .await
+            let promoted = connect(&dir).await?.promote(self.force, left).await;
+            promoted.map_err(explain)
         });
         let found = waited("waiting for the source to hand over", promotion).await?;
         drop(lock);
@@ -352,7 +323,7 @@ async fn resync(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
          with `pontoon dev --dir {}`",
         dir.display()
     );
-    call(REQUEST_TIMEOUT, connect(&dir).await?.resync(Empty {})).await?;
+    connect(&dir).await?.resync().await.map_err(explain)?;
 
     let follows_again = async {
         loop {
@@ -390,7 +361,7 @@ async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
         "after this, the service has no standby region; confirm with --yes"
     );
 
-    let before = call(REQUEST_TIMEOUT, client.detach(Empty {})).await?;
+    let before = client.detach().await.map_err(explain)?;
     let was_paired = before.role != "none" || region::link_path(&dir).exists();
     region::remove_link(&dir)?;
     let text = if was_paired {
@@ -446,7 +417,10 @@ fn extent(status: &RegionStatus) -> String {
 }
 
 fn describe(status: &RegionStatus) -> String {
-    let peer = &status.peer;
+    let peer = match status.peer.as_str() {
+        "" => "an unknown address",
+        peer => peer,
+    };
     let mut text = match status.role.as_str() {
         "source" => format!("region: source, with its standby at {peer}"),
         "standby" => format!("region: standby of {peer}"),

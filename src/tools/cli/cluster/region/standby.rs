@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 
 use pontoon_common::transfer::Meter;
 use pontoon_config::MAXMEMORY_PERCENT;
-use pontoon_proto::RegionCopyHeader;
+use pontoon_proto::{RegionCopyHeader, RegionStatus};
 use pontoon_raft::force_recover::seed::{Disk, NewCluster};
 use pontoon_raft::types::Member;
 use pontoon_region::connector::LinkFile;
@@ -90,9 +90,7 @@ impl Source {
     pub(crate) fn link(self, cluster: &ClusterDir) -> anyhow::Result<()> {
         region::check_supported(&cluster.dir, &cluster.spec)?;
         match self {
-            Source::Dir(dir) => {
-                Invitation::create(&dir, &region::endpoint(&cluster.spec))?.accept(cluster)
-            }
+            Source::Dir(dir) => Invitation::create(&dir, None)?.accept(cluster),
             Source::Invited(invitation) => invitation.accept(cluster),
         }
     }
@@ -101,7 +99,8 @@ impl Source {
 /// Gives a new standby its data.
 pub(crate) async fn take_first_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     let meter = Meter::default();
-    let copying = build_nodes(&cluster.dir, 0, &meter);
+    let status = RegionStatus::default();
+    let copying = build_nodes(&cluster.dir, &status, &meter);
     let copying = with_progress(&cluster.dir, &meter, copying);
     let built = reported("standby", || meter.describe(), copying).await;
     let context = "cannot copy the source's data; repeat this command to try again";
@@ -164,7 +163,7 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
 
     tracing::info!("taking a new copy from the other region");
     let meter = Meter::default();
-    let copying = build_nodes(dir, status.generation, &meter);
+    let copying = build_nodes(dir, &status, &meter);
     let replacement = with_progress(dir, &meter, copying).await?;
 
     // A forced promotion during the copy has made the old data the one to keep.
@@ -236,9 +235,13 @@ async fn with_progress<T>(dir: &Path, meter: &Meter, copying: impl Future<Output
 }
 
 /// Downloads a copy, and builds a node from it for each of those in `dir`.
-async fn build_nodes(dir: &Path, generation: u64, meter: &Meter) -> anyhow::Result<Replacement> {
+async fn build_nodes(
+    dir: &Path,
+    status: &RegionStatus,
+    meter: &Meter,
+) -> anyhow::Result<Replacement> {
     let replacement = Replacement::plan(dir)?;
-    let download = start_download(dir, generation).await?;
+    let download = start_download(dir, status).await?;
     check_memory(&download.sizes, replacement.spec.memory_mib)?;
     let checkpoint = download.finish(replacement.download_dir(), meter).await?;
 
@@ -252,15 +255,16 @@ async fn build_nodes(dir: &Path, generation: u64, meter: &Meter) -> anyhow::Resu
     seeding.await?
 }
 
-async fn start_download(dir: &Path, generation: u64) -> anyhow::Result<Download> {
+async fn start_download(dir: &Path, status: &RegionStatus) -> anyhow::Result<Download> {
     let link = LinkFile(region::link_path(dir));
     let deadline = Instant::now() + SOURCE_TIMEOUT;
     loop {
-        match Download::start(&link, generation).await {
+        match Download::start(&link, status).await {
             Err(copy::Error::Interrupted(_)) if Instant::now() < deadline => {}
             started => {
                 let peer = region::link(dir)?.map(|link| link.peer);
-                return started.context(peer.unwrap_or_default());
+                let peer = peer.filter(|peer| !peer.is_empty());
+                return started.context(peer.unwrap_or_else(|| status.peer.clone()));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
