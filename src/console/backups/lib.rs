@@ -7,6 +7,7 @@
 
 mod backups;
 mod choice;
+mod copies;
 mod damage;
 mod database;
 pub mod deletion;

@@ -233,6 +233,11 @@ pub(crate) async fn keep_archived(backups: &Backups, original: &Service) {
         if let Some(text) = failures.record(FAILURE, result) {
             backups.events.note(Some(id), "problem", &text);
         }
+        let removed = backups.remove_supervisor_archive(id).await;
+        if let Some(text) = failures.record("cannot free disk space", removed.map_err(Error::from))
+        {
+            tracing::warn!(service = id, "{text}");
+        }
         if has_failed {
             tokio::time::sleep(verify_retry_delay(started.elapsed())).await;
         }

@@ -77,6 +77,7 @@ impl LoopContext {
         self.services.durabilities.set(id, None);
         self.services.tierings.set(id, None);
         self.services.http.set(id, false);
+        self.services.pairs.remove(id);
         self.services.changes.notify();
     }
 }

@@ -5,6 +5,7 @@
 //! - `launcher` starts a service's control loop, and `reconciler` is the loop of a service outside
 //!   Kubernetes. `control_loop` has what it shares with the loop of a service in Kubernetes.
 //! - `resharding` adds and removes shards.
+//! - `standby` pairs a service with another region.
 //! - `forks` creates services from backups, and `deleted` lists the services that can be undeleted.
 //! - `auth` and `sso` authenticate callers, and `operations` authorizes them.
 //! - `integrations` names the optional parts of the console, which other crates implement.
@@ -28,6 +29,7 @@ pub mod reconciler;
 mod resharding;
 pub mod shards;
 pub mod sso;
+pub mod standby;
 #[doc(hidden)]
 pub mod testing;
 

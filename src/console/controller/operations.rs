@@ -23,6 +23,7 @@ pub mod recovery;
 mod reshard;
 pub mod settings;
 mod sso;
+mod standby;
 mod update;
 mod users;
 
@@ -54,11 +55,13 @@ use pontoon_proto::transfer_request;
 
 use crate::console::Console;
 use crate::shards::{ReshardProgress, ShardStatus};
+use crate::standby::StandbyStatus;
 pub use change_check::ChangeCheck;
 pub use create::CreateOptions;
 pub use idempotency::RequestKey;
 pub use plan_change::PlanChange;
 pub use reshard::{ReshardRequest, ReshardResult};
+pub use standby::StandbySource;
 
 /// How long a request waits for a service's backup list when it is not cached yet.
 const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,6 +98,10 @@ pub struct DetailedOverview {
     pub shards: Vec<ShardStatus>,
     /// The progress of a change of the number of shards; null if there is none.
     pub resharding: Option<ReshardProgress>,
+    /// The ID of the service of which this one was created as a standby. No promotion changes it.
+    pub standby_of: Option<String>,
+    /// The service's part in a pair of regions; null if it has none.
+    pub standby: Option<StandbyStatus>,
 }
 
 /// Console operations, authorized for one caller.
@@ -225,6 +232,8 @@ impl Operations {
             firing_alerts: firing.into_iter().collect(),
             shards: self.console.shards(id),
             resharding: self.console.reshard_progress(id),
+            standby_of: self.standby_of(id).unwrap_or_default(),
+            standby: self.standby_status(id).unwrap_or_default(),
             durability: self.console.services.durabilities.get(&overview.service.id),
             tiering: self.console.services.tierings.get(&overview.service.id),
             deletion_blocked: self.console.deletions.blocker(&overview.service.id),
@@ -257,6 +266,7 @@ impl Operations {
     pub fn delete(&self, id: &str, accepts_loss: bool) -> Result<(), Error> {
         self.check_state_change(id, DesiredState::Gone)?;
         self.check_unprotected(id)?;
+        self.check_has_no_standby(id)?;
         // Refuse now, because a service that is being deleted cannot be powered on or recovered.
         if let Some(remote) = self.console.services.remotes.of(id)
             && !accepts_loss
@@ -273,7 +283,11 @@ impl Operations {
                 "accepted the loss of any writes that cannot be archived",
             );
         }
-        self.set_wanted(id, DesiredState::Gone)
+        self.set_wanted(id, DesiredState::Gone)?;
+
+        let pair = self.console.services.pairs.get(id)?;
+        let peer = pair.and_then(|pair| pair.peer_service);
+        peer.map_or(Ok(()), |peer| self.pairing().detach_if_abandoned(&peer))
     }
 
     fn set_wanted(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {

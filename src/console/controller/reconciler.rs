@@ -12,6 +12,7 @@ mod primary_change;
 mod reasons;
 mod restore_backoff;
 mod shards;
+mod standby;
 pub mod status;
 #[cfg(test)]
 mod testing;
@@ -93,6 +94,7 @@ pub(crate) fn start(
             restore_backoff: restore_backoff::RestoreBackoff::default(),
             restarting: None,
             outages: outages::Monitor::default(),
+            pair: standby::Tracker::default(),
             availability: context.watch_availability(&id, Scope::All),
         };
 
@@ -144,6 +146,7 @@ struct Reconciler {
     /// The service's restart lock, held from a node's restart until the status cache shows it.
     restarting: Option<OwnedMutexGuard<()>>,
     outages: outages::Monitor,
+    pair: standby::Tracker,
     availability: availability::Monitor,
 }
 
@@ -193,6 +196,10 @@ impl Reconciler {
                 .provider
                 .keep_name(&id, &self.service.name);
             self.debug_once("cannot save the service name", saved.map_err(Error::from));
+        }
+
+        if self.follow_copy(deployment.as_ref())? {
+            return Ok(false);
         }
 
         self.update_watcher(deployment.as_ref())?;
@@ -263,6 +270,9 @@ impl Reconciler {
         // the previous pass.
         self.restarting = None;
 
+        let watched = self.watch_pair(observed.primary.is_some()).await;
+        self.debug_once("cannot read the status of the pair of regions", watched);
+
         if observed.primary.is_some() && self.password_checked_on != observed.primary {
             let ready = match self.context.admin.users.ensure_password_accepted(&id).await {
                 Ok(()) => self.context.admin.imports.resume(&self.service).await,
@@ -329,6 +339,9 @@ impl Reconciler {
             let verified = self.context.backups.verified_ms(id)?;
             let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
             self.conditions.insert(alerts::FULL_BACKUP, overdue);
+
+            let of_pair = self.pairing().conditions(id)?;
+            self.conditions.extend(of_pair);
         }
 
         let monitoring = &self.context.monitoring;
@@ -337,8 +350,8 @@ impl Reconciler {
     }
 
     /// Returns the planner's next action, with two exceptions. A node replacement is skipped during
-    /// its cooldown. A restore becomes an alarm while it is backing off, or if the console cannot
-    /// stop the service.
+    /// its cooldown. A restore becomes an alarm while it is backing off, if the console cannot stop
+    /// the service, or if it would make a standby region writable without a user's request.
     fn next_action(&self, spec: &ServiceSpec, observed: &ServiceStatus) -> Option<Action> {
         let mut action = planner::next(spec, observed);
 
@@ -359,6 +372,16 @@ impl Reconciler {
             // Stopping the service would stop its supervisor, and this console with it.
             let why = "the disks are lost, and the service is not supervised by this console; \
                        stop it and restore it with `pontoon backup restore --in-place`";
+            action = Some(Action::Alarm(why.into()));
+        }
+        let pairs = &self.context.services.pairs;
+        if action == Some(Action::Restore)
+            && !spec.restore
+            && pairs.is_standby(&self.service.id).unwrap_or(true)
+        {
+            let why = "the disks of this standby region are lost; recover it from its archive, \
+                       which makes it writable, and then resync it. Or delete it, and create \
+                       another standby";
             action = Some(Action::Alarm(why.into()));
         }
         if action == Some(Action::Restore)

@@ -34,11 +34,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for one sample.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The commands that the console itself sends regularly, as named in `INFO commandstats`.
-const CONSOLE_COMMANDS: [&str; 5] = [
+const CONSOLE_COMMANDS: [&str; 6] = [
     "info:",
     "latency|histogram:",
     "debug:",
     "acl|list:",
+    "acl|getuser:",
     "config|get:",
 ];
 /// Number of commands sent to take one sample. The primary counts them like client commands, so
@@ -204,6 +205,8 @@ impl Snapshot {
             ),
             Metric::LockWaits => rate(&["cluster_lock_waits"]),
             Metric::LockWaitTime => ratio("cluster_lock_wait_usec", "cluster_lock_waits", 1.0),
+            Metric::StandbyLag => self.field("region_lag_ms").map(|ms| once(ms * 1000.0)),
+            Metric::StandbyLagBytes => self.field("region_lag_bytes").map(once),
         });
         (sample, reading)
     }

@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod check;
+mod paired;
 pub mod permissions;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use pontoon_common::{input, secret};
 use pontoon_console_db::Store;
 use pontoon_console_provisioning::names::hashed;
 use pontoon_console_provisioning::{Error, limits, now_ms};
+use pontoon_console_service_state::pairs::PairRole;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::Service;
 use pontoon_control::shards::service_of;
@@ -228,6 +230,7 @@ impl Users {
         // between would leave the old one valid forever.
         self.store
             .add_old_password(id, &hashed(&old.password), until)?;
+        self.expire_shared_passwords(id, user, &new, until).await?;
         self.services.provider.set_password(id, &new).await?;
         self.services.status_cache.wake(id);
         Ok(())
@@ -243,14 +246,22 @@ impl Users {
             return Ok(());
         };
 
-        let mut session = self.services.admin_session(id).await?;
-        let user = execute(&mut session, &["ACL", "GETUSER", &published.user]).await?;
-
         let reset_setting = format!("{STALE_PASSWORDS}/{id}");
         let must_reset = self
             .store
             .setting(&reset_setting)?
             .is_some_and(|v| v == "yes");
+        // The other region may have set the passwords, and its clients depend on them.
+        match self.services.pairs.get(id)? {
+            Some(pair) if pair.role == PairRole::Standby => return Ok(()),
+            Some(pair) if pair.generation > 0 && !pair.is_restored && !must_reset => {
+                return self.follow_password(id, true).await;
+            }
+            _ => {}
+        }
+
+        let mut session = self.services.admin_session(id).await?;
+        let user = execute(&mut session, &["ACL", "GETUSER", &published.user]).await?;
         let is_accepted = field_of(&user, "passwords").contains(&hashed(&published.password));
         if is_accepted && !must_reset {
             return Ok(());
@@ -283,6 +294,11 @@ impl Users {
             // stay.
             let published = deployment.and_then(|p| p.connection);
             if published.is_some_and(|c| hashed(&c.password) == hash) {
+                continue;
+            }
+
+            // The source revokes the password, unless this standby is promoted first.
+            if self.services.pairs.is_standby(&id)? {
                 continue;
             }
 

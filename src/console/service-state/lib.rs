@@ -8,6 +8,7 @@ mod changes;
 mod durability;
 pub mod events;
 mod http;
+pub mod pairs;
 pub mod remote;
 pub mod services;
 pub mod status_cache;

@@ -18,6 +18,7 @@ use pontoon_net::tls::peer::Credentials;
 use crate::changes::Changes;
 use crate::durability::Durabilities;
 use crate::http::HttpServices;
+use crate::pairs::Pairs;
 use crate::remote::Remotes;
 use crate::status_cache::StatusCache;
 use crate::tiering::Tierings;
@@ -36,6 +37,7 @@ pub struct Services {
     pub durabilities: Durabilities,
     pub tierings: Tierings,
     pub http: HttpServices,
+    pub pairs: Pairs,
     pub changes: Changes,
 }
 
@@ -56,6 +58,7 @@ impl Services {
             durabilities: Durabilities::new(store.clone(), changes.clone()),
             tierings: Tierings::new(store.clone(), changes.clone()),
             http: HttpServices::new(changes.clone()),
+            pairs: Pairs::new(store.clone(), changes.clone()),
             store,
             changes,
         }

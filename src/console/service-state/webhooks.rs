@@ -44,8 +44,8 @@ use queue::Queue;
 
 /// How long a receiver may take to answer.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The event kinds that are sent to webhooks, in addition to `outage` and `alert`. These are the
-/// events that may need someone's attention.
+/// The event kinds that are sent to webhooks, in addition to `outage`, `alert` and `standby`.
+/// These are the events that may need someone's attention.
 pub const KINDS: [&str; 7] = [
     "problem",
     "failover",

@@ -5,6 +5,7 @@
 mod create;
 mod document;
 mod events;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,6 +84,7 @@ pub(crate) fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(recover))
         .routes(routes!(restart_node))
         .merge(events::router())
+        .merge(standby::router())
         .merge(super::settings::api())
         .merge(super::acl_users::routes::api())
         .merge(super::browser::api())
@@ -378,6 +380,8 @@ struct DeletionOptions {
 /// Its last writes are archived first. If that fails, the disks are kept and the service's
 /// `deletion_blocked` gives the cause, until a retry succeeds or the request is repeated with
 /// `accept_loss`. The backups are kept for seven days, during which the service can be restored.
+///
+/// The source of a standby region is refused. Deleting a standby detaches a source on this console.
 #[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])),
     params(("id" = String, Path), DeletionOptions),
     responses((status = 202, body = DetailedOverview), CommonErrors))]

@@ -22,10 +22,13 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_console_controller::Console;
+use pontoon_console_controller::standby::StandbyStatus;
 use pontoon_console_monitoring::metrics_history::Sample;
 use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::Health;
+use pontoon_control::shards::service_of;
 
 use super::problem::{CommonErrors, Problem};
 use super::user::TokenUser;
@@ -53,7 +56,9 @@ async fn metrics(
         let id = overview.service.id;
         let latest = operations.samples(&id).ok().and_then(|mut all| all.pop());
         let reachable = overview.nodes.iter().filter(|node| node.answers).count();
+        let standby = operations.standby_status(&id).unwrap_or_default();
         services.push(ServiceMetrics {
+            standby: standby.filter(|_| service_of(&id) == id),
             name: overview.service.name,
             health: overview.health,
             reachable,
@@ -101,6 +106,7 @@ struct ServiceMetrics {
     archived_ms: Option<i64>,
     verified_ms: Option<i64>,
     durability: Option<DurabilityStatus>,
+    standby: Option<StandbyStatus>,
 }
 
 impl Scrape {
@@ -159,6 +165,37 @@ impl Scrape {
             }
         }
         Ok(())
+    }
+
+    fn encode_pairs(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_standby",
+            "1 if the service is the standby in a pair of regions, 0 if it is the source.",
+            |service| {
+                Some(u32::from(
+                    service.standby.as_ref()?.role == PairRole::Standby,
+                ))
+            },
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_standby_link_up",
+            "1 while the standby region is following its source.",
+            |service| Some(u32::from(service.standby.as_ref()?.link_up)),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_standby_lag_seconds",
+            "Age of the oldest write that the standby region may lack.",
+            |service| service.standby.as_ref()?.lag_seconds,
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_standby_lag_bytes",
+            "Size of the log that the standby region lacked at its last report.",
+            |service| service.standby.as_ref()?.lag_bytes,
+        )
     }
 
     fn encode_events(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
@@ -234,6 +271,7 @@ impl Collector for Scrape {
             "The longest that an acknowledged write was recently uncommitted.",
             |service| Some(service.durability.as_ref()?.lag_ms as f64 / 1000.0),
         )?;
+        self.encode_pairs(encoder)?;
         self.encode_events(encoder)
     }
 }
@@ -253,6 +291,7 @@ mod tests {
             archived_ms: None,
             verified_ms: None,
             durability: None,
+            standby: None,
         }
     }
 
@@ -315,6 +354,10 @@ pontoon_service_verified_timestamp_seconds{service="s-1"} 1795600000
 pontoon_service_durability_async{service="s-1"} 1
 # TYPE pontoon_service_async_lag_seconds gauge
 pontoon_service_async_lag_seconds{service="s-1"} 0.025
+# TYPE pontoon_service_standby gauge
+# TYPE pontoon_service_standby_link_up gauge
+# TYPE pontoon_service_standby_lag_seconds gauge
+# TYPE pontoon_service_standby_lag_bytes gauge
 # TYPE pontoon_events_total counter
 pontoon_events_total{kind="problem"} 0"#;
         assert_eq!(lines.collect::<Vec<_>>().join("\n"), expected);

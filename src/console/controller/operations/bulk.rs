@@ -18,6 +18,7 @@ impl Operations {
         pattern: &str,
     ) -> Result<KeyDeletion, Error> {
         self.authorize_change(id)?;
+        self.check_not_standby(id, "data")?;
         let permit = self.acquire_query_permit(id).await?;
         let deletion = self
             .console
@@ -52,6 +53,7 @@ impl Operations {
         deletion: &str,
     ) -> Result<KeyDeletion, Error> {
         self.authorize_change(id)?;
+        self.check_not_standby(id, "data")?;
         self.console
             .admin
             .key_deletions

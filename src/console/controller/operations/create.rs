@@ -13,7 +13,8 @@ use pontoon_control::shards;
 use pontoon_control::tiering;
 use pontoon_control::workload::Workload;
 
-use super::Operations;
+use super::standby::Inherited;
+use super::{Operations, StandbySource};
 
 /// What a new service starts with.
 #[derive(Debug, Default)]
@@ -27,11 +28,22 @@ pub struct CreateOptions {
     pub shards: Option<u64>,
     /// The ID of a release. The default is the catalog's first.
     pub release: Option<String>,
+    /// Makes the service a standby region. An empty plan and the release then default to the
+    /// source's.
+    pub standby: Option<StandbySource>,
 }
 
 impl CreateOptions {
-    fn shard_count(&self) -> Result<u16, Error> {
-        shards::checked_count(self.shards.unwrap_or(1)).map_err(Error::Invalid)
+    fn shard_count(&self, inherited: Option<&Inherited>) -> Result<u16, Error> {
+        let count = shards::checked_count(self.shards.unwrap_or(1)).map_err(Error::Invalid)?;
+        match inherited.map(|inherited| inherited.shards) {
+            Some(needed) if self.shards.is_some() && count != needed => {
+                Err(Error::Invalid(format!(
+                    "a standby has as many shards as its source, which has {needed}; omit shards"
+                )))
+            }
+            needed => Ok(needed.unwrap_or(count)),
+        }
     }
 }
 
@@ -61,8 +73,10 @@ impl Operations {
         let (request, settings) = self.checked_creation(request, options)?;
         let plan = console.services.catalog.chosen(&request.plan)?;
         let runtime = console.services.runtime(&request.cloud, &request.region);
-        let is_tiered = is_tiered(&settings);
-        let count = options.shard_count()?;
+        let inherited = self.inherited_by(options)?;
+        let source = inherited.as_ref().and_then(|i| i.source.as_ref());
+        let is_tiered = is_tiered(&settings) || self.has_tiered_source(inherited.as_ref());
+        let count = options.shard_count(inherited.as_ref())?;
         console.services.check_service_limit(count)?;
 
         let port = |taken: &[u16]| console.launcher.free_ports(taken, count, |_, _| {});
@@ -74,9 +88,11 @@ impl Operations {
         let mut releases = console.services.catalog.releases.iter();
         let release = releases.find(|r| r.is_for(containers));
         let release = release.map_or(catalog::OWN, |r| &r.id);
+        let of_source = source.and_then(|s| console.services.catalog.release(&s.release));
+        let release = of_source.map_or(release, |r| &r.id);
         let release = options.release.as_deref().unwrap_or(release);
 
-        let service = console.admin.workloads.create_with(&id, settings, || {
+        let insert = || {
             if is_tiered {
                 for shard in shards::ids_of(&id, count) {
                     console.services.tierings.mark_disk_applied(&shard)?;
@@ -92,9 +108,18 @@ impl Operations {
             let service = new_service(&id, org, (&request, memory, release));
             store.add_kubernetes_shards(&service, false, count)?;
             Ok(service)
-        })?;
+        };
+        let service = match &options.standby {
+            Some(standby) => self.create_standby(&id, standby, insert)?,
+            None => console.admin.workloads.create_with(&id, settings, insert)?,
+        };
 
+        let standby = match source {
+            Some(source) => format!(" as a standby region of {}", source.name),
+            None => " as a standby region".into(),
+        };
         let purpose = match (options.workload, is_tiered) {
+            _ if inherited.is_some() => &standby,
             (Workload::Database, false) => "",
             (Workload::Database, true) => " as a tiered database",
             (Workload::Cache, false) => " as a cache",
@@ -128,19 +153,34 @@ impl Operations {
     ) -> Result<(Create, Vec<(String, String)>), Error> {
         let services = &self.console.services;
         let name = checked_name(&request.name)?;
-        let plan = services.catalog.chosen(&request.plan)?;
+        let inherited = self.inherited_by(options)?;
+        let plan = match &inherited {
+            Some(inherited) if request.plan.is_empty() => inherited.default_plan()?,
+            _ => &request.plan,
+        };
+        let plan = services.catalog.chosen(plan)?;
         let (cloud, region) =
             catalog::find_place(&services.catalog, &request.cloud, &request.region)?;
 
         let runtime = services.runtime(&cloud.id, &region.id);
         let settings = self.initial_settings(options)?;
-        if is_tiered(&settings) {
+        if let Some(inherited) = &inherited {
+            inherited.check(plan, runtime)?;
+            if !settings.is_empty() {
+                return Err(Error::Invalid(
+                    "a standby gets its workload, tiering, settings and allow-list from its \
+                     source; omit them"
+                        .into(),
+                ));
+            }
+        }
+        if is_tiered(&settings) || self.has_tiered_source(inherited.as_ref()) {
             services.check_tiered_size(plan, runtime)?;
         } else {
             services.check_size(plan, runtime)?;
         }
 
-        let count = options.shard_count()?;
+        let count = options.shard_count(inherited.as_ref())?;
         services.check_shards_fit(plan, runtime, count)?;
         if let Some(release) = &options.release {
             self.check_release_exists(release, runtime != Runtime::Local)?;
@@ -153,6 +193,17 @@ impl Operations {
             plan: plan.id.clone(),
         };
         Ok((request, settings))
+    }
+
+    fn inherited_by(&self, options: &CreateOptions) -> Result<Option<Inherited>, Error> {
+        let source = options.standby.as_ref();
+        source.map(|source| self.inherited(source)).transpose()
+    }
+
+    /// Whether a standby is known to need the larger disk for its first copy.
+    fn has_tiered_source(&self, inherited: Option<&Inherited>) -> bool {
+        let source = inherited.and_then(|inherited| inherited.source.as_ref());
+        source.is_some_and(|source| self.console.services.tierings.get(&source.id).is_some())
     }
 
     /// Returns the checked and normalized settings of a new service.

@@ -113,6 +113,7 @@ impl Operations {
     /// Drops an index and records an event, also if the primary did not reply.
     pub async fn drop_index(&self, id: &str, db: u32, name: &[u8]) -> Result<(), Error> {
         let _permit = self.acquire_query_permit(id).await?;
+        self.check_not_standby(id, "data")?;
         let result = self.browser().drop_index(id, db, name).await;
         let text = match result {
             Ok(()) => format!("index dropped in database {db}"),
@@ -130,6 +131,7 @@ impl Operations {
     /// not reply, because the edit may have been applied.
     pub async fn edit_key(&self, id: &str, edit: &KeyEdit) -> Result<EditResult, Refusal> {
         let _permit = self.acquire_query_permit(id).await?;
+        self.check_not_standby(id, "data")?;
         let result = self.browser().edit_key(id, edit).await;
         let db = edit.db;
         let text = match &result {

@@ -12,6 +12,7 @@ impl Operations {
     /// Fails if an import is already running, or the source URI is invalid.
     pub fn import(&self, id: &str, source: &str, replace: bool) -> Result<Import, Error> {
         let service = self.authorize_change(id)?;
+        self.check_not_standby(id, "data")?;
         self.console
             .admin
             .imports

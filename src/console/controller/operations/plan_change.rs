@@ -9,6 +9,7 @@ use pontoon_config as config;
 use pontoon_console_backups::GRACE_DAYS;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::{Plan, Runtime, mib_text};
+use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::model::Service;
 use pontoon_control::planner::shape_of;
 
@@ -56,6 +57,10 @@ impl Operations {
                 let text = |percent| format!("{percent}% of one CPU");
                 change.limit("CPU", old.cpu_percent, new.cpu_percent, text);
             }
+        }
+
+        if let Some(pair) = console.services.pairs.get(id)? {
+            change.pair(pair.role, service.memory_mib, new.memory_mib);
         }
 
         let text = "Nodes change one at a time. The service keeps its URI and its data, but \
@@ -110,6 +115,19 @@ impl PlanChange {
                 format!("The service will have {}.", new.nodes),
             );
         }
+    }
+
+    fn pair(&mut self, role: PairRole, old_mib: u32, new_mib: u32) {
+        let text = match role {
+            PairRole::Source if new_mib > old_mib => {
+                "The standby region needs as much memory, or it stops following when it is full."
+            }
+            PairRole::Standby if new_mib < old_mib => {
+                "The source must not have more memory than this standby region; shrink it first."
+            }
+            _ => return,
+        };
+        self.add(false, text.into());
     }
 
     fn memory(&mut self, old: u64, new: u64) {

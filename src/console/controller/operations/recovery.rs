@@ -10,6 +10,7 @@ use pontoon_console_db::Tombstone;
 use pontoon_console_provisioning::backup::Forked;
 use pontoon_console_provisioning::restore_target::RestoreChoice;
 use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::model::Role;
 use pontoon_control::shards::service_of;
 
@@ -34,7 +35,8 @@ pub struct RestoreAccepted {
     pub overview: DetailedOverview,
     /// The state that is being restored, in words.
     pub target: String,
-    /// Set if the restore changes nothing, or the latest writes could not be archived first.
+    /// Set if the restore changes nothing or stops a standby region, or the latest writes could not
+    /// be archived first.
     pub warning: Option<String>,
 }
 
@@ -57,12 +59,26 @@ impl Operations {
     ) -> Result<RestoreAccepted, Error> {
         let service = self.authorize_change(id)?;
         self.check_managed_here(id, "stop it and restore it from the command line")?;
+        let pair = self.console.services.pairs.get(id)?;
+        if pair.as_ref().is_some_and(|p| p.role == PairRole::Standby) {
+            return Err(Error::Conflict(format!(
+                "{} is a standby region, and a restore would make it a second source; fork it, or \
+                 restore its source and then resync it",
+                service.name
+            )));
+        }
+
         let state = self.console.backups.resolve(&service, choice).await?;
-        let (needed, warning) = self
+        let (needed, mut warning) = self
             .console
             .backups
             .prepare_restore(&service, &state)
             .await?;
+        if pair.is_some() {
+            let text = "the standby region stops following, and keeps its data until you resync it";
+            warning = Some(warning.map_or(text.into(), |other| format!("{other}; {text}")));
+        }
+
         let count = self.console.services.shard_count(id)?;
         if needed > count {
             self.check_room_for_shards(&service, count, needed)?;

@@ -90,6 +90,7 @@ impl Operations {
             && unfinished.is_some_and(|change| !change.may_evict && !change.is_ending);
         let mut survey = Survey::default();
         if goal != current {
+            self.check_not_standby(id, "number of shards")?;
             let plan = next_plan.unwrap_or_else(|| service.plan.clone());
             self.check_room_for_shards(&Service { plan, ..service }, count, goal)?;
             let mut sessions = Vec::new();

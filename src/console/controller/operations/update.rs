@@ -107,6 +107,7 @@ impl Operations {
         if (service.plan.as_str(), service.memory_mib) == (plan, new.memory_mib) {
             return Ok(());
         }
+        self.check_standby_plan(&service, new)?;
 
         let mut changes = self.console.services.changes.subscribe();
         let deadline = Instant::now() + STARTUP_TIMEOUT;

@@ -22,6 +22,7 @@ impl Operations {
     /// Fails if the service has no primary.
     pub async fn rotate(&self, id: &str, overlap: Duration) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
+        self.check_not_standby(id, "password")?;
         if overlap > OVERLAP_MAX {
             return Err(Error::Invalid(format!(
                 "the old password can remain valid for at most {} days",
@@ -77,6 +78,7 @@ impl Operations {
         durability: UserDurability,
     ) -> Result<String, Error> {
         self.authorize_change(id)?;
+        self.check_not_standby(id, "users")?;
         let name = member_name(name)?;
         let _guard = self.console.admin.settings.locks.lock(id).await;
         let password = self
@@ -102,6 +104,7 @@ impl Operations {
         update: &UserUpdate,
     ) -> Result<User, Error> {
         self.authorize_change(id)?;
+        self.check_not_standby(id, "users")?;
         if update.access.is_none() && update.durability.is_none() {
             return Err(Error::Invalid(
                 "nothing to change; give preset, permissions or durability".into(),
@@ -161,6 +164,7 @@ impl Operations {
     /// Fails if there is no such user, or if `name` is the default user.
     pub async fn remove_user(&self, id: &str, name: &str) -> Result<(), Error> {
         self.authorize_change(id)?;
+        self.check_not_standby(id, "users")?;
         if name == "default" {
             return Err(Error::Invalid(
                 "cannot remove the default user, which the URI uses; rotate its password instead"

@@ -83,7 +83,11 @@ impl Reconciler {
 
         self.prepare_shards()?;
         let template = self.node_template(deployment)?;
-        self.provider().start(&self.service, &template).await?;
+        if !self.needs_first_copy()? {
+            self.provider().start(&self.service, &template).await?;
+        } else if !self.start_standby(&template).await? {
+            return Ok(());
+        }
         self.note("start", "service started".into());
         Ok(())
     }
@@ -160,6 +164,7 @@ impl Reconciler {
         self.stop_for_restore().await?;
 
         let id = &self.service.id;
+        self.context.services.pairs.forget_clusters(id)?;
         match self.provider().stand_in(id).await {
             Ok(loading_responder) => self.loading_responder = Some(loading_responder),
             Err(error) => tracing::warn!(%error, id, "cannot reply LOADING during the restore"),

@@ -42,6 +42,8 @@ pub enum Metric {
     CrossingRequests,
     LockWaits,
     LockWaitTime,
+    StandbyLag,
+    StandbyLagBytes,
 }
 
 /// The unit of a series.
@@ -63,9 +65,9 @@ impl Metric {
         match self {
             Operations | Evictions | LockWaits => Unit::PerSecond,
             CommitP50 | CommitP99 | ExecutionP50 | ExecutionP99 | AsyncLag => Unit::Microseconds,
-            DiskReadLatency | LockWaitTime => Unit::Microseconds,
+            DiskReadLatency | LockWaitTime | StandbyLag => Unit::Microseconds,
             CrossingRequests => Unit::Percent,
-            UsedMemory | Maxmemory | Disk | UsedData | Maxdata => Unit::Bytes,
+            UsedMemory | Maxmemory | Disk | UsedData | Maxdata | StandbyLagBytes => Unit::Bytes,
             HitRate | HitRateHalf | HitRateDouble | Cpu | UsedCapacity | DiskReads => Unit::Percent,
             Connections | Lag => Unit::Count,
             NetworkIn | NetworkOut => Unit::BytesPerSecond,
@@ -77,7 +79,7 @@ impl Metric {
     fn keeps_maximum(self) -> bool {
         matches!(
             self,
-            Metric::CommitP99 | Metric::ExecutionP99 | Metric::AsyncLag
+            Metric::CommitP99 | Metric::ExecutionP99 | Metric::AsyncLag | Metric::StandbyLag
         ) || matches!(self.unit(), Unit::Bytes | Unit::Count)
     }
 }

@@ -34,8 +34,8 @@ fn combine<'a>(metric: Metric, readings: impl Iterator<Item = &'a Reading>) -> O
         let weight = a_weight + b_weight;
         let value = match metric {
             Operations | UsedMemory | Maxmemory | Evictions | Connections | Cpu | Disk
-            | NetworkIn | NetworkOut | UsedData | Maxdata | LockWaits => a + b,
-            CommitP99 | ExecutionP99 | Lag | AsyncLag | UsedCapacity => a.max(b),
+            | NetworkIn | NetworkOut | UsedData | Maxdata | LockWaits | StandbyLagBytes => a + b,
+            CommitP99 | ExecutionP99 | Lag | AsyncLag | UsedCapacity | StandbyLag => a.max(b),
             CommitP50 | ExecutionP50 | HitRate | HitRateHalf | HitRateDouble | DiskReads
             | DiskReadLatency | CrossingRequests | LockWaitTime => {
                 (a * a_weight + b * b_weight) / weight

@@ -15,6 +15,7 @@ use pontoon_control::events::{Details, FAILOVER, OUTAGE};
 use pontoon_control::model::Principal;
 
 use super::{Format, KINDS};
+use crate::pairs::STANDBY;
 
 /// Maximum length in bytes of an event's text in a Slack message. Longer texts are truncated.
 const SLACK_TEXT_LEN_MAX: usize = 2000;
@@ -53,7 +54,7 @@ impl Payload {
     ) -> Option<Payload> {
         let kind = match event.kind {
             _ if details.is_primary_change() => FAILOVER,
-            kind if kind == OUTAGE || kind == ALERT || KINDS.contains(&kind) => kind,
+            kind if [OUTAGE, ALERT, STANDBY].contains(&kind) || KINDS.contains(&kind) => kind,
             _ => return None,
         };
 

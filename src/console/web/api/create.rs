@@ -19,7 +19,7 @@ use utoipa_axum::routes;
 
 use pontoon_common::input;
 use pontoon_console_controller::Console;
-use pontoon_console_controller::operations::{CreateOptions, RequestKey};
+use pontoon_console_controller::operations::{CreateOptions, RequestKey, StandbySource};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::settings::values;
 use pontoon_control::model::{Create, Service};
@@ -29,7 +29,7 @@ use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
 use crate::user::TokenUser;
 
 /// The fields of [`NewService`].
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 13] = [
     "name",
     "cloud",
     "region",
@@ -41,6 +41,8 @@ const FIELDS: [&str; 11] = [
     "settings",
     "allow_list",
     "deletion_protection",
+    "standby_of",
+    "standby_invitation",
 ];
 /// A name of this many letters may have two typing errors, and a shorter one may have one.
 const LONG_NAME_LEN: usize = 8;
@@ -119,7 +121,8 @@ impl Addresses {
 }
 
 /// A request to create a service.
-#[derive(Debug, Deserialize, ToSchema)]
+// It may hold a secret, and so has no `Debug`.
+#[derive(Deserialize, ToSchema)]
 #[schema(as = Create)]
 struct NewService {
     /// Display name, 1 to 60 characters.
@@ -130,8 +133,9 @@ struct NewService {
     /// ID of a region in the catalog. Defaults to the cloud's first region.
     #[serde(default)]
     region: String,
-    /// ID of a plan in the catalog, such as `startup` or `premium-16`.
-    plan: String,
+    /// ID of a plan in the catalog, such as `startup` or `premium-16`. Only a standby may omit it,
+    /// and then gets its source's.
+    plan: Option<String>,
     /// `database` (the default) has synchronous writes and no eviction. `cache` has asynchronous
     /// writes and evicts by `allkeys-s3fifo`, from before the service is `running`.
     workload: Option<Workload>,
@@ -152,6 +156,11 @@ struct NewService {
     /// Whether requests to delete the service are refused.
     #[serde(default)]
     deletion_protection: bool,
+    /// Makes the service a standby region of the service with this ID.
+    standby_of: Option<String>,
+    /// Makes the service a standby region of a service that this console does not run. The value is
+    /// the text of that service's invitation, and is never returned.
+    standby_invitation: Option<String>,
 }
 
 /// A new service.
@@ -159,6 +168,8 @@ struct NewService {
 struct CreatedService {
     #[serde(flatten)]
     service: Service,
+    /// The ID of the service of which this one was created as a standby.
+    standby_of: Option<String>,
     /// One sentence for each field of the request that was ignored.
     warnings: Vec<String>,
     /// Whether an earlier request with the same `Idempotency-Key` has created the service.
@@ -183,6 +194,7 @@ async fn create(
     };
 
     let created = CreatedService {
+        standby_of: operations.standby_of(&service.id)?,
         service,
         warnings,
         replayed,
@@ -218,7 +230,13 @@ fn parse_request(
     let new: NewService = new.map_err(|e| Error::Invalid(e.to_string()))?;
     let mut settings: Vec<_> = new.settings.into_iter().flatten().collect();
     settings.extend(new.allow_list.map(Addresses::into_setting).transpose()?);
+    let standby = standby_source(new.standby_of, new.standby_invitation)?;
+    if new.plan.is_none() && standby.is_none() {
+        return Err(Error::Invalid("missing field `plan`".into()));
+    }
+
     let options = CreateOptions {
+        standby,
         workload: new.workload.unwrap_or_default(),
         is_tiered: new.tiered,
         shards: new.shards,
@@ -230,9 +248,29 @@ fn parse_request(
         name: new.name,
         cloud: new.cloud,
         region: new.region,
-        plan: new.plan,
+        plan: new.plan.unwrap_or_default(),
     };
     Ok((request, options, warnings))
+}
+
+fn standby_source(
+    service: Option<String>,
+    invitation: Option<String>,
+) -> Result<Option<StandbySource>, Error> {
+    let refuse = |text: &str| Err(Error::Invalid(text.into()));
+    let service = service.as_deref().map(input::trim);
+    match (service, invitation.as_deref().map(input::trim)) {
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => refuse("give standby_of or standby_invitation, not both"),
+        // An empty value is often an unset variable, and must not create a writable service.
+        (Some(""), None) => refuse("standby_of is empty; give the ID of the source, or omit it"),
+        // The error for an unknown ID would quote the secrets.
+        (Some(id), None) if id.contains('{') => {
+            refuse("standby_of takes a service ID; give an invitation as standby_invitation")
+        }
+        (Some(id), None) => Ok(Some(StandbySource::Service(id.into()))),
+        (None, Some(text)) => Ok(Some(StandbySource::Invitation(text.into()))),
+    }
 }
 
 /// Returns the warning about an unknown field, or an error if it resembles a known one.

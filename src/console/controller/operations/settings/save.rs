@@ -210,6 +210,13 @@ impl Operations {
             }
         }
 
+        if Setting::named(name).is_some()
+            && let Err(refusal) = self.check_not_standby(&service.id, "settings")
+        {
+            let is_unchanged = is_same_value(name, &value, &current);
+            return is_unchanged.then_some(None).ok_or(refusal.into());
+        }
+
         if name == "allow-list"
             && let Some(address) = request.keep_allowed
             && !value

@@ -1,0 +1,243 @@
+//! What a reconciler does for a service that is paired with another region.
+//!
+//! Invariants:
+//! - A standby never starts without its link, because it would be an empty, writable service.
+//! - The reconciler does not act while the supervisor switches to a new copy.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+
+use pontoon_admin_client::Topology;
+use pontoon_console_backups::{GRACE_DAYS, GRACE_MS};
+use pontoon_console_monitoring::availability::Expectation;
+use pontoon_console_provisioning::provider::{Deployment, NodeTemplate};
+use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::pairs::{PairRole, STANDBY, Unreplicated, for_console};
+use pontoon_control::events::PROBLEM;
+use pontoon_control::model::DesiredState;
+use pontoon_control::planner::Action;
+use pontoon_control::shards::service_of;
+use pontoon_net::outbound::Policy;
+use pontoon_supervisor::{Cluster, read_spec, region};
+
+use super::observe::observe;
+use super::{POLL_INTERVAL, Reconciler};
+use crate::standby::{Pairing, parse_invitation};
+
+/// The shortest time between two requests for the status of a pair.
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a standby is checked for a password that its source has revoked.
+const PASSWORD_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the host name in an invitation may take to resolve.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a reconciler remembers about its service's pair.
+#[derive(Default)]
+pub(super) struct Tracker {
+    status_read: Option<Instant>,
+    password_checked: Option<Instant>,
+    role: Option<PairRole>,
+}
+
+/// Whether `interval` has passed since `last`. If so, `last` becomes the current time.
+fn is_due(last: &mut Option<Instant>, interval: Duration) -> bool {
+    let is_due = last.is_none_or(|at| at.elapsed() >= interval);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
+}
+
+/// Fails unless `--allow-outbound` permits the source's `endpoint`, which a user has supplied.
+async fn check_outbound(endpoint: &str) -> anyhow::Result<()> {
+    let parts = endpoint.rsplit_once(':');
+    let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parts.context("the invitation has an invalid endpoint")?;
+
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(endpoint)).await;
+    let found = found.into_iter().flatten().flatten().collect();
+    let allowed = Policy::current().select(host.trim_matches(['[', ']']), port, found);
+    allowed.with_context(|| format!("cannot connect to the source at {endpoint}"))?;
+    Ok(())
+}
+
+impl Reconciler {
+    pub(super) fn pairing(&self) -> Pairing<'_> {
+        Pairing {
+            services: &self.context.services,
+            events: &self.context.events,
+        }
+    }
+
+    /// Whether the service is a standby that has no data yet.
+    pub(super) fn needs_first_copy(&self) -> anyhow::Result<bool> {
+        let id = &self.service.id;
+        if service_of(id) != id || !self.context.services.pairs.is_standby(id)? {
+            return Ok(false);
+        }
+        let spec = read_spec(&self.pairing().dir(id)?)?;
+        Ok(spec.is_none_or(|spec| !spec.formed))
+    }
+
+    /// Starts a new standby, which takes its first copy. Returns false if the service was powered
+    /// off or deleted meanwhile.
+    pub(super) async fn start_standby(&self, template: &NodeTemplate) -> anyhow::Result<bool> {
+        let services = &self.context.services;
+        let id = &self.service.id;
+        let starting = async {
+            self.accept_invitation().await?;
+            services.provider.start(&self.service, template).await
+        };
+        let cancelled = async {
+            let is_wanted = || services.service(id).map(|s| s.wanted == DesiredState::On);
+            while is_wanted().unwrap_or(true) {
+                let _ = tokio::time::timeout(POLL_INTERVAL, self.wakeup.notified()).await;
+            }
+        };
+
+        let started = tokio::select! {
+            started = starting => started,
+            () = cancelled => return Ok(false),
+        };
+        let error = started.err().map(|e| for_console(&format!("{e:#}")));
+        let shown = error.clone();
+        services.pairs.observe(id, |o| o.start_error = shown);
+        error.map_or(Ok(true), |text| Err(anyhow!(text)))
+    }
+
+    /// Gives the directory of a new standby its link and its passwords, unless it has them.
+    async fn accept_invitation(&self) -> anyhow::Result<()> {
+        let pairing = self.pairing();
+        let pairs = &self.context.services.pairs;
+        let id = &self.service.id;
+
+        if !pairing.has_link(id) {
+            let source = pairs.get(id)?.and_then(|pair| pair.peer_service);
+            let invitation = match (source, pairs.invitation(id)?) {
+                (Some(source), _) => {
+                    let invited = pairing.invite(&source, Some(id)).await;
+                    invited.with_context(|| format!("cannot pair with the source {source}"))?
+                }
+                (None, Some(text)) => {
+                    let invitation = parse_invitation(&text)?;
+                    check_outbound(&invitation.link.peer).await?;
+                    invitation
+                }
+                (None, None) => anyhow::bail!(
+                    "the standby has neither data nor a source; delete it, and create another"
+                ),
+            };
+            invitation.accept_in(&pairing.dir(id)?)?;
+        }
+        pairs.forget_invitation(id)
+    }
+
+    /// Notices that the supervisor replaces the data with a new copy. Returns true while it does.
+    pub(super) fn follow_copy(&mut self, deployment: Option<&Deployment>) -> anyhow::Result<bool> {
+        let context = self.context.clone();
+        let pairs = &context.services.pairs;
+        let id = self.service.id.clone();
+        let (Some(deployment), Some(_)) = (deployment, pairs.get(&id)?) else {
+            return Ok(false);
+        };
+
+        // The supervisor releases the directory for a moment, and must not be started again then.
+        // The cluster ID is read afterwards, so that one of the two shows the switch.
+        let dir = self.pairing().dir(&id)?;
+        let is_between = !deployment.supervised && region::is_locked(&dir);
+        let spec = Cluster::at(&dir).spec().ok();
+        let Some(cluster) = spec.filter(|spec| spec.formed).map(|spec| spec.cluster_id) else {
+            return Ok(false);
+        };
+
+        let known = pairs.cluster(&id)?;
+        let replaced = known.as_deref().filter(|known| *known != cluster);
+        if let Some(replaced) = replaced {
+            self.note_copy(replaced)?;
+        }
+        if known.as_ref() != Some(&cluster) {
+            pairs.set_cluster(&id, &cluster)?;
+        }
+
+        let is_starting = deployment.supervised && deployment.cluster != cluster;
+        let is_switching = is_between || is_starting || replaced.is_some();
+        if is_switching {
+            self.watch = None;
+            self.primary = None;
+            self.served = false;
+            self.password_checked_on = None;
+            self.availability.expect(Expectation::Restoring);
+            pairs.observe(&id, |observed| observed.is_current = false);
+
+            let view = Topology::default();
+            let deployment = Some(deployment);
+            let status = observe(&self.service, &self.program(deployment), deployment, &view);
+            self.note_outages(&view, Some(&Action::Restore));
+            self.publish_status(deployment, &view, &status, Some(&Action::Start));
+        }
+        Ok(is_switching && self.service.wanted == DesiredState::On)
+    }
+
+    fn note_copy(&self, replaced: &str) -> anyhow::Result<()> {
+        let context = &self.context;
+        let pairs = &context.services.pairs;
+        let id = &self.service.id;
+        context.backups.record_copy(id, replaced)?;
+        let text = format!(
+            "the data was replaced with a new copy from the source; the replaced timeline \
+             {replaced} can be forked for {GRACE_DAYS} days"
+        );
+        self.note(STANDBY, text);
+
+        let reported = pairs.unreplicated(id)?.map(|data| data.timeline);
+        let superseded = context.backups.superseded_timeline(id);
+        if let Some(timeline) = superseded.filter(|name| Some(name) != reported.as_ref()) {
+            let text = format!(
+                "this service may have had writes that the new source lacks; to recover them, fork \
+                 its timeline {timeline} within {GRACE_DAYS} days"
+            );
+            let data = Unreplicated {
+                timeline,
+                kept_until_ms: now_ms() + GRACE_MS,
+            };
+            pairs.set_unreplicated(id, &data)?;
+            self.note(PROBLEM, text);
+        }
+        Ok(())
+    }
+
+    /// Reads the status of the service's pair, if that is due, and keeps its password valid.
+    pub(super) async fn watch_pair(&mut self, has_primary: bool) -> Result<(), Error> {
+        let context = self.context.clone();
+        let pairs = &context.services.pairs;
+        let id = self.service.id.clone();
+        let is_involved =
+            pairs.get(&id)?.is_some() || pairs.is_detaching(&id)? || self.pairing().has_link(&id);
+        if service_of(&id) != id || !is_involved {
+            return Ok(());
+        }
+
+        self.pairing().detach_if_abandoned(&id)?;
+        if !has_primary {
+            pairs.observe(&id, |observed| observed.is_current = false);
+            return Ok(());
+        }
+        if !is_due(&mut self.pair.status_read, STATUS_INTERVAL) {
+            return Ok(());
+        }
+        self.pairing().refresh(&id).await?;
+
+        let role = pairs.get(&id)?.map(|pair| pair.role);
+        if std::mem::replace(&mut self.pair.role, role) != role {
+            self.password_checked_on = None;
+        }
+        let users = &context.admin.users;
+        let is_rotated = users.differing_peer_password(&id).is_some();
+        let is_standby = role == Some(PairRole::Standby);
+        if is_rotated || is_standby && is_due(&mut self.pair.password_checked, PASSWORD_INTERVAL) {
+            users.follow_password(&id, false).await?;
+        }
+        Ok(())
+    }
+}

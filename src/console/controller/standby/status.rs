@@ -1,0 +1,199 @@
+//! Describes a service's part in a pair of regions for the API and the pages, and finds its alerts.
+//!
+//! Invariant: nothing here contacts a node.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use pontoon_common::time::stamp;
+use pontoon_console_monitoring::alerts::{self, Kind};
+use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated, for_console};
+use pontoon_control::model::DesiredState;
+use pontoon_supervisor::region::PROGRESS_FILE;
+
+use super::Pairing;
+
+/// The tolerated lag of a standby region. A failover on either side causes less.
+const LAG_MAX_MS: u64 = 10_000;
+/// How the supervisor's progress message starts while it waits to repeat a copy.
+const COPY_FAILED: &str = "the copy failed";
+
+pub(crate) const RESTORED: &str = "this service was restored, so it accepts writes and is no longer \
+    linked to the other region; resync the service whose data is to be replaced, or detach this one";
+const PASSWORD_OUTDATED: &str = "the source has revoked the password in this standby's URI; use \
+    the source's password, and give it to this console with PUT /api/v1/services/ID/standby/password";
+
+/// A service's part in a pair of regions.
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
+pub struct StandbyStatus {
+    /// The role, which is the last known one while the service has no primary.
+    pub role: PairRole,
+    /// Increases with each promotion; 0 before the standby's first copy.
+    pub generation: u64,
+    /// The other service's endpoint, as `host:port`; null until it is known.
+    pub peer: Option<String>,
+    /// The other service's ID, if the pair was created with `standby_of` and has not been detached.
+    pub peer_service: Option<String>,
+    /// Whether the standby is following its source.
+    pub link_up: bool,
+    /// The age of the oldest write that the standby may lack; null if it is unknown. It keeps
+    /// growing while the link is down.
+    pub lag_seconds: Option<f64>,
+    /// The size of the log that the standby lacked at its last report; null if it is unknown.
+    pub lag_bytes: Option<u64>,
+    /// The time up to which the standby has all writes, in RFC 3339 format; null if it is unknown.
+    pub current_at: Option<String>,
+    /// What is wrong with the pair, and what to do about it; null if nothing is.
+    pub problem: Option<String>,
+    /// The progress of a copy from the source; null if none is being taken.
+    pub copy: Option<String>,
+    /// The data that the service had when it last gave way to the other region, which may hold
+    /// writes that the other region lacks; null if there is none.
+    pub unreplicated: Option<Unreplicated>,
+}
+
+/// Returns the problem that lasts until a user acts, if there is one.
+fn lasting_problem(pair: &Pair, observed: &Observed, progress: Option<&str>) -> Option<String> {
+    if pair.is_restored {
+        return Some(RESTORED.into());
+    }
+    if let Some(failure) = progress.filter(|text| text.starts_with(COPY_FAILED)) {
+        return Some(for_console(failure));
+    }
+
+    // The nodes name a command or a full resource exactly when they cannot continue on their own.
+    let problem = &observed.status.as_ref().filter(|s| !s.link_up)?.problem;
+    let needs_user = problem.contains("`pontoon ") || problem.contains(" full;");
+    needs_user.then(|| for_console(problem))
+}
+
+impl Pairing<'_> {
+    fn copy_progress(&self, id: &str) -> Option<String> {
+        let text = std::fs::read_to_string(self.dir(id).ok()?.join(PROGRESS_FILE)).ok()?;
+        Some(text).filter(|text| !text.is_empty())
+    }
+
+    /// Returns `None` unless the service `id` is paired.
+    pub(crate) fn status(&self, id: &str) -> anyhow::Result<Option<StandbyStatus>> {
+        let pairs = &self.services.pairs;
+        let Some((pair, service)) = pairs.get(id)?.zip(self.services.store.service(id)?) else {
+            return Ok(None);
+        };
+        let observed = pairs.observed(id);
+        let is_on = service.wanted == DesiredState::On;
+        let is_new = pair.generation == 0;
+        let wants_copy = pair.needs_copy || is_new && pair.role == PairRole::Standby;
+        let progress = self.copy_progress(id).filter(|_| wants_copy && is_on);
+
+        let current = observed.status.as_ref();
+        let current = current.filter(|_| observed.is_current && is_on);
+        let link_up = current.is_some_and(|status| status.link_up);
+        let measured = current.filter(|status| status.current_ms != 0 && !status.needs_copy);
+
+        let problem = match current {
+            _ if !is_on => Some("the service is not powered on".into()),
+            _ if is_new => observed.start_error.clone(),
+            None => Some("the service has no primary".into()),
+            Some(_) if link_up => observed
+                .is_password_outdated
+                .then(|| PASSWORD_OUTDATED.into()),
+            Some(status) => lasting_problem(&pair, &observed, progress.as_deref())
+                .or_else(|| Some(for_console(&status.problem)))
+                .filter(|text| !text.is_empty()),
+        };
+        let copy = match progress {
+            Some(text) if !text.starts_with(COPY_FAILED) => Some(text),
+            _ => (wants_copy && is_on).then(|| "waiting for the source".into()),
+        };
+
+        let unreplicated = pairs.unreplicated(id)?;
+        Ok(Some(StandbyStatus {
+            role: pair.role,
+            generation: pair.generation,
+            peer: pair.peer,
+            peer_service: pair.peer_service,
+            link_up,
+            lag_seconds: measured.map(|status| status.lag_ms as f64 / 1000.0),
+            lag_bytes: measured.map(|status| status.lag_bytes),
+            current_at: measured.map(|status| stamp(status.current_ms)),
+            problem,
+            copy,
+            unreplicated: unreplicated.filter(|data| now_ms() < data.kept_until_ms),
+        }))
+    }
+
+    /// The alert conditions of the service `id`, by their pseudo node IDs. Without a primary, the
+    /// last ones remain.
+    pub(crate) fn conditions(&self, id: &str) -> anyhow::Result<[Conditions; 3]> {
+        let pairs = &self.services.pairs;
+        let observed = pairs.observed(id);
+        let pair = pairs.get(id)?.filter(|pair| pair.generation > 0);
+        let progress = pair.as_ref().filter(|pair| pair.needs_copy);
+        let progress = progress.and_then(|_| self.copy_progress(id));
+
+        let stopped = pair.as_ref();
+        let stopped = stopped.and_then(|p| lasting_problem(p, &observed, progress.as_deref()));
+        let status = observed.status.filter(|_| pair.is_some());
+        let late = status.filter(|s| s.lag_ms > LAG_MAX_MS && !s.needs_copy && stopped.is_none());
+        let late = late.map(|status| {
+            let seconds = LAG_MAX_MS / 1000;
+            let cause = if status.link_up {
+                "reduce the source's writes, or check the standby's load and the network".into()
+            } else {
+                format!("the link is down: {}", for_console(&status.problem))
+            };
+            format!("the standby region is over {seconds} s behind; {cause}")
+        });
+        let password = observed.is_password_outdated && pair.is_some();
+
+        let condition = |node, text: Option<String>| {
+            (
+                node,
+                BTreeMap::from_iter(text.map(|text| (Kind::Lag, text))),
+            )
+        };
+        Ok([
+            condition(alerts::REGION_LAG, late),
+            condition(alerts::REGION_STOPPED, stopped),
+            condition(
+                alerts::REGION_PASSWORD,
+                password.then(|| PASSWORD_OUTDATED.into()),
+            ),
+        ])
+    }
+}
+
+/// A pseudo node ID with its alert conditions.
+type Conditions = (u64, BTreeMap<Kind, String>);
+
+#[cfg(test)]
+mod tests {
+    use pontoon_proto::RegionStatus;
+
+    use super::*;
+
+    #[test]
+    fn only_a_problem_that_needs_a_user_lasts() {
+        let lasting = |problem: &str, progress| {
+            let status = RegionStatus {
+                problem: problem.into(),
+                ..RegionStatus::default()
+            };
+            let observed = Observed {
+                status: Some(status),
+                ..Observed::default()
+            };
+            lasting_problem(&Pair::planned(PairRole::Standby, None), &observed, progress)
+        };
+
+        assert_eq!(lasting("connection refused", None), None);
+        assert_eq!(lasting("", Some("1 of 9 MiB copied")), None);
+        assert!(lasting("", Some("the copy failed, and is repeated in 2 s")).is_some());
+        assert!(lasting("the standby's disk is nearly full; free some space", None).is_some());
+        let purged = lasting("no log; run `pontoon dev resync` on the standby", None);
+        assert_eq!(purged.unwrap(), "no log; resync the standby");
+    }
+}
