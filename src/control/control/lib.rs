@@ -9,6 +9,7 @@ pub mod deletion;
 pub mod durability;
 pub mod events;
 pub mod http;
+pub mod invitation;
 pub mod legacy_keys;
 pub mod model;
 pub mod plan;

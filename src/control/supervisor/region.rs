@@ -5,18 +5,20 @@
 //! complete. A standby that has no copy yet never starts as an empty service.
 
 use std::fs::File;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
 use pontoon_common::{fs, input, lock_file, secret};
+use pontoon_control::invitation;
 use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
 
 use crate::replaced::unless_missing;
 use crate::spec::{self, Spec, new_cluster_id};
 use crate::status_file::{SERVICE_PASSWORD, node_dir};
-use crate::{ClusterDir, Plan, certs, shards};
+use crate::{ClusterDir, certs, shards};
 
 /// The directory in which a copy is downloaded, and its nodes are built.
 const STAGING: &str = "copy";
@@ -29,15 +31,17 @@ pub const UNREPLICATED_STORE: &str = "unreplicated";
 pub const UNREPLICATED_KEY: &str = "unreplicated.key";
 pub const UNREPLICATED_ID: &str = "unreplicated.id";
 
-/// What a standby needs from its source. It has secrets, and so no `Debug`.
+/// An invitation that is created from, or accepted in, a cluster directory.
 #[derive(Serialize, Deserialize)]
-pub struct Invitation {
-    pub link: Link,
-    /// The users are replicated, and may refer to this password.
-    password: String,
-    service_password: Option<String>,
-    pub plan: Plan,
-    pub memory_mib: u64,
+#[serde(transparent)]
+pub struct Invitation(invitation::Invitation);
+
+impl Deref for Invitation {
+    type Target = invitation::Invitation;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 pub fn link_path(dir: &Path) -> PathBuf {
@@ -87,7 +91,7 @@ impl Invitation {
 
         let (own, link) = Link::create(&endpoint(&spec), standby.unwrap_or_default())?;
         let service_password = dir.join(SERVICE_PASSWORD);
-        let invitation = Invitation {
+        let invitation = invitation::Invitation {
             link,
             password: certs::password(dir)?,
             service_password: input::read_password(&service_password).ok(),
@@ -95,7 +99,7 @@ impl Invitation {
             memory_mib: spec.memory_mib,
         };
         own.write(&link_path(dir))?;
-        Ok(invitation)
+        Ok(Invitation(invitation))
     }
 
     pub fn read(path: &Path) -> anyhow::Result<Invitation> {
