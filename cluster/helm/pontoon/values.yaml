@@ -19,6 +19,9 @@ watchNamespace: ""
 # Lets the built-in roles view, edit and admin read or change Caches.
 aggregateRoles: true
 
+# Installs a ValidatingAdmissionPolicy that refuses to delete the source of a standby region.
+protectSources: true
+
 # On OpenShift, pods get no fixed user ID, and nodes may publish pod addresses. true, false or auto.
 openshift: auto
 

@@ -38,6 +38,7 @@ fn definition() -> Value {
     settings::define(&mut schema);
     restrict_backups(&mut schema);
     restrict_shards(&mut schema);
+    restrict_region(&mut schema);
 
     // The API server then merges and validates the conditions by their type.
     let conditions = schema.at("status.conditions");
@@ -58,6 +59,7 @@ fn columns() -> Value {
         { "name": "Shards", "type": "integer", "jsonPath": ".spec.shards", "priority": 1 },
         column("Cluster", ".status.clusterId", 1),
         column("Durability", ".status.durability.mode", 1),
+        column("Region", ".status.region.role", 1),
         column("Message", ".status.message", 1),
     ])
 }
@@ -399,6 +401,44 @@ fn restrict_backups(schema: &mut Schema) {
          (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)",
         "spec.restore cannot be added or changed once the cache has started; use \
          spec.restoreInPlace, or create another Cache",
+    );
+}
+
+fn restrict_region(schema: &mut Schema) {
+    schema.name("spec.region.invitationSecret", "the name of a Secret");
+    for field in ["endpoint", "peerEndpoint"] {
+        let host = r"[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?|\[[0-9A-Fa-f:.]+\]";
+        let port = r"[1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]";
+        let message = "must be HOST:PORT, such as cache.example.com:6379";
+        let path = format!("spec.region.{field}");
+        schema.pattern(&path, 260, &format!("({host}):({port})"), message);
+    }
+
+    schema.rule(
+        "spec.region",
+        "!(has(self.invite) && self.invite && has(self.invitationSecret))",
+        "set either invite or invitationSecret",
+    );
+    let is_standby =
+        |spec: &str| format!("has({spec}.region) && has({spec}.region.invitationSecret)");
+    schema.rule(
+        "spec",
+        &format!("!(has(self.restore) && {})", is_standby("self")),
+        "a standby gets its data from its source; remove restore or region.invitationSecret",
+    );
+
+    // A cache that has been paired may get the field back, as when a manifest is reverted.
+    schema.rule(
+        "",
+        &format!(
+            "!({}) || {} || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || \
+             oldSelf.status.clusterId == '' || has(oldSelf.status.region) && \
+             has(oldSelf.status.region.role) && oldSelf.status.region.role != 'none'",
+            is_standby("self.spec"),
+            is_standby("oldSelf.spec")
+        ),
+        "spec.region.invitationSecret cannot be added once the cache has started; create another \
+         Cache as the standby",
     );
 }
 

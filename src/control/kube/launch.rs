@@ -37,7 +37,7 @@ pub mod path {
     pub const VOLUME: &str = "/var/lib/pontoon";
     /// An `emptyDir`, which survives a restart of the container.
     pub const SCRATCH: &str = "/tmp";
-    /// The node's own Secret: `tls.crt`, `tls.key` and `ca.crt`.
+    /// The node's own Secret: `tls.crt`, `tls.key` and `ca.crt`, and the link to another region.
     pub const PEER: &str = "/etc/pontoon/peer";
     /// The Secret for serving clients: `tls.crt`, `tls.key` and `password`.
     pub const SERVER: &str = "/etc/pontoon/server";
@@ -63,7 +63,7 @@ pub mod exit {
     pub const VOLUME_CORRUPT: i32 = 65;
     /// The volume once held this node's data and no longer does.
     pub const VOLUME_EMPTY: i32 = 66;
-    /// The restore or recovery failed before the node served any client.
+    /// The restore, recovery or copy failed before the node served any client.
     pub const RESTORE_FAILED: i32 = 67;
 }
 
@@ -134,6 +134,18 @@ pub enum Origin {
         /// The previous cluster's ID.
         from: String,
     },
+    /// The node copies the other region's data, and becomes the only voter of a standby region.
+    Standby(RegionCopy),
+}
+
+/// What the nodes that a copy replaces knew about their pair of regions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RegionCopy {
+    /// The generation of their data; 0 for a first copy.
+    pub generation: u64,
+    /// The other region's endpoint, for a link that does not name it.
+    pub peer: String,
 }
 
 /// The location of one cluster's archive, and the names of the Secrets needed to read it.

@@ -9,6 +9,7 @@ pub mod image;
 pub mod launch;
 pub mod names;
 pub mod quantity;
+pub mod region;
 pub mod settings;
 pub mod shards;
 pub mod spec;

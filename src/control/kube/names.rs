@@ -59,6 +59,14 @@ pub mod request {
     pub const ROTATE_PASSWORD: &str = "pontoon.dev/rotate-password";
     /// Reissues the certificates that the cache's own CA signed.
     pub const RENEW_CERTIFICATES: &str = "pontoon.dev/renew-certificates";
+    /// Makes a standby region the source, and the source its standby. Nothing is lost.
+    pub const PROMOTE: &str = "pontoon.dev/promote";
+    /// Makes a standby region the source without the other region.
+    pub const FORCE_PROMOTE: &str = "pontoon.dev/force-promote";
+    /// Replaces the data with a new copy from the other region.
+    pub const RESYNC: &str = "pontoon.dev/resync";
+    /// Ends the pairing of a source with its standby region.
+    pub const DETACH: &str = "pontoon.dev/detach";
 }
 
 /// The names that the deletion of a `Cache` uses.
@@ -143,6 +151,22 @@ pub mod reason {
     pub const RESTORE_FAILED: &str = "RestoreFailed";
     /// A change of the number of shards has started or finished.
     pub const RESHARDING: &str = "Resharding";
+    /// The invitation for a standby region was created.
+    pub const INVITED: &str = "Invited";
+    /// A standby region has started to take a copy of its source.
+    pub const COPYING: &str = "Copying";
+    /// That copy is complete.
+    pub const COPIED: &str = "Copied";
+    /// The cache has another role in its pair of regions.
+    pub const ROLE_CHANGED: &str = "RoleChanged";
+    /// A requested promotion is complete.
+    pub const PROMOTED: &str = "Promoted";
+    /// A source has ended its pairing.
+    pub const DETACHED: &str = "Detached";
+    /// A promotion, resync or detachment was refused or has failed.
+    pub const REQUEST_FAILED: &str = "RequestFailed";
+    /// Data that may hold writes which the other region lacks is being replaced.
+    pub const UNREPLICATED: &str = "UnreplicatedWrites";
     /// A cache that was ready has stopped accepting writes.
     pub const OUTAGE: &str = "Outage";
     /// The cache accepts writes again after an outage.
@@ -224,6 +248,11 @@ impl Names<'_> {
     /// The Secret with the addresses of all shards, and an admin certificate for each.
     pub fn shards(&self) -> String {
         self.with("shards")
+    }
+
+    /// The Secret from which a standby region is created.
+    pub fn invitation(&self) -> String {
+        self.with("invitation")
     }
 
     /// The ConfigMap in which the operator records the nodes that it has created.

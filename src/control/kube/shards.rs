@@ -85,6 +85,7 @@ impl CacheSpec {
                 .as_ref()
                 .map(|options| options.for_shard(number)),
             password_secret: None,
+            region: None,
             resharding: None,
             restore,
             restore_in_place: None,

@@ -17,6 +17,7 @@ use pontoon_control::plan::Plan;
 
 use crate::launch::Target;
 use crate::quantity::Quantity;
+use crate::region::RegionOptions;
 use crate::settings::{ALLOW_LIST, Settings};
 use crate::shards::ReshardingOptions;
 use crate::status::CacheStatus;
@@ -123,6 +124,10 @@ pub struct CacheSpec {
     /// writes are discarded, and the cache is offline meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_in_place: Option<RestoreInPlace>,
+    /// Pairs this cache with one in another region, as its source or its standby. The current role
+    /// is in status.region.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region: Option<RegionOptions>,
     /// Why the operator could not deserialize the stored spec. The other fields are then empty.
     #[serde(skip)]
     pub unreadable: Option<String>,

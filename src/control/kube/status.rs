@@ -7,6 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::region::RegionReport;
+
 /// The types of the conditions.
 pub mod condition {
     /// Clients can write through the Service, with the password in the connection Secret.
@@ -17,6 +19,8 @@ pub mod condition {
     pub const DEGRADED: &str = "Degraded";
     /// The log is being archived on schedule.
     pub const ARCHIVING: &str = "Archiving";
+    /// The standby region is following its source. Only a cache with another region has this.
+    pub const REPLICATING: &str = "Replicating";
 }
 
 /// The observed state of a cache.
@@ -29,7 +33,8 @@ pub struct CacheStatus {
     pub phase: String,
     /// The operation in progress, or the problem that blocks it.
     pub message: String,
-    /// The conditions Ready, Progressing, Degraded and Archiving.
+    /// The conditions Ready, Progressing, Degraded and Archiving, and with another region
+    /// Replicating.
     pub conditions: Vec<Condition>,
     /// The ID of the Raft cluster, which is also the timeline of its backups. A restore changes it.
     pub cluster_id: String,
@@ -56,6 +61,8 @@ pub struct CacheStatus {
     pub shards: Vec<ShardReport>,
     /// The number of shards that an unfinished change leads to.
     pub resharding_to: Option<u16>,
+    /// The pair of regions that the cache belongs to, if any.
+    pub region: Option<RegionReport>,
 }
 
 impl CacheStatus {

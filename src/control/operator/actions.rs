@@ -125,6 +125,9 @@ impl Pass<'_> {
             return Ok(());
         };
 
+        if self.is_lost_standby(&action) {
+            return self.replace_lost_standby().await;
+        }
         if !matches!(action, Action::Alarm(_)) {
             self.doing = Some(planner::doing(&action).replace("the service", "the cache"));
             self.is_busy = true;

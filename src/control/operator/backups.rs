@@ -84,6 +84,8 @@ pub(crate) struct Backups {
     finished_ms: u64,
     /// The removal of a node waits until the log is archived.
     pub(crate) is_removal_waiting: bool,
+    /// So does the replacement of the data by a copy of another region.
+    pub(crate) is_copy_waiting: bool,
     prune: Activity,
     verify: Activity,
     /// The start time of the full backup whose verification was last attempted.
@@ -368,7 +370,8 @@ impl Backups {
         now: u64,
     ) {
         let cache = &task.cache;
-        let is_awaited = forks::keep_waiting(cache, now) || self.is_removal_waiting;
+        let is_awaited =
+            forks::keep_waiting(cache, now) || self.is_removal_waiting || self.is_copy_waiting;
         if !self.backup.slot.is_free() || !self.prune.slot.is_free() {
             return;
         }

@@ -247,6 +247,7 @@ impl Pass<'_> {
             issue(&mut secret, keys, subject, |ca| {
                 ca.issue_node(cluster, node.id)
             })?;
+            self.mount_link(&mut secret, node.witness);
             secret.save(ctx, cache).await?;
         }
 

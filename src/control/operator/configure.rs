@@ -60,6 +60,7 @@ impl Pass<'_> {
             self.inherit_keys(&mut keys).await?;
         } else {
             certificates::ensure_authority(&mut keys, names.cache)?;
+            self.ensure_link(&mut keys).await?;
             self.choose_password(&mut keys).await?;
         }
         if let Some(renewal) = cache.annotations().get(request::RENEW_CERTIFICATES) {
@@ -84,6 +85,9 @@ impl Pass<'_> {
         }
         if certificates::is_changing_ca(&server) {
             self.doing = Some("waiting for clients to receive the new CA certificate".into());
+        } else if passwords.is_pending() && self.is_standby() {
+            self.doing =
+                Some("waiting for the source to get the password in spec.passwordSecret".into());
         } else if passwords.is_pending() {
             self.doing = Some("changing the password".into());
         }
@@ -94,6 +98,13 @@ impl Pass<'_> {
     async fn choose_password(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
         let mut passwords = Passwords::read(keys);
         let rotation = self.cache.annotations().get(request::ROTATE_PASSWORD);
+        if self.is_standby() && passwords.skip_rotation(rotation) {
+            let text = "a standby has its source's password; change the password there".into();
+            self.ctx
+                .warn(self.cache, reason::REQUEST_FAILED, text)
+                .await;
+        }
+
         match self.chosen_password().await {
             Ok(chosen) => passwords.request(chosen, rotation),
             Err(error) if passwords.published.is_empty() => return Err(error),
@@ -175,7 +186,8 @@ impl Pass<'_> {
     pub(crate) async fn apply_settings(&mut self) -> anyhow::Result<()> {
         let wanted = self.cache.spec.config();
         let applied = self.state.settings.clone();
-        let is_new = self.state.configured != self.state.cluster;
+        let is_new =
+            self.state.configured != self.state.cluster || self.state.region.are_settings_due;
         let all = applied
             .keys()
             .map(String::as_str)
@@ -224,6 +236,7 @@ impl Pass<'_> {
         }
 
         self.state.configured = self.state.cluster.clone();
+        self.state.region.are_settings_due = false;
         self.save().await?;
         if !changed.is_empty() {
             let text = format!("set {}", changed.join(", "));

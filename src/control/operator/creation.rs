@@ -40,7 +40,7 @@ impl Pass<'_> {
         let volume = self.volume();
         match origin {
             Origin::Bootstrap => self.state.bootstrap(self.plan, &volume),
-            Origin::Restore(_) => {
+            Origin::Restore(_) | Origin::Standby(_) => {
                 self.state.start_cluster();
                 self.state.add_node(false, origin, &volume, None);
             }

@@ -28,6 +28,7 @@ mod permissions;
 mod pods;
 mod readiness;
 mod reconcile;
+mod region;
 mod resize;
 mod restore;
 mod services;

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::http::{Request, header};
 use axum::routing::get;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::client::{Body, ClientBuilder};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::Counter;
@@ -22,6 +23,7 @@ use pontoon_kube::status::condition;
 
 use crate::limits;
 use crate::readiness::Readiness;
+use crate::region::AWAITING_STANDBY;
 
 type CacheGauge = Family<[(&'static str, String); 2], Gauge>;
 
@@ -36,6 +38,8 @@ pub(crate) struct Metrics {
     ready: CacheGauge,
     degraded: CacheGauge,
     archiving: CacheGauge,
+    replicating: CacheGauge,
+    region_lag: CacheGauge,
 }
 
 impl Metrics {
@@ -69,6 +73,18 @@ impl Metrics {
             ("cache", names.cache.to_string()),
         ];
         let archiving = status.filter(|s| s.backup.is_some() && s.phase != "Stopped");
+        let is_expected =
+            |c: &Condition| c.type_ == condition::REPLICATING && c.reason != AWAITING_STANDBY;
+        let paired =
+            status.filter(|s| s.phase != "Stopped" && s.conditions.iter().any(is_expected));
+
+        if let Some(lag) = paired.and_then(|status| status.region.as_ref()?.lag_seconds) {
+            self.region_lag
+                .get_or_create(&labels)
+                .set(lag.cast_signed());
+        } else {
+            self.region_lag.remove(&labels);
+        }
 
         for (gauge, status, condition) in [
             (
@@ -78,6 +94,7 @@ impl Metrics {
             ),
             (&self.degraded, status, condition::DEGRADED),
             (&self.archiving, archiving, condition::ARCHIVING),
+            (&self.replicating, paired, condition::REPLICATING),
         ] {
             if let Some(status) = status {
                 let value = i64::from(status.is(condition));
@@ -105,6 +122,10 @@ impl Metrics {
         registry.register("cache_degraded", help, self.degraded.clone());
         let help = "1 if the log is archived on schedule; absent without a backup store";
         registry.register("cache_archiving", help, self.archiving.clone());
+        let help = "1 if the standby region is following; absent without one";
+        registry.register("cache_replicating", help, self.replicating.clone());
+        let help = "Age of the oldest write that the standby region may lack";
+        registry.register("cache_region_lag_seconds", help, self.region_lag.clone());
 
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");

@@ -311,7 +311,7 @@ impl Pass<'_> {
             let patch = json!({ "metadata": { "labels": { label::ROLE: role } } });
             ctx.patch(cache, Kind::Pod, &pod.name_any(), patch).await?;
         }
-        Ok(())
+        self.refresh_link(pod).await
     }
 
     async fn create_pod(&self, template: &Template<'_>, strict: bool) -> anyhow::Result<()> {

@@ -30,6 +30,9 @@ pub(crate) struct Passwords {
     rotation: String,
     /// The ID of the cluster that has been configured to accept exactly `published` and `previous`.
     applied_to: String,
+    /// Whether the other region of a pair has replaced `published`, which must not return.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_revoked: bool,
 }
 
 /// Reads and validates the password in the Secret that `spec.passwordSecret` names.
@@ -72,6 +75,30 @@ impl Passwords {
         self.pending = Some(wanted).filter(|wanted| *wanted != self.published);
     }
 
+    /// Marks the rotation annotation as handled. Returns whether it had a new value.
+    pub(crate) fn skip_rotation(&mut self, rotation: Option<&String>) -> bool {
+        let new = rotation.filter(|rotation| **rotation != self.rotation);
+        self.rotation = new.unwrap_or(&self.rotation).clone();
+        new.is_some()
+    }
+
+    /// Updates the record of a standby region, whose source decides which passwords are accepted.
+    /// If the cache is promoted, a password that this replaces is valid until `expiry`.
+    pub(crate) fn follow(
+        &mut self,
+        cluster: &str,
+        is_accepted: impl Fn(&str) -> bool,
+        expiry: i64,
+    ) {
+        if let Some(new) = self.pending.take_if(|new| is_accepted(new)) {
+            self.previous.retain(|(password, _)| *password != new);
+            let old = std::mem::replace(&mut self.published, new);
+            self.previous.push((old, expiry));
+        }
+        self.previous.retain(|(password, _)| is_accepted(password));
+        self.applied_to = cluster.into();
+    }
+
     pub(crate) fn is_applied_to(&self, cluster: &str) -> bool {
         self.applied_to == cluster
     }
@@ -91,7 +118,8 @@ impl Passwords {
         let mut next = self.clone();
         next.previous.retain(|(_, expiry)| now < *expiry);
         let has_expired = next.previous.len() < self.previous.len();
-        if !has_expired && !self.is_pending() && self.is_applied_to(cluster) {
+        let is_settled = !has_expired || self.is_revoked;
+        if is_settled && !self.is_pending() && self.is_applied_to(cluster) {
             return None;
         }
 
@@ -103,6 +131,9 @@ impl Passwords {
             next.previous.push((old, now + i64::from(overlap_s)));
         }
 
+        if std::mem::take(&mut next.is_revoked) {
+            next.previous.clear();
+        }
         let excess = next.previous.len().saturating_sub(PREVIOUS_PASSWORDS_MAX);
         next.previous.drain(..excess);
         next.applied_to = cluster.into();
@@ -148,6 +179,32 @@ mod tests {
             ["old", "new"]
         );
         assert_eq!(passwords.next("c-1", 60, 1060).unwrap().0, ["new"]);
+    }
+
+    #[test]
+    fn a_standby_publishes_only_what_its_source_has_set() {
+        let mut passwords = Passwords::default();
+        passwords.request(Some("old".into()), None);
+        passwords.request(Some("new".into()), None);
+        passwords.follow("c-1", |password| password == "old", 60);
+        assert_eq!(passwords.published, "old");
+
+        passwords.follow("c-1", |_| true, 60);
+        assert_eq!(passwords.published, "new");
+        assert!(passwords.next("c-1", 60, 59).is_none());
+        assert_eq!(passwords.next("c-1", 60, 60).unwrap().0, ["new"]);
+    }
+
+    #[test]
+    fn a_password_that_the_other_region_has_replaced_does_not_return() {
+        let mut passwords = Passwords::default();
+        passwords.request(Some("old".into()), None);
+        passwords.follow("c-1", |_| false, 60);
+        passwords.is_revoked = true;
+        assert!(passwords.next("c-1", 60, 0).is_none());
+
+        passwords.request(Some("current".into()), None);
+        assert_eq!(passwords.next("c-1", 60, 0).unwrap().0, ["current"]);
     }
 
     #[test]

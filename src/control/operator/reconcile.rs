@@ -31,11 +31,11 @@ use crate::deletion::{self, Deletion};
 use crate::machines::MachinePin;
 use crate::observe::NodeObjects;
 use crate::observe::{Observed, Timers};
-use crate::owned::{self, Data, Kind};
+use crate::owned::{self, Data, Kind, OwnSecret};
 use crate::passwords::Passwords;
 use crate::services::Endpoints;
 use crate::state::{State, Stored, Volume};
-use crate::{limits, nodes, shards};
+use crate::{limits, nodes, region, shards};
 
 /// The time between reconcile passes while a change is in progress. A change to one of the cache's
 /// objects, such as the EndpointSlice update after a failover, always triggers a pass at once.
@@ -69,6 +69,7 @@ pub(crate) struct Memory {
     pub backups: Backups,
     pub deletion: Deletion,
     pub resharding: shards::Memory,
+    pub region: region::Memory,
     /// The status as last written, and when.
     pub status: Option<(CacheStatus, Instant)>,
 }
@@ -86,6 +87,7 @@ pub(crate) struct Pass<'a> {
     pub state: State,
     pub endpoints: Endpoints,
     pub observed: Observed,
+    pub region: region::Observation,
     /// The password and the settings have been applied to the current cluster.
     pub is_configured: bool,
     /// A description of the step in progress, for the cache's status.
@@ -118,6 +120,7 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
         state: State::default(),
         endpoints: Endpoints::default(),
         observed: Observed::default(),
+        region: region::Observation::default(),
         is_configured: false,
         doing: None,
         is_busy: false,
@@ -202,6 +205,7 @@ impl Pass<'_> {
         let is_derived = shards::is_derived(self.cache);
         self.is_configured =
             self.state.configured == self.state.cluster && (has_password || is_derived);
+        self.publish_invitation(&keys).await;
         self.ensure_shards().await?;
         let restore = self.observe_joint_restore();
         let is_mixed = restore.as_ref().is_some_and(|restore| restore.is_mixed);
@@ -215,6 +219,7 @@ impl Pass<'_> {
         self.observed.poll(cluster, credentials, term).await;
         self.observe_durability().await;
         self.note_primary().await?;
+        self.observe_region().await?;
         self.check_restored_slots().await?;
         self.note_loss().await?;
         if self.undo_failed_restore().await? {
@@ -263,23 +268,43 @@ impl Pass<'_> {
             return result;
         }
 
+        result = result.and(self.answer_request(&mut keys).await);
+        if self.copy_if_needed().await? {
+            return result;
+        }
+
+        self.check_replication();
         if self.observed.primary().is_some() && is_derived {
             // Its primary copies the users and settings from shard 0.
             self.state.configured = self.state.cluster.clone();
             result = result.and(self.save().await);
         } else if self.observed.primary().is_some() {
-            // Each command waits for a shard that is down, which would delay repairs. A change of
-            // password may be urgent.
-            let is_available = self.are_shards_available();
-            if is_available {
-                result = result.and(self.apply_settings().await);
-            }
-            if is_available || has_password {
-                result = result.and(self.apply_passwords(&mut keys).await);
-            }
+            result = result.and(self.configure(&mut keys, has_password).await);
         }
         result = result.and(self.step().await);
+        if self.refuses_shards() {
+            return result;
+        }
         result.and(self.reshard().await)
+    }
+
+    /// Applies the settings and the passwords at the primary, unless another region decides them.
+    async fn configure(&mut self, keys: &mut OwnSecret, has_password: bool) -> anyhow::Result<()> {
+        if !self.follow_rules(keys).await? {
+            return Ok(());
+        }
+
+        // Each command waits for a shard that is down, which would delay repairs. A change of
+        // password may be urgent.
+        let is_available = self.are_shards_available();
+        let mut result = Ok(());
+        if is_available {
+            result = self.apply_settings().await;
+        }
+        if is_available || has_password {
+            result = result.and(self.apply_passwords(keys).await);
+        }
+        result
     }
 
     fn interval(&self) -> Duration {
@@ -365,6 +390,7 @@ impl Pass<'_> {
             self.state.memory_mib = cache.spec.size(self.plan).memory_mib;
             self.state.stopped = cache.spec.stopped == Some(true);
             self.state.layout = shards::Layout::of_new(cache);
+            self.ignore_earlier_requests();
         }
         self.locate_cluster().await?;
 
@@ -375,10 +401,13 @@ impl Pass<'_> {
             self.state.failed_request = None;
         }
 
-        match &cache.spec.restore {
+        let region = cache.spec.region.as_ref();
+        let invitation = region.and_then(|region| region.invitation_secret.as_ref());
+        match (&cache.spec.restore, invitation) {
             _ if !self.state.cluster.is_empty() => {}
-            Some(from) => return self.create_from(from).await,
-            None => self.state.bootstrap(self.plan, &self.volume()),
+            (_, Some(invitation)) => self.create_standby(invitation).await?,
+            (Some(from), None) => return self.create_from(from).await,
+            (None, None) => self.state.bootstrap(self.plan, &self.volume()),
         }
         self.save().await.map(|()| true)
     }
@@ -396,6 +425,8 @@ impl Pass<'_> {
             };
             let (reason, text) = if self.state.is_restoring() {
                 (reason::RESTORED, self.finish_restore())
+            } else if self.state.is_copying() {
+                (reason::COPIED, self.finish_copy())
             } else {
                 (reason::SERVING, format!("node {id} is the primary"))
             };

@@ -233,7 +233,7 @@ impl Pass<'_> {
     /// Before a restore, retains the volume with the longest log for the grace period, unless that
     /// log is fully archived. If a volume is retained, returns text to append to the restore's
     /// event.
-    fn keep_unarchived_volume(&mut self) -> Option<String> {
+    pub(crate) fn keep_unarchived_volume(&mut self) -> Option<String> {
         let cluster = self.state.cluster.clone();
         let intact = self
             .observed
@@ -395,6 +395,9 @@ impl Pass<'_> {
     ///
     /// Other restores have no cluster to roll back to, so Kubernetes keeps retrying their pod.
     pub(crate) async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
+        if self.state.is_copying() {
+            return self.undo_copy().await;
+        }
         if !self.state.is_restoring() || !self.state.unarchived_nodes.is_empty() {
             return Ok(false);
         }
@@ -490,7 +493,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    fn losses(&self) -> String {
+    pub(crate) fn losses(&self) -> String {
         let gone = self
             .observed
             .service

@@ -23,6 +23,7 @@ use pontoon_kube::status::RestoreReport;
 
 use crate::context::{Context, names};
 use crate::owned::{self, Kind};
+use crate::region;
 use crate::shards::{JointRestore, Layout, RestorePart, ShardRestore};
 
 const VERSION: u32 = 1;
@@ -91,6 +92,9 @@ pub(crate) struct State {
     /// Set until the restored shards are known to cover all slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot_check: Option<crate::shards::SlotCheck>,
+    /// The pair of regions that the cache belongs to.
+    #[serde(skip_serializing_if = "region::Record::is_default")]
+    pub region: region::Record,
     /// The cluster that `settings` were applied to.
     pub configured: String,
     pub settings: BTreeMap<String, AppliedSetting>,
@@ -129,7 +133,7 @@ pub(crate) struct Previous {
     #[serde(default)]
     pub namespace: String,
     /// Whether `spec.restoreInPlace` requested the restore. If so, removing that field can cancel
-    /// it.
+    /// it. For a copy of another region, whether the cache can return to this cluster.
     #[serde(default)]
     pub is_requested: bool,
 }
@@ -265,6 +269,12 @@ impl State {
         let restores =
             |origin: &Origin| matches!(origin, Origin::Restore(_) | Origin::Recover { .. });
         self.nodes.iter().any(|node| restores(&node.origin))
+    }
+
+    /// Whether the only node is taking a copy of another region.
+    pub(crate) fn is_copying(&self) -> bool {
+        let copies = |node: &NodeRecord| matches!(node.origin, Origin::Standby(_));
+        self.nodes.iter().any(copies)
     }
 
     pub(crate) fn members(&self) -> Vec<Member> {

@@ -37,13 +37,17 @@ const ELECTION_GRACE: Duration = Duration::from_secs(3);
 const INVALID_SPEC: &str = "InvalidSpec";
 
 /// Whether a condition holds, its reason and its message.
-type Verdict = (bool, &'static str, String);
+pub(crate) type Verdict = (bool, &'static str, String);
 
 fn without_lag(status: &CacheStatus) -> CacheStatus {
     let mut status = status.clone();
     status.nodes.iter_mut().for_each(|node| node.lag = 0);
     if let Some(durability) = &mut status.durability {
         durability.lag_ms = 0;
+    }
+    if let Some(region) = &mut status.region {
+        region.lag_seconds = region.lag_seconds.and(Some(0));
+        region.lag_bytes = region.lag_bytes.and(Some(0));
     }
     status
 }
@@ -287,7 +291,7 @@ impl Pass<'_> {
 
         let phase = match () {
             () if !self.should_run() => "Stopped",
-            () if state.is_restoring() => "Restoring",
+            () if state.is_restoring() || state.is_copying() => "Restoring",
             () if !is_ready && is_starting && !has_failed_node => "Starting",
             () if !is_ready => "Down",
             () if has_failed_node => "Degraded",
@@ -346,13 +350,17 @@ impl Pass<'_> {
             (condition::DEGRADED, degraded),
             (condition::ARCHIVING, archiving),
         ];
+        let replicating = self
+            .replicating()
+            .map(|verdict| (condition::REPLICATING, verdict));
+        let verdicts = verdicts.into_iter().chain(replicating);
         CacheStatus {
             observed_generation: self.cache.metadata.generation,
             phase: phase.into(),
             message,
             conditions: verdicts
                 .map(|(kind, verdict)| condition(self.cache, old, kind, verdict))
-                .into(),
+                .collect(),
             cluster_id: state.cluster.clone(),
             primary: primary.map(|id| names(self.cache).node(id)),
             ready_nodes: format!("{ready_nodes}/{}", self.plan.nodes()),
@@ -365,6 +373,7 @@ impl Pass<'_> {
             restore: state.restore.clone(),
             shards: Vec::new(),
             resharding_to: None,
+            region: self.region_report(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - `node` starts and stops the node and its helper tasks. `pod` builds the node's configuration.
 //! - `volume` decides whether a restore or a recovery is needed, and `restore` carries it out.
+//!   `copy` fills the volume of a standby region.
 //! - `monitor` tracks the node's Raft role and readiness. `probes` reports readiness to the
 //!   kubelet, and `slices` writes the EndpointSlices that route the Services.
 //! - `addresses` caches the other pods' IP addresses, and `drain` moves clients away before a stop.
@@ -10,6 +11,7 @@
 
 mod addresses;
 mod archive;
+mod copy;
 mod drain;
 mod monitor;
 mod node;

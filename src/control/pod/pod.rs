@@ -88,6 +88,18 @@ impl Pod {
         self.file(path::VOLUME, &format!("node-{}", self.launch.id))
     }
 
+    /// This node as the first member of a cluster that starts with data.
+    pub(crate) fn member(&self) -> pontoon_raft::types::Member {
+        let id = self.launch.id;
+        let names = self.names();
+        pontoon_raft::types::Member {
+            peer_addr: names.peer_addr(id),
+            client_addr: names.client_addr(id),
+            announced: names.client_addr(id),
+            data: true,
+        }
+    }
+
     pub(crate) fn listen_addr(&self, port: u16) -> SocketAddr {
         match self.ip {
             IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, port).into(),

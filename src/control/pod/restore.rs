@@ -1,5 +1,5 @@
-//! Creates a cluster's first node from a backup or from a surviving volume, and answers clients
-//! with `LOADING` in the meantime.
+//! Creates a cluster's first node from a backup, a surviving volume or another region, and answers
+//! clients with `LOADING` in the meantime.
 //!
 //! Invariant: a restore or recovery can be interrupted at any point and repeated. A restore is
 //! built in a staging directory, which is then renamed. A recovery counts as complete only once
@@ -21,13 +21,13 @@ use pontoon_backup::{Error, Repository, events};
 use pontoon_common::{background, data_dir, fs, memory};
 use pontoon_config as config;
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
-use pontoon_kube::launch::{Origin, Restore, Restored, path};
+use pontoon_kube::launch::{Origin, RegionCopy, Restore, Restored, path};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
 use pontoon_node::restore::{Capacity, NewNode, Request, restore_shard};
 use pontoon_raft::force_recover::Survivor;
-use pontoon_raft::types::Member;
 
+use crate::copy;
 use crate::pod::Pod;
 use crate::slices::{HELD_PROGRESS, Slices};
 use crate::termination::Failure;
@@ -44,10 +44,10 @@ const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 const PORT_CHECKS_MAX: u32 = 100;
 const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The latest progress message of a restore or recovery.
-type Progress = Mutex<String>;
+/// The latest progress message of a restore, recovery or copy.
+pub(crate) type Progress = Mutex<String>;
 
-/// Carries out a restore or a recovery, if the volume needs one.
+/// Carries out a restore, a recovery or a copy, if the volume needs one.
 pub(crate) async fn prepare(
     pod: &Pod,
     config: &config::Node,
@@ -58,6 +58,7 @@ pub(crate) async fn prepare(
         Preparation::Nothing => return Ok(()),
         Preparation::Restore(restore) => ("restore", restore.source.timeline.as_str()),
         Preparation::Recover { from } => ("recovery", from),
+        Preparation::Copy(request) => return take_copy(pod, config, slices, request).await,
     };
     let failed = |error| Failure::RestoreFailed(format!("the {operation} failed: {error:#}"));
 
@@ -81,21 +82,8 @@ pub(crate) async fn prepare(
         }
     };
 
-    let publish = async {
-        loop {
-            let text = progress.lock().clone();
-            // Ignore a failure: clients then get the `LOADING` error without the progress text.
-            let _ = fs::replace_unsynced(&progress_file, text.as_bytes(), 0o644);
-            slices.claim_for_restore(text);
-            sleep(PROGRESS_INTERVAL).await;
-        }
-    };
-
-    let (restored, installed) = tokio::select! {
-        biased;
-        done = work => done.map_err(failed)?,
-        never = publish => never,
-    };
+    let done = publishing(&progress, &progress_file, slices, work).await;
+    let (restored, installed) = done.map_err(failed)?;
 
     let rules = Report::of(&installed).text("the restored data");
     tracing::info!(index = restored.index, rules, "{operation} complete");
@@ -104,6 +92,50 @@ pub(crate) async fn prepare(
 
     stop_responder(responder, config).await;
     Ok(())
+}
+
+async fn take_copy(
+    pod: &Pod,
+    config: &config::Node,
+    slices: &Slices,
+    request: &RegionCopy,
+) -> anyhow::Result<()> {
+    let progress_file = pod.file(path::SCRATCH, PROGRESS);
+    let responder = start_responder(config, &Replacement::default(), &progress_file).await?;
+
+    tracing::info!("copy of the other region started");
+    let progress = Progress::new("connecting to the source".into());
+    let work = copy::take(pod, request, &progress);
+    let done = publishing(&progress, &progress_file, slices, work).await;
+    done.map_err(|error| Failure::RestoreFailed(format!("{error:#}")))?;
+    tracing::info!("copy of the other region complete");
+
+    stop_responder(responder, config).await;
+    Ok(())
+}
+
+/// Awaits `work`, and meanwhile shows its `progress` to clients and to the operator.
+async fn publishing<T>(
+    progress: &Progress,
+    file: &Path,
+    slices: &Slices,
+    work: impl Future<Output = T>,
+) -> T {
+    let publish = async {
+        loop {
+            let text = progress.lock().clone();
+            // Ignore a failure: clients then get the `LOADING` error without the progress text.
+            let _ = fs::replace_unsynced(file, text.as_bytes(), 0o644);
+            slices.claim_for_restore(text);
+            sleep(PROGRESS_INTERVAL).await;
+        }
+    };
+
+    tokio::select! {
+        biased;
+        done = work => done,
+        never = publish => never,
+    }
 }
 
 /// Reports that the volume is ready, and answers `LOADING` until the operator has accepted the
@@ -229,17 +261,9 @@ async fn stage(
         _ => {}
     }
 
-    let id = pod.launch.id;
-    let names = pod.names();
-    let member = Member {
-        peer_addr: names.peer_addr(id),
-        client_addr: names.client_addr(id),
-        announced: names.client_addr(id),
-        data: true,
-    };
     let node = NewNode {
-        id,
-        member,
+        id: pod.launch.id,
+        member: pod.member(),
         cluster: pod.launch.cluster.clone(),
         rules: rules.clone(),
         capacity: Some(capacity),

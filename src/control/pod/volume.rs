@@ -16,7 +16,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use pontoon_common::{background, data_dir, fs};
-use pontoon_kube::launch::{Origin, Restore, Restored, path};
+use pontoon_kube::launch::{Origin, RegionCopy, Restore, Restored, path};
 use pontoon_node::corruption;
 
 use crate::pod::Pod;
@@ -35,6 +35,7 @@ pub(crate) enum Preparation<'a> {
     Nothing,
     Restore(&'a Restore),
     Recover { from: &'a str },
+    Copy(&'a RegionCopy),
 }
 
 /// The restore or recovery that created a cluster.
@@ -98,6 +99,7 @@ pub(crate) async fn inspect(
     Ok(match origin {
         Origin::Restore(restore) => Preparation::Restore(restore),
         Origin::Recover { from } => Preparation::Recover { from },
+        Origin::Standby(copy) => Preparation::Copy(copy),
         Origin::Bootstrap => {
             data_dir::make_new(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
             Preparation::Nothing
@@ -238,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_cluster_that_had_a_primary_is_not_created_again() {
-        for origin in [Origin::Bootstrap, restore(), recover()] {
+        let standby = Origin::Standby(RegionCopy::default());
+        for origin in [Origin::Bootstrap, restore(), recover(), standby] {
             let (pod, _root) = example(origin);
             assert!(inspect(&pod, pending()).now_or_never().is_none());
             assert_eq!(at_term(&pod, 1), EMPTY);

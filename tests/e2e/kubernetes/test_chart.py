@@ -12,6 +12,7 @@ from harness import REPOSITORY, pontoon
 
 CHART = REPOSITORY / "cluster/helm/pontoon"
 
+DELETION_POLICY = {"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"}
 SCHEDULING = {
     "nodeSelector": {"pool": "system"},
     "affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}},
@@ -130,7 +131,7 @@ def test_a_bad_value_is_rejected_by_name(helm, values, message):
 
 def test_the_default_is_the_operator_alone_at_this_version(defaults):
     kinds = {o["kind"] for o in defaults if "Role" not in o["kind"]}
-    assert kinds == {"Deployment", "PodDisruptionBudget", "ServiceAccount"}
+    assert kinds == {"Deployment", "PodDisruptionBudget", "ServiceAccount", *DELETION_POLICY}
     workspace = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]
     image = f"pontoon:{workspace['package']['version']}"
     (container,) = pod_of(defaults, "operator")["spec"]["containers"]
@@ -193,6 +194,13 @@ def test_openshift_is_detected_and_a_digest_pins_the_image(helm):
 def test_a_single_operator_has_no_disruption_budget(helm):
     objects = render(helm, {"operator": {"replicas": 1}})
     assert "PodDisruptionBudget" not in {o["kind"] for o in objects}
+
+
+def test_the_deletion_policy_is_optional_and_confined_to_a_watched_namespace(helm, everything):
+    assert not DELETION_POLICY & {o["kind"] for o in render(helm, {"protectSources": False})}
+    (policy,) = [o for o in everything if o["kind"] == "ValidatingAdmissionPolicy"]
+    selector = policy["spec"]["matchConstraints"]["namespaceSelector"]
+    assert selector["matchLabels"] == {"kubernetes.io/metadata.name": "caches"}
 
 
 def test_a_watched_namespace_confines_the_rights(defaults, everything):
@@ -281,6 +289,8 @@ def test_the_alerts_fire_on_what_the_monitors_scrape(everything, tmp_path):
         samples[series("pontoon_cache_ready", cache)] = f"{well}x60"
         samples[series("pontoon_cache_archiving", cache)] = f"{well}x60"
         samples[series("pontoon_cache_degraded", cache)] = f"{1 - well}x60"
+        samples[series("pontoon_cache_replicating", cache)] = f"{well}x60"
+        samples[series("pontoon_cache_region_lag_seconds", cache)] = f"0+{60 * (1 - well)}x60"
 
     def firing(minute, alerts):
         return {
@@ -298,6 +308,8 @@ def test_the_alerts_fire_on_what_the_monitors_scrape(everything, tmp_path):
         "CacheNotReady": {"namespace": "sick"},
         "CacheDegraded": {"namespace": "sick"},
         "CacheNotArchiving": {"namespace": "sick"},
+        "CacheNotReplicating": {"namespace": "sick"},
+        "CacheRegionLags": {"namespace": "sick"},
         "OperatorErrors": {"namespace": "system"},
     }
     case = {

@@ -38,3 +38,17 @@ groups:
         annotations:
           summary: "The log of {{ $labels.namespace }}/{{ $labels.cache }} is not being archived"
           description: "If all volumes fail, recent writes are lost. See its Archiving condition."
+      - alert: PontoonCacheNotReplicating
+        expr: max by (namespace, cache) (pontoon_cache_replicating) == 0
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cache }} has no link to its other region"
+          description: "The message of its Replicating condition names the cause and the fix."
+      - alert: PontoonCacheRegionLags
+        expr: max by (namespace, cache) (pontoon_cache_region_lag_seconds) > 60
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The standby region of {{ $labels.namespace }}/{{ $labels.cache }} is {{ $value | humanizeDuration }} behind"
+          description: "If the source is lost, so are the writes of that time. See status.region."

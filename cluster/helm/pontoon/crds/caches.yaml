@@ -48,6 +48,10 @@ spec:
       name: Durability
       priority: 1
       type: string
+    - jsonPath: .status.region.role
+      name: Region
+      priority: 1
+      type: string
     - jsonPath: .status.message
       name: Message
       priority: 1
@@ -345,6 +349,49 @@ spec:
                   rule: >-
                     self.all(key,
                     key.matches('^([-a-z0-9.]+/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && !key.startsWith('pontoon.dev/'))
+              region:
+                description: >-
+                  Pairs this cache with one in another region, as its source or its standby. The
+                  current role is in status.region.
+                properties:
+                  endpoint:
+                    description: >-
+                      The HOST:PORT at which the other region reaches the Service NAME. The default
+                      host is spec.service.host, or else the load balancer's address, or else
+                      NAME.NAMESPACE.svc.
+                    maxLength: 260
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be HOST:PORT, such as cache.example.com:6379
+                      rule: >-
+                        self.matches(r'^(([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?|\[[0-9A-Fa-f:.]+\]):([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))$')
+                  invitationSecret:
+                    description: >-
+                      A Secret with a source's invitation. The cache is created as the standby of
+                      that source. The Secret is needed only until the first copy is complete.
+                    maxLength: 253
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "must be the name of a Secret: lower-case letters, digits, hyphens and dots"
+                      rule: >-
+                        self.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$')
+                  invite:
+                    description: Creates the Secret NAME-invitation, from which one standby can be created.
+                    type: boolean
+                  peerEndpoint:
+                    description: >-
+                      The HOST:PORT of the other region. Set it only if that has changed since the
+                      pairing.
+                    maxLength: 260
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be HOST:PORT, such as cache.example.com:6379
+                      rule: >-
+                        self.matches(r'^(([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?|\[[0-9A-Fa-f:.]+\]):([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))$')
+                type: object
+                x-kubernetes-validations:
+                - message: set either invite or invitationSecret
+                  rule: "!(has(self.invite) && self.invite && has(self.invitationSecret))"
               resharding:
                 description: What a change of the number of shards may do.
                 properties:
@@ -1290,6 +1337,10 @@ spec:
             x-kubernetes-validations:
             - message: shardOf cannot be changed
               rule: has(self.shardOf) == has(oldSelf.shardOf)
+            - message: >-
+                a standby gets its data from its source; remove restore or
+                region.invitationSecret
+              rule: "!(has(self.restore) && has(self.region) && has(self.region.invitationSecret))"
           status:
             description: The observed state of a cache.
             properties:
@@ -1398,7 +1449,9 @@ spec:
                   restore changes it.
                 type: string
               conditions:
-                description: The conditions Ready, Progressing, Degraded and Archiving.
+                description: >-
+                  The conditions Ready, Progressing, Degraded and Archiving, and with another
+                  region Replicating.
                 items:
                   properties:
                     lastTransitionTime:
@@ -1530,6 +1583,72 @@ spec:
               readyNodes:
                 description: The number of ready nodes and the number that the plan has, such as 3/3.
                 type: string
+              region:
+                description: The pair of regions that the cache belongs to, if any.
+                properties:
+                  generation:
+                    description: Increases with each promotion.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  invitationSecret:
+                    description: The Secret with the invitation for a standby.
+                    type: string
+                  lagBytes:
+                    description: The size of the log that the standby lacked at its last report.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  lagSeconds:
+                    description: >-
+                      The age of the oldest write that the standby may lack, in whole seconds. A
+                      change of the lag alone is written at most every 30 seconds.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  link:
+                    description: up while the standby is following, and otherwise down.
+                    type: string
+                  peer:
+                    description: The endpoint of the other region.
+                    type: string
+                  replicatedUntil:
+                    description: >-
+                      While the link is down, the time up to which the standby has all writes. A
+                      forced promotion leaves the later ones behind.
+                    type: string
+                  request:
+                    description: The outcome of the last promote, force-promote, resync or detach annotation.
+                    properties:
+                      annotation:
+                        description: The name of the annotation.
+                        type: string
+                      error:
+                        description: Why the request failed, if it did.
+                        type: string
+                      value:
+                        description: Its value.
+                        type: string
+                    type: object
+                  role:
+                    description: source, standby or none.
+                    type: string
+                  unreplicated:
+                    description: Where the data is that this cache had before it gave way to the other region.
+                    properties:
+                      keptUntil:
+                        description: The earliest time at which it is deleted.
+                        type: string
+                      node:
+                        description: Without an archive, the node whose volume has it, for spec.restoreInPlace.node.
+                        format: int64
+                        minimum: 0
+                        type: integer
+                      timeline:
+                        description: Its archive, for spec.restore.timeline of a new cache.
+                        type: string
+                    type: object
+                type: object
               reshardingTo:
                 description: The number of shards that an unfinished change leads to.
                 format: int64
@@ -1630,6 +1749,10 @@ spec:
             with shards, spec.restoreInPlace takes a time; index, timeline and fullBackup
             need singleShard
           rule: "!has(self.spec.shards) || self.spec.shards == 1 || has(self.spec.shardOf) || !(has(self.spec.restoreInPlace) && !(has(self.spec.restoreInPlace.singleShard) && self.spec.restoreInPlace.singleShard) && (has(self.spec.restoreInPlace.index) || has(self.spec.restoreInPlace.timeline) || has(self.spec.restoreInPlace.fullBackup) && self.spec.restoreInPlace.fullBackup))"
+        - message: >-
+            spec.region.invitationSecret cannot be added once the cache has started; create
+            another Cache as the standby
+          rule: "!(has(self.spec.region) && has(self.spec.region.invitationSecret)) || has(oldSelf.spec.region) && has(oldSelf.spec.region.invitationSecret) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || oldSelf.status.clusterId == '' || has(oldSelf.status.region) && has(oldSelf.status.region.role) && oldSelf.status.region.role != 'none'"
     served: true
     storage: true
     subresources:

@@ -1,0 +1,217 @@
+//! Runs a cache that is one of a pair of regions. The nodes follow and hand over by themselves,
+//! given their link file, so the operator only does what they cannot:
+//!
+//! - `link` gives them that file, and publishes or accepts the invitation.
+//! - `copy` gives a standby its first data, and new data when the nodes ask for it.
+//! - `requests` passes on promotions, resyncs and detachments.
+//! - `rules` keeps the operator from changing a standby's replicated users and settings.
+//! - `report` describes the pair, and `advice` rewords the nodes' messages for Kubernetes.
+//!
+//! Invariant: the nodes decide the role. The operator records it only for the times when no primary
+//! answers, and never promotes a cache unless a user asks for that.
+
+mod advice;
+mod copy;
+mod link;
+mod report;
+mod requests;
+mod rules;
+
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+
+use pontoon_admin_client::region::{Client, Error};
+use pontoon_kube::names::reason;
+use pontoon_kube::region::{RegionOptions, Unreplicated};
+use pontoon_proto::RegionStatus;
+
+pub(crate) use self::report::AWAITING_STANDBY;
+use crate::observe::CONNECT_TIMEOUT;
+use crate::reconcile::Pass;
+
+/// A cache's role in its pair.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    #[default]
+    None,
+    Source,
+    Standby,
+}
+
+impl Role {
+    fn of(status: &RegionStatus) -> Role {
+        let mut roles = [Role::Source, Role::Standby].into_iter();
+        let role = roles.find(|role| role.name() == status.role);
+        role.unwrap_or_default()
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Role::None => "none",
+            Role::Source => "source",
+            Role::Standby => "standby",
+        }
+    }
+}
+
+/// The part of a cache's recorded state that concerns its pair.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Record {
+    /// The role, generation and peer that a primary last reported.
+    role: Role,
+    generation: u64,
+    peer: String,
+    /// Whether it reported that the cache may have writes which the new source lacks.
+    is_superseded: bool,
+    /// Whether a standby has ever followed over the current link.
+    has_followed: bool,
+    /// Whether a primary has reported no role, and no standby has ever followed. Unlike the default
+    /// role, which a rebuilt state has too, this shows that the link can be revoked.
+    is_link_unused: bool,
+    /// Whether the other region may have changed the settings since they were applied here.
+    pub are_settings_due: bool,
+    /// Whether the user has agreed to a new copy although the current data cannot be archived.
+    is_discard_confirmed: bool,
+    copy_failure: Option<copy::Failure>,
+    unreplicated: Option<Unreplicated>,
+    requests: requests::Ledger,
+}
+
+impl Record {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Record::default()
+    }
+}
+
+/// What is kept in memory between passes. Losing it only delays a copy or a warning.
+#[derive(Default)]
+pub(crate) struct Memory {
+    link_down_since: Option<Instant>,
+    /// The cluster that was found to be superseded, and the index that its archive must reach.
+    archive_goal: Option<(String, Option<u64>)>,
+}
+
+/// What one pass has found out about the pair.
+#[derive(Default)]
+pub(crate) struct Observation {
+    /// The content of the nodes' link file, which has a private key.
+    link_file: Option<String>,
+    has_invitation: bool,
+    status: Option<RegionStatus>,
+    /// Whether the nodes run a release without regions.
+    is_release_too_old: bool,
+}
+
+impl Pass<'_> {
+    fn region_options(&self) -> RegionOptions {
+        self.cache.spec.region.clone().unwrap_or_default()
+    }
+
+    /// Whether the cache has a link, or its nodes have a role.
+    pub(crate) fn is_paired(&self) -> bool {
+        self.region.link_file.is_some() || self.state.region.role != Role::None
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.state.region.role == Role::Standby
+    }
+
+    async fn region_client(&self) -> Result<Client, Error> {
+        let found = self.observed.primary_address();
+        let (cluster, _, address) = found.map_err(|_| Error::NoPrimary)?;
+        Client::connect(&cluster.credentials, &[address.into()]).await
+    }
+
+    /// Asks the primary about the pair, and records its role. If the primary does not answer in
+    /// time, the next pass tries again.
+    pub(crate) async fn observe_region(&mut self) -> anyhow::Result<()> {
+        self.region.status = None;
+        let is_involved = self.is_paired() || self.pending_request().is_some();
+        if !is_involved || !self.state.has_served {
+            return Ok(());
+        }
+
+        let ask = async { self.region_client().await?.status().await };
+        match tokio::time::timeout(CONNECT_TIMEOUT, ask).await {
+            Ok(Ok(status)) => return self.record_region(status).await,
+            // Only a node that lacks the request refuses it.
+            Ok(Err(Error::Refused(_))) => self.region.is_release_too_old = true,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn record_region(&mut self, status: RegionStatus) -> anyhow::Result<()> {
+        let role = Role::of(&status);
+        let record = &mut self.state.region;
+        let has_new_role = role != record.role;
+        let has_started = status.link_up && !record.has_followed;
+
+        record.role = role;
+        record.generation = status.generation;
+        record.is_superseded = status.superseded;
+        record.has_followed |= status.link_up;
+        record.is_link_unused = role == Role::None && !record.has_followed;
+        // A primary knows the address only after its first call.
+        if !status.peer.is_empty() {
+            record.peer.clone_from(&status.peer);
+        }
+        if !status.needs_copy {
+            record.is_discard_confirmed = false;
+            record.copy_failure = None;
+        }
+
+        let text = match role {
+            Role::None => "the cache is no longer paired, and accepts writes",
+            Role::Source => "the cache is the source, and accepts writes",
+            Role::Standby if status.superseded => "the cache gives way to the other region",
+            Role::Standby => "the cache is the standby, and refuses writes",
+        };
+        self.region.status = Some(status);
+        if has_new_role || has_started {
+            self.wake_paired_caches();
+        }
+        if has_new_role {
+            self.commit(reason::ROLE_CHANGED, text.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Triggers a pass over each cache that could be the other one, whose role has changed too.
+    fn wake_paired_caches(&self) {
+        for cache in self.ctx.stores.caches.state() {
+            if cache.spec.region.is_some() && cache.metadata.uid != self.cache.metadata.uid {
+                self.ctx.wake(&cache);
+            }
+        }
+    }
+
+    /// Why the cache cannot be paired, if the spec asks for that.
+    fn region_obstacle(&self) -> Option<&'static str> {
+        let options = self.region_options();
+        let has_shards = self.wanted_shards > 1 || self.cache.shard().is_some();
+        let is_wanted = options.invite == Some(true) || options.invitation_secret.is_some();
+
+        if self.region.is_release_too_old {
+            Some("the nodes run a release without standby regions; change spec.version")
+        } else if has_shards && is_wanted && !self.is_paired() {
+            Some("a cache with shards cannot be paired with another region; remove spec.region")
+        } else {
+            None
+        }
+    }
+
+    /// Whether the spec asks for shards, which a standby cannot follow. Reports that as a problem.
+    pub(crate) fn refuses_shards(&mut self) -> bool {
+        let is_refused = self.is_paired() && self.wanted_shards > 1;
+        if is_refused {
+            let text = "a cache that is paired with another region cannot have shards; remove \
+                        spec.shards, or set the annotation pontoon.dev/detach and remove spec.region";
+            self.problems.push(text.into());
+        }
+        is_refused
+    }
+}
