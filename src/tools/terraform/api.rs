@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);
 /// The endings of the paths to which a POST can be repeated without an idempotency key.
-const REPEATABLE_POSTS: [&str; 2] = ["-checks", "/reshard"];
+const REPEATABLE_POSTS: [&str; 3] = ["-checks", "/reshard", "/detach"];
 
 pub(crate) fn attributes() -> Vec<Attribute> {
     let attribute = |name, about| Attribute::new(name, Type::Text, about);

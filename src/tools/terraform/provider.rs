@@ -17,6 +17,7 @@ use crate::plugin::{
     Path, Planned, ProviderConfig, Refreshed, Schemas, Step, StoredInstance,
 };
 use crate::resources::protection::{self, Plan, Stage};
+use crate::resources::run::Run;
 use crate::resources::{RESOURCES, Resource, Warning};
 use crate::schema::{self, object};
 use crate::value::{self, encode, is_known};
@@ -60,14 +61,16 @@ impl Pontoon {
             return Ok((protection::check_offline(plan)?, None));
         };
 
-        let private = resource.check_protection(api, plan).await?;
-        let mut warning = None;
-        match (plan.prior, plan.next) {
-            (_, Json::Null) => {}
-            (Json::Null, next) => warning = resource.check_new(api, next).await?,
+        let mut private = resource.check_protection(api, plan).await?;
+        let warning = match (plan.prior, plan.next) {
+            (prior, Json::Null) => {
+                Run::add_to(&mut private);
+                resource.check_delete(api, prior).await?
+            }
+            (Json::Null, next) => resource.check_new(api, next).await?,
             (prior, next) if prior != next => resource.check_change(api, plan).await?,
-            _ => {}
-        }
+            _ => None,
+        };
         Ok((private, warning))
     }
 
@@ -82,8 +85,9 @@ impl Pontoon {
         let mut warning = None;
         match (plan.prior, plan.next) {
             (prior, Json::Null) => {
-                protection::check_destruction(api, prior, plan.private).await?;
-                resource.delete(api, prior).await?;
+                let (run, private) = Run::split_from(plan.private);
+                protection::check_destruction(api, prior, private).await?;
+                resource.delete(api, prior, &run).await?;
                 return Ok(None);
             }
             (Json::Null, _) => warning = resource.create(api, state).await?,
@@ -189,10 +193,12 @@ impl Provider for Pontoon {
         let change = request.get_ref();
         let resource = resource_named(&change.type_name)?;
         let prior = decode(&change.prior)?;
-        let (mut state, replacing) = match decode(&change.config)? {
+        let config = decode(&change.config)?;
+        let (mut state, mut replacing) = match config {
             Json::Null => (Json::Null, Vec::new()),
-            config => schema::plan(&resource.attributes(), &prior, &config),
+            _ => schema::plan(&resource.attributes(), &prior, &config),
         };
+        replacing.extend(resource.adjust_plan(&prior, &config, &mut state));
         resource.plan_repair(&mut state);
 
         if !prior.is_null() {

@@ -2,8 +2,11 @@
 
 mod alert;
 mod creation;
+mod invitation;
+mod pair;
 mod power;
 pub(crate) mod protection;
+pub(crate) mod run;
 mod service;
 mod settings;
 mod status;
@@ -19,8 +22,14 @@ use crate::api::Api;
 use crate::schema::{Attribute, Type};
 use crate::value::text;
 use protection::{Plan, Stage};
+use run::Run;
 
-pub(crate) const RESOURCES: [&dyn Resource; 3] = [&service::Service, &user::User, &alert::Alert];
+pub(crate) const RESOURCES: [&dyn Resource; 4] = [
+    &service::Service,
+    &user::User,
+    &alert::Alert,
+    &invitation::Invitation,
+];
 
 /// A remark for the user about a change that succeeds.
 pub(crate) struct Warning {
@@ -59,8 +68,19 @@ pub(crate) trait Resource: Sync {
     }
 
     /// Checks that a resource could be changed. Values may be unknown.
-    async fn check_change(&self, _api: &Api, _plan: &Plan<'_>) -> anyhow::Result<()> {
-        Ok(())
+    async fn check_change(&self, _api: &Api, _plan: &Plan<'_>) -> anyhow::Result<Option<Warning>> {
+        Ok(None)
+    }
+
+    /// Checks that a resource could be destroyed.
+    async fn check_delete(&self, _api: &Api, _state: &Json) -> anyhow::Result<Option<Warning>> {
+        Ok(None)
+    }
+
+    /// Plans what the attributes' declarations cannot express, and returns further attributes that
+    /// require a replacement.
+    fn adjust_plan(&self, _prior: &Json, _config: &Json, _planned: &mut Json) -> Vec<&'static str> {
+        Vec::new()
     }
 
     /// Adds to a plan the repair of drift that only the outputs show.
@@ -79,7 +99,7 @@ pub(crate) trait Resource: Sync {
     /// Changes the resource. It may set the outputs that the plan has left unknown.
     async fn update(&self, api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()>;
 
-    async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()>;
+    async fn delete(&self, api: &Api, state: &Json, run: &Run) -> anyhow::Result<()>;
 }
 
 pub(crate) fn is_same_word(a: &Json, b: &Json) -> bool {

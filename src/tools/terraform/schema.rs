@@ -22,6 +22,8 @@ enum Source {
     Required,
     Nowhere,
     Default(Json),
+    /// The state, so that an argument of the creation can be removed afterwards.
+    State,
     /// The console chooses it, and later changes outside Terraform are not undone.
     Console,
     /// As `Console`, and the configuration cannot set it.
@@ -64,6 +66,11 @@ impl Attribute {
 
     pub(crate) fn or(mut self, default: Json) -> Attribute {
         self.source = Source::Default(default);
+        self
+    }
+
+    pub(crate) fn or_kept(mut self) -> Attribute {
+        self.source = Source::State;
         self
     }
 
@@ -163,7 +170,7 @@ pub(crate) fn plan(
         match (&config[attribute.name], &attribute.source) {
             (Json::Null, Source::Default(default)) => attribute.updated(old, default),
             (Json::Null, Source::Console | Source::Output) if prior.is_null() => unknown(),
-            (Json::Null, Source::Console | Source::Output) => old.clone(),
+            (Json::Null, Source::State | Source::Console | Source::Output) => old.clone(),
             (new, _) => attribute.updated(old, new),
         }
     });

@@ -10,6 +10,7 @@ use pontoon_common::input;
 use pontoon_console_monitoring::alerts::rule::{AlertMetric, AlertRule};
 
 use super::protection::Plan;
+use super::run::Run;
 use super::{Resource, Warning, id_of_part, identify_part, is_same_word, service_id};
 use crate::api::{Api, if_exists};
 use crate::schema::{Attribute, Type};
@@ -65,8 +66,8 @@ impl Resource for Alert {
         check(planned).map(|()| None)
     }
 
-    async fn check_change(&self, _: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
-        check(plan.next)
+    async fn check_change(&self, _: &Api, plan: &Plan<'_>) -> anyhow::Result<Option<Warning>> {
+        check(plan.next).map(|()| None)
     }
 
     async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
@@ -93,7 +94,7 @@ impl Resource for Alert {
         api.patch(&path(state), &change).await.map(drop)
     }
 
-    async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()> {
+    async fn delete(&self, api: &Api, state: &Json, _: &Run) -> anyhow::Result<()> {
         let created = CREATED.lock().await;
         if created.contains(&rule_name(state)) {
             return Ok(());

@@ -100,7 +100,7 @@ fn workspace() -> String {
     name.as_deref().unwrap_or("default").trim().into()
 }
 
-fn data_dir() -> PathBuf {
+pub(super) fn data_dir() -> PathBuf {
     PathBuf::from(variable("TF_DATA_DIR").unwrap_or(".terraform".into()))
 }
 
@@ -116,7 +116,7 @@ fn remove_durably(path: &Path) -> io::Result<()> {
     }
 }
 
-fn hash(value: &Json) -> String {
+pub(super) fn hash(value: &Json) -> String {
     hex::encode(Sha256::digest(value.to_string()))
 }
 

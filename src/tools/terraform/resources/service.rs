@@ -6,14 +6,16 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
 use super::creation::{Creation, release_key, unsaved_marker};
+use super::pair::{self, Source};
 use super::protection::{self, Plan, Stage};
+use super::run::Run;
 use super::transition::{Transition, schedule};
 use super::{Resource, Warning, is_same_word, power, settings, status};
 use crate::api::{Api, if_exists, refusal_of};
@@ -52,6 +54,10 @@ impl Resource for Service {
             // A module's variable is often empty by default, which must not replace the service.
             place
                 .compared_by(|old, new| input::trim(text(new)).is_empty() || is_same_word(old, new))
+        };
+        let origin = |name, about| {
+            let origin = string(name, about).or_kept();
+            origin.compared_by(|old, new| !pair::is_given(new) || old == new)
         };
         let hour = |name, about| {
             let hour = Attribute::new(name, Type::Number, about).or_chosen_by_console();
@@ -103,6 +109,27 @@ impl Resource for Service {
             hour("maintenance_hour", "The hour (UTC) of the window."),
             hour("backup_hour", "The hour (UTC) of the daily full backup."),
             string("release", "The ID of a release in the catalog.").or_chosen_by_console(),
+            origin(
+                "standby_of",
+                "The ID of the service that this one starts as a standby of.",
+            )
+            .checked_by(|id| {
+                // The plan would show the secrets in an invitation.
+                if text(id).contains('{') {
+                    return Err("use a service ID; give an invitation as standby_invitation".into());
+                }
+                Ok(())
+            }),
+            origin(
+                "standby_invitation",
+                "As standby_of, for a service on another console.",
+            )
+            .sensitive(),
+            string(
+                "standby_role",
+                "source or standby; null unless the service is paired.",
+            )
+            .output(),
             string("uri", "The URI, with the password.")
                 .output()
                 .sensitive(),
@@ -122,6 +149,10 @@ impl Resource for Service {
                 .output()
                 .sensitive(),
         ]
+    }
+
+    fn conflict(&self, config: &Json) -> Option<(&'static str, String)> {
+        pair::conflict(config)
     }
 
     fn identify(&self, id: &str) -> anyhow::Result<Json> {
@@ -158,6 +189,16 @@ impl Resource for Service {
                 "the console's release does not support shards; upgrade it"
             );
         }
+        // The source may still have the standby that this service replaces.
+        for name in pair::ORIGINS {
+            known[name] = Json::Null;
+        }
+        if let Some(id) = planned["standby_of"].as_str().filter(|id| !id.is_empty()) {
+            let source = status::overview(api, id).await?;
+            let source =
+                source.with_context(|| format!("standby_of: no service has the ID {id:?}"))?;
+            pair::check_supported(&source)?;
+        }
         if !known["plan"].is_null() {
             let request = api.request(Method::POST, &["service-checks"], None);
             api.send(request.json(&creation(&known))).await?;
@@ -165,29 +206,48 @@ impl Resource for Service {
         warn_of_namesake(api, &planned["name"]).await
     }
 
-    async fn check_change(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
+    async fn check_change(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<Option<Warning>> {
         let Plan { prior, next, .. } = *plan;
+        let id = text(&prior["id"]);
         // A replacement is checked as a new service, and the apply plans again with all values.
-        let is_replaced = prior["cloud"] != next["cloud"] || prior["region"] != next["region"];
+        let is_replaced = pair::check_origin(api, plan).await?
+            || prior["cloud"] != next["cloud"]
+            || prior["region"] != next["region"];
         if is_replaced || !is_known(&next["plan"]) || !is_known(&next["shards"]) {
-            return Ok(());
+            return Ok(None);
         }
 
         let mut change = json!({ "settings": settings::request(prior, next) });
+        let mut warning = None;
+        if change["settings"] != json!({}) {
+            match Source::of(api, id).await? {
+                Source::Itself => {}
+                Source::Local(source) => {
+                    check_request(api, &source, &change).await?;
+                    change = json!({});
+                }
+                remote @ Source::Remote(_) => {
+                    warning = remote.warning(id);
+                    change = json!({});
+                }
+            }
+        }
+
         for name in ["name", "plan", "shards", "release"] {
             if prior[name] != next[name] && is_known(&next[name]) {
                 change[name] = next[name].clone();
             }
         }
+        check_request(api, id, &change).await?;
+        Ok(warning)
+    }
 
-        let path = ["services", text(&prior["id"]), "change-checks"];
-        let request = api.request(Method::POST, &path, None).json(&change);
-        let checked = api.send(request).await;
-        match refusal_of(&checked) {
-            // The console of release 0.4.0 lacks the route.
-            Some(StatusCode::NOT_FOUND) => Ok(()),
-            _ => checked.map(drop),
-        }
+    async fn check_delete(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Warning>> {
+        pair::plan_destruction(api, state).await
+    }
+
+    fn adjust_plan(&self, prior: &Json, config: &Json, planned: &mut Json) -> Vec<&'static str> {
+        pair::adjust_plan(prior, config, planned)
     }
 
     async fn note_saved(&self, api: &Api, state: &Json) {
@@ -221,9 +281,13 @@ impl Resource for Service {
             "shards": overview["shards"].as_array().map_or(1, |shards| shards.len().max(1)),
             "maintenance_day": service["window"]["day"],
             "maintenance_hour": service["window"]["hour"],
+            "standby_role": overview["standby"]["role"],
         });
         for name in ["name", "plan", "cloud", "region", "backup_hour", "release"] {
             actual[name] = service[name].clone();
+        }
+        if state["standby_of"].is_null() {
+            actual["standby_of"] = overview["standby_of"].clone();
         }
         if overview["resharding"].is_object() {
             actual["shards"] = overview["resharding"]["shards"].clone();
@@ -236,8 +300,8 @@ impl Resource for Service {
             actual["upstash_redis_rest_url"] = overview["http"]["url"].clone();
             actual["upstash_redis_rest_token"] = overview["http"]["token"].clone();
         }
-        if status::is_available(&overview) {
-            settings::read(api, id, state, &mut actual).await?;
+        if let Some(readable) = pair::readable(api, &overview).await? {
+            settings::read(api, &readable, state, &mut actual).await?;
         }
 
         // An import without them would lead to a configuration that admits everybody.
@@ -249,6 +313,11 @@ impl Resource for Service {
     }
 
     async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
+        // A value that was unknown during the validation may conflict.
+        if let Some((_, reason)) = pair::conflict(state) {
+            bail!(reason);
+        }
+
         let body = creation(state);
         loop {
             let creation = Creation::start(&body);
@@ -288,10 +357,22 @@ impl Resource for Service {
         transition.run().await
     }
 
-    async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()> {
+    async fn delete(&self, api: &Api, state: &Json, run: &Run) -> anyhow::Result<()> {
         let id = text(&state["id"]);
+        pair::release(api, state, run).await?;
         api.delete(&["services", id]).await?;
         status::deleted(api, id).await
+    }
+}
+
+/// Asks the console whether it would accept a change of a service.
+async fn check_request(api: &Api, id: &str, change: &Json) -> anyhow::Result<()> {
+    let request = api.request(Method::POST, &["services", id, "change-checks"], None);
+    let checked = api.send(request.json(change)).await;
+    match refusal_of(&checked) {
+        // The console of release 0.4.0 lacks the route.
+        Some(StatusCode::NOT_FOUND) => Ok(()),
+        _ => checked.map(drop),
     }
 }
 
@@ -309,6 +390,11 @@ fn creation(state: &Json) -> Json {
     }
     if !state["release"].is_null() {
         request["release"] = state["release"].clone();
+    }
+    for name in pair::ORIGINS {
+        if pair::is_given(&state[name]) {
+            request[name] = state[name].clone();
+        }
     }
     request
 }
@@ -342,7 +428,8 @@ async fn is_unchanged(api: &Api, id: &str, planned: &Json) -> anyhow::Result<boo
 
     let differs = |attribute: &Attribute| {
         let (old, new) = (&planned[attribute.name], &actual[attribute.name]);
-        ["name", "plan", "settings", "allow_list"].contains(&attribute.name)
+        let is_declared = pair::REPLICATED.contains(&attribute.name) && !pair::has_joined(planned);
+        (is_declared || ["name", "plan"].contains(&attribute.name))
             && !new.is_null()
             && attribute.updated(old, new) != *old
     };
@@ -369,6 +456,10 @@ async fn finish_creation(api: &Api, service: &Json, state: &Json) -> anyhow::Res
     }
     api.patch(&["services", id], &change).await?;
     status::running(api, id).await?;
+    if pair::has_joined(state) {
+        pair::check_supported(&status::overview(api, id).await?.unwrap_or_default())?;
+        status::shows(api, id, |now| now["standby"]["link_up"] == true).await?;
+    }
 
     // Protection comes last, because Terraform must replace a service that has failed to start.
     let change = json!({ "deletion_protection": state["deletion_protection"] });

@@ -11,12 +11,10 @@ use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
+use super::pair::{self, Source};
 use super::{is_same_word, power, settings, status};
 use crate::api::{Api, refusal_of};
 use crate::value::{items, text};
-
-/// The attributes that only a running service can change.
-const NEED_NODES: [&str; 3] = ["settings", "allow_list", "shards"];
 
 type Settings = BTreeMap<&'static str, String>;
 
@@ -29,6 +27,8 @@ pub(super) struct Transition<'a> {
 
 impl Transition<'_> {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
+        let has_own_settings = self.change_source().await?;
+
         let mut change = schedule(self.next)?;
         for name in ["name", "deletion_protection"] {
             change[name] = json!(self.changes(name).then_some(&self.next[name]));
@@ -36,7 +36,8 @@ impl Transition<'_> {
         self.api.patch(&["services", self.id], &change).await?;
 
         let loses_memory = self.changes("plan") && self.loses_memory().await?;
-        let needs_nodes = loses_memory || NEED_NODES.iter().any(|name| self.changes(name));
+        let needs_nodes =
+            loses_memory || self.changes("shards") || (has_own_settings && self.changes_settings());
         if self.prior["powered_on"] == false && !needs_nodes {
             // The nodes adopt these at their next start, which may be failing without them.
             let change = json!({
@@ -53,7 +54,8 @@ impl Transition<'_> {
             power::set(self.api, self.id, true).await?;
             status::running(self.api, self.id).await?;
         }
-        power::while_on(self.api, self.id, self.change_nodes(loses_memory)).await?;
+        let change = self.change_nodes(loses_memory, has_own_settings);
+        power::while_on(self.api, self.id, change).await?;
 
         if self.changes("powered_on") && self.next["powered_on"] == false {
             power::set(self.api, self.id, false).await?;
@@ -63,6 +65,28 @@ impl Transition<'_> {
 
     fn changes(&self, name: &str) -> bool {
         self.prior[name] != self.next[name] && !self.next[name].is_null()
+    }
+
+    fn changes_settings(&self) -> bool {
+        pair::REPLICATED.iter().any(|name| self.changes(name))
+    }
+
+    /// Changes the settings of a standby at its source. Returns whether the settings remain to be
+    /// applied to the service itself.
+    async fn change_source(&self) -> anyhow::Result<bool> {
+        let source = Source::of(self.api, self.id).await?;
+        if matches!(source, Source::Itself) {
+            // The state of a service that has joined a pair only mirrors the other's settings.
+            return Ok(self.changes_settings() || !pair::has_joined(self.next));
+        }
+
+        if self.changes_settings() {
+            let id = source.writable(self.id)?;
+            let at_source = Transition { id, ..*self };
+            let change = async { at_source.set(&at_source.changed_settings().await?).await };
+            power::while_on(self.api, id, change).await?;
+        }
+        Ok(false)
     }
 
     fn stays_off(&self) -> bool {
@@ -83,8 +107,11 @@ impl Transition<'_> {
         Ok(plan.is_some_and(|plan| plan["memory_mib"].as_u64() < old_mib))
     }
 
-    async fn change_nodes(&self, loses_memory: bool) -> anyhow::Result<()> {
-        let mut first = self.changed_settings().await?;
+    async fn change_nodes(&self, loses_memory: bool, has_own_settings: bool) -> anyhow::Result<()> {
+        let mut first = Settings::new();
+        if has_own_settings {
+            first = self.changed_settings().await?;
+        }
         let ends_tiering = |value: &String| input::switch(value) == Ok(false);
         let last: Settings = first
             .extract_if(.., |name, value| *name == "tiered" && ends_tiering(value))

@@ -1,7 +1,9 @@
 //! The resource `pontoon_user`.
 //!
-//! Invariant: the permissions keep their spelling for as long as the console reports the `version`
-//! that they had when they were applied.
+//! Invariants:
+//! - The permissions keep their spelling for as long as the console reports the `version` that they
+//!   had when they were applied.
+//! - The user of a standby is changed at its source, and keeps its `service_id` and `id`.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +16,9 @@ use pontoon_console_provisioning::names::member_name;
 use pontoon_console_service_admin::users::permissions::{List, Permissions};
 use pontoon_console_service_admin::users::{Preset, UserDurability};
 
+use super::pair::{self, Source};
 use super::protection::Plan;
+use super::run::Run;
 use super::{
     Resource, Warning, id_of_part, identify_part, is_same_word, power, service_id, status,
 };
@@ -94,7 +98,7 @@ impl Resource for User {
         identify_part(id, "name")
     }
 
-    async fn check_new(&self, _: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
+    async fn check_new(&self, api: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
         if let Some(name) = planned["name"].as_str() {
             ensure!(
                 member_name(name)? == name,
@@ -106,11 +110,13 @@ impl Resource for User {
                 "the name {name:?} is reserved; choose another"
             );
         }
-        check_access(planned).map(|()| None)
+        check_access(planned)?;
+        warn_of_standby(api, planned).await
     }
 
-    async fn check_change(&self, _: &Api, plan: &Plan<'_>) -> anyhow::Result<()> {
-        check_access(plan.next)
+    async fn check_change(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<Option<Warning>> {
+        check_access(plan.next)?;
+        warn_of_standby(api, plan.next).await
     }
 
     /// A replacement would fail with `create_before_destroy`, so `update` adds the user again.
@@ -123,14 +129,15 @@ impl Resource for User {
     }
 
     async fn read(&self, api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
-        let service = text(&state["service_id"]);
-        match status::overview(api, service).await? {
-            Some(overview) if status::is_available(&overview) => {}
-            Some(overview) if !status::is_being_deleted(&overview) => return Ok(Some(json!({}))),
-            _ => return Ok(None),
-        }
+        let overview = status::overview(api, text(&state["service_id"])).await?;
+        let Some(overview) = overview.filter(|o| !status::is_being_deleted(o)) else {
+            return Ok(None);
+        };
+        let Some(service) = &pair::readable(api, &overview).await? else {
+            return Ok(Some(json!({})));
+        };
 
-        let actual = read_from_primary(api, state).await;
+        let actual = read_from_primary(api, service, state).await;
         // Another resource may have powered the service off meanwhile.
         if actual.is_err() {
             let overview = status::overview(api, service).await?.unwrap_or_default();
@@ -142,28 +149,55 @@ impl Resource for User {
     }
 
     async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
-        let service = text(&state["service_id"]).to_string();
-        power::while_on(api, &service, add(api, state)).await?;
+        let service = &writable(api, state).await?;
+        power::while_on(api, service, add(api, service, state)).await?;
         Ok(None)
     }
 
     async fn update(&self, api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()> {
-        let service = text(&prior["service_id"]);
-        power::while_on(api, service, change(api, prior, state)).await
+        let service = &writable(api, prior).await?;
+        power::while_on(api, service, change(api, service, prior, state)).await
     }
 
-    async fn delete(&self, api: &Api, state: &Json) -> anyhow::Result<()> {
-        let service = text(&state["service_id"]);
-        let overview = status::overview(api, service).await?;
-        if overview.as_ref().is_none_or(status::is_being_deleted) {
+    async fn delete(&self, api: &Api, state: &Json, run: &Run) -> anyhow::Result<()> {
+        let id = text(&state["service_id"]);
+        let overview = status::overview(api, id).await?;
+        let Some(overview) = overview.filter(|o| !status::is_being_deleted(o)) else {
+            return Ok(());
+        };
+
+        // Terraform does not keep a source until the users that are declared on its standby are
+        // removed, and a source on another console must not prevent the standby's destruction.
+        let source = Source::from_overview(api, &overview).await?;
+        let is_source_kept = match &source {
+            Source::Itself => true,
+            Source::Local(source) => !run.destroys(source),
+            Source::Remote(_) => false,
+        };
+        if !is_source_kept && run.destroys(id) {
             return Ok(());
         }
-        power::while_on(api, service, remove(api, state)).await
+
+        let service = source.writable(id)?;
+        power::while_on(api, service, remove(api, service, state)).await
     }
 }
 
-async fn read_from_primary(api: &Api, state: &Json) -> anyhow::Result<Option<Json>> {
-    let Some(user) = if_exists(get(api, state).await)? else {
+/// Returns the ID of the service at which the user can be changed.
+async fn writable(api: &Api, state: &Json) -> anyhow::Result<String> {
+    let id = text(&state["service_id"]);
+    Ok(Source::of(api, id).await?.writable(id)?.into())
+}
+
+async fn warn_of_standby(api: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
+    match planned["service_id"].as_str() {
+        None | Some("") => Ok(None),
+        Some(id) => Ok(Source::of(api, id).await?.warning(id)),
+    }
+}
+
+async fn read_from_primary(api: &Api, service: &str, state: &Json) -> anyhow::Result<Option<Json>> {
+    let Some(user) = if_exists(get(api, service, state).await)? else {
         return Ok(None);
     };
 
@@ -176,10 +210,10 @@ async fn read_from_primary(api: &Api, state: &Json) -> anyhow::Result<Option<Jso
     }
 
     if state["password"].is_string() {
-        let path = [&path(state)[..], &["password-checks"][..]].concat();
+        let path = [&path(service, state)[..], &["password-checks"][..]].concat();
         let body = json!({ "password": state["password"] });
         let request = api.request(Method::POST, &path, None).json(&body);
-        let verdict = status::send(api, text(&state["service_id"]), request).await;
+        let verdict = status::send(api, service, request).await;
         match refusal_of(&verdict) {
             // A viewer may not check passwords, and the console of release 0.4.0 cannot.
             Some(StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {}
@@ -189,14 +223,13 @@ async fn read_from_primary(api: &Api, state: &Json) -> anyhow::Result<Option<Jso
     Ok(Some(actual))
 }
 
-async fn get(api: &Api, state: &Json) -> anyhow::Result<Json> {
-    let request = api.request(Method::GET, &path(state), None);
-    status::send(api, text(&state["service_id"]), request).await
+async fn get(api: &Api, service: &str, state: &Json) -> anyhow::Result<Json> {
+    let request = api.request(Method::GET, &path(service, state), None);
+    status::send(api, service, request).await
 }
 
 /// Adds the user, and sets all outputs, because the service may be powered off afterwards.
-async fn add(api: &Api, state: &mut Json) -> anyhow::Result<()> {
-    let service = text(&state["service_id"]);
+async fn add(api: &Api, service: &str, state: &mut Json) -> anyhow::Result<()> {
     let id = id_of_part(state, "name");
     let mut body = request(state);
     body["name"] = state["name"].clone();
@@ -205,7 +238,9 @@ async fn add(api: &Api, state: &mut Json) -> anyhow::Result<()> {
     // The repetitions also let another resource of this run remove a user of the same name.
     let request = api.request(Method::POST, &["services", service, "users"], None);
     let created = status::send(api, service, request.json(&body)).await;
-    if refusal_of(&created) == Some(StatusCode::CONFLICT) && api.get(&path(state)).await.is_ok() {
+    if refusal_of(&created) == Some(StatusCode::CONFLICT)
+        && api.get(&path(service, state)).await.is_ok()
+    {
         bail!(
             "this user already exists; import it with the ID {id}, or remove it to get a new \
              password. A user cannot be replaced with create_before_destroy"
@@ -215,23 +250,24 @@ async fn add(api: &Api, state: &mut Json) -> anyhow::Result<()> {
     state["password"] = created?["password"].clone();
     state["password_valid"] = json!(true);
     state["id"] = id;
-    let user = get(api, state).await?;
+    let user = get(api, service, state).await?;
     state["version"] = user["version"].clone();
     Ok(())
 }
 
-async fn change(api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()> {
+async fn change(api: &Api, service: &str, prior: &Json, state: &mut Json) -> anyhow::Result<()> {
     if prior["password_valid"] == false {
-        remove(api, prior).await?;
-        return add(api, state).await;
+        remove(api, service, prior).await?;
+        return add(api, service, state).await;
     }
 
-    let service = text(&prior["service_id"]);
     let mut body = request(state);
     body["replace_rules"] = json!(true);
     status::available(api, service).await?;
 
-    let request = api.request(Method::PATCH, &path(prior), None).json(&body);
+    let request = api
+        .request(Method::PATCH, &path(service, prior), None)
+        .json(&body);
     let user = status::send(api, service, request).await?;
     if ACCESS.iter().any(|&name| prior[name] != state[name]) {
         state["version"] = user["version"].clone();
@@ -239,16 +275,14 @@ async fn change(api: &Api, prior: &Json, state: &mut Json) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn remove(api: &Api, state: &Json) -> anyhow::Result<()> {
-    let service = text(&state["service_id"]);
+async fn remove(api: &Api, service: &str, state: &Json) -> anyhow::Result<()> {
     status::available(api, service).await?;
 
-    let request = api.request(Method::DELETE, &path(state), None);
+    let request = api.request(Method::DELETE, &path(service, state), None);
     if_exists(status::send(api, service, request).await).map(drop)
 }
 
-fn path(state: &Json) -> [&str; 4] {
-    let service = text(&state["service_id"]);
+fn path<'a>(service: &'a str, state: &'a Json) -> [&'a str; 4] {
     ["services", service, "users", text(&state["name"])]
 }
 
