@@ -25,6 +25,7 @@ use super::layout::{
 };
 use super::notice::redirect_with_notice;
 use super::problem::Path;
+use super::standby;
 use super::tabs::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
 use permissions::{durability_field, durability_label, preset_field};
@@ -118,7 +119,8 @@ async fn render(
         users => users,
     };
 
-    let may_change = caller.operations.may(Role::Operator).is_ok();
+    let may_check = caller.operations.may(Role::Operator).is_ok();
+    let may_change = may_check && !standby::status::is_standby(caller, id);
     let path = Tab::Users.path(id);
     let add = state.of("add");
     let rotate = state.of("rotate");
@@ -140,9 +142,11 @@ async fn render(
                 Err(error) => { (unavailable(error)) }
             }
         }
-        @if may_change {
+        @if may_check {
             @let listed = users.as_deref().unwrap_or_default();
             (check_form(caller, &path, listed, state.of("check"), outcome.as_ref()))
+        }
+        @if may_change {
             div.columns {
                 form.card method="post" action=(path) {
                     (csrf_field(caller))

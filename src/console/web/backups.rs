@@ -31,6 +31,7 @@ use super::forms::{
 };
 use super::layout::{Fields, PageResult, csrf_field, field, file};
 use super::notice::redirect_with_notice;
+use super::standby;
 use super::tabs::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
 
@@ -228,6 +229,9 @@ async fn confirmation(
                 li { "The service is offline during the restore, and clients are disconnected." }
                 li { "The URI, password, users and settings stay as they are now." }
                 li { "The replaced data can be restored here for " (GRACE_DAYS) " days." }
+                @if standby::status::of(caller, &service.id).is_some() {
+                    li { "The standby region stops following until you resync it." }
+                }
             }
         },
         action: &path,
@@ -323,6 +327,14 @@ impl BackupsTab<'_> {
     }
 
     fn restore_form(&self, form: &FormState) -> Markup {
+        let is_standby = standby::status::is_standby(self.caller, &self.overview.service.id);
+        let obstacle = if is_standby {
+            Some("Fork a standby region instead, or restore its source.")
+        } else {
+            self.is_off()
+                .then_some("Power the service on to restore it.")
+        };
+
         html! {
             form.card.point-form method="post" action=(self.path) aria-labelledby="restore-title" {
                 (csrf_field(self.caller))
@@ -332,10 +344,10 @@ impl BackupsTab<'_> {
                 (point::fields(form, "restore", self.has_history, self.has_shards))
                 (form.error_at(""))
                 div.actions {
-                    button.plain.danger name="action" value=(REVIEW) disabled[self.is_off()] {
+                    button.plain.danger name="action" value=(REVIEW) disabled[obstacle.is_some()] {
                         "Restore"
                     }
-                    @if self.is_off() { span.hint { "Power the service on to restore it." } }
+                    @if let Some(obstacle) = obstacle { span.hint { (obstacle) } }
                 }
             }
         }

@@ -59,6 +59,10 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
     let body = html! {
         a.back href="/" { "← Services" }
         h1 { "Create a service" }
+        p.hint {
+            "To follow a service on another console, "
+            a href="/new/standby" { "create a standby from an invitation" } "."
+        }
         form method="post" action="/new" {
             (csrf_field(caller))
             div.card {

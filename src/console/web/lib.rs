@@ -36,6 +36,7 @@ mod shards;
 mod sign_in;
 mod snippets;
 mod sso;
+mod standby;
 mod tabs;
 mod user;
 mod webhooks;

@@ -32,7 +32,7 @@ use super::layout::{Fields, field};
 use super::parts::{OVERVIEW, Part};
 use super::service::overview;
 use super::user::SessionUser;
-use super::{events, service_list, tabs};
+use super::{events, service_list, standby, tabs};
 
 /// How often a stream checks its session and sends `ping`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -127,6 +127,12 @@ impl Page {
                     parts.push((alerts_tab::STATES, alerts_tab::states(&alerts)));
                 } else if content == OVERVIEW {
                     parts.extend(overview::live_parts(caller, &overview)?);
+                } else {
+                    parts.extend(standby::status::live_part(
+                        caller,
+                        &overview.service,
+                        content,
+                    )?);
                 }
                 parts
             }

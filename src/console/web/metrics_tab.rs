@@ -170,13 +170,32 @@ const SHARD_CHARTS: [Chart; 3] = [
     },
 ];
 
+/// The further charts of a service that was paired with another region in the period.
+const STANDBY_CHARTS: [Chart; 2] = [
+    Chart {
+        id: "standby-lag",
+        title: "Standby region lag",
+        lines: &[(Metric::StandbyLag, "Peak")],
+        hint: "Age of the oldest write that the standby region may lack. A forced promotion \
+               leaves such writes behind.",
+    },
+    Chart {
+        id: "standby-lag-bytes",
+        title: "Standby region backlog",
+        lines: &[(Metric::StandbyLagBytes, "Log")],
+        hint: "Size of the log that the standby region lacked at its last report.",
+    },
+];
+
 fn charts(metrics: &Metrics) -> impl Iterator<Item = &'static Chart> {
     let was_tiered = !metrics.values(Metric::UsedData).is_empty();
     let had_shards = !metrics.values(Metric::LockWaits).is_empty();
+    let was_paired = !metrics.values(Metric::StandbyLag).is_empty();
     CHARTS
         .iter()
         .chain(TIERING_CHARTS.iter().filter(move |_| was_tiered))
         .chain(SHARD_CHARTS.iter().filter(move |_| had_shards))
+        .chain(STANDBY_CHARTS.iter().filter(move |_| was_paired))
 }
 
 /// Returns the routes for the Metrics tab and its static files.

@@ -14,7 +14,7 @@ use pontoon_console_controller::Console;
 use super::layout::file;
 use super::{
     acl_users, alerts, backups, browser, create, deleted, events, imports, live, members,
-    metrics_tab, notice, service, service_list, settings, sign_in, sso,
+    metrics_tab, notice, service, service_list, settings, sign_in, sso, standby,
 };
 
 /// Builds the router for all pages and static files of the web console.
@@ -54,6 +54,7 @@ pub(crate) fn router() -> Router<Arc<Console>> {
         .merge(browser::routes())
         .merge(metrics_tab::routes())
         .merge(backups::routes())
+        .merge(standby::routes())
         .merge(deleted::routes())
         .layer(from_fn(notice::remove_shown))
 }

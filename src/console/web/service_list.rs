@@ -12,7 +12,7 @@ use super::layout::{Fields, PageResult, badge, error_response, field, link, page
 use super::parts::{Part, region};
 use super::tabs::Tab;
 use super::user::SessionUser;
-use super::{deleted, plans, shards};
+use super::{deleted, plans, shards, standby};
 
 /// Maximum number of services per page of the list.
 const PAGE_LEN: usize = 50;
@@ -111,6 +111,7 @@ fn row(console: &Console, overview: &Overview) -> Markup {
     let shards = console.shards(&service.id);
     let primaries = shards::primaries(console, overview, &shards);
     let firing = console.firing_alerts(&service.id);
+    let pair = console.services.pairs.get(&service.id).unwrap_or_default();
 
     html! {
         tr id=(service.id) {
@@ -118,7 +119,12 @@ fn row(console: &Console, overview: &Overview) -> Markup {
                 a href=(Tab::Overview.path(&service.id)) { (service.name) }
                 p.hint.wide { (service.id) }
             }
-            td { (badge(overview.health, firing.len())) }
+            td {
+                (badge(overview.health, firing.len()))
+                @if let Some(pair) = pair {
+                    " " span.badge.accent { (standby::status::role_name(pair.role)) }
+                }
+            }
             td {
                 (plans::name(console, service))
                 @if !shards.is_empty() { " × " (shards.len()) }

@@ -11,7 +11,7 @@ use pontoon_control::shards::{id_of, service_of, split};
 use super::layout::{badge, capitalized, error_response, link, log_failure, page_with_heading};
 use super::problem::status_and_code;
 use super::user::SessionUser;
-use super::{plans, shards};
+use super::{plans, shards, standby};
 
 /// A tab of a service's page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +20,7 @@ pub(crate) enum Tab {
     Metrics,
     Alerts,
     Backups,
+    Standby,
     Data,
     Users,
     Logs,
@@ -27,11 +28,12 @@ pub(crate) enum Tab {
 }
 
 impl Tab {
-    const ALL: [Tab; 8] = [
+    const ALL: [Tab; 9] = [
         Tab::Overview,
         Tab::Metrics,
         Tab::Alerts,
         Tab::Backups,
+        Tab::Standby,
         Tab::Data,
         Tab::Users,
         Tab::Logs,
@@ -44,6 +46,7 @@ impl Tab {
             Tab::Metrics => ("Metrics", "/metrics"),
             Tab::Alerts => ("Alerts", "/alerts"),
             Tab::Backups => ("Backups", "/backups"),
+            Tab::Standby => ("Standby region", "/standby"),
             Tab::Data => ("Data", "/data"),
             Tab::Users => ("Users", "/users"),
             Tab::Logs => ("Logs", "/logs"),
@@ -160,6 +163,7 @@ pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
         @if !overview.doing.is_empty() {
             p.notice.warning[is_troubled] role="status" { (overview.doing) }
         }
+        (standby::status::notice(caller, &service.id))
         @if let Some(progress) = progress { (shards::progress_bar(progress)) }
         @for (shard, alert) in &firing {
             p.notice.warning role="status" {

@@ -6,10 +6,12 @@ use maud::html;
 
 use pontoon_console_backups::GRACE_MS;
 use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::model::{Overview, Role};
 
 use crate::forms::{Confirmation, FormState};
 use crate::layout::plural;
+use crate::standby;
 use crate::tabs::{Tab, tab_error, tab_page};
 use crate::user::SessionUser;
 
@@ -73,6 +75,22 @@ pub(super) fn delete_page(
     let card = Confirmation {
         title: &format!("Delete {name}?"),
         consequences: html! {
+            @if let Some(pair) = standby::status::of(caller, id) {
+                p.notice.warning {
+                    @match (pair.role, pair.peer_service) {
+                        (PairRole::Source, _) => {
+                            "This service is the source of a "
+                            a href=(Tab::Standby.path(id)) { "standby region" }
+                            ". First delete or promote the standby, or detach this service."
+                        }
+                        (PairRole::Standby, Some(_)) => "Its source will have no standby region.",
+                        (PairRole::Standby, None) => {
+                            "If its source still exists, detach that afterwards, so that it stops "
+                            "keeping its log for this service."
+                        }
+                    }
+                }
+            }
             ul {
                 li { "All clients are disconnected, and the service's URI stops working for good." }
                 li { "Its nodes are deleted, together with the data on their disks." }

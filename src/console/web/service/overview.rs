@@ -20,7 +20,7 @@ use crate::layout::{
 use crate::parts::{self, OVERVIEW, Part};
 use crate::tabs::{Tab, framed};
 use crate::user::SessionUser;
-use crate::{events, plans, release as general, shards};
+use crate::{events, plans, release as general, shards, standby};
 
 /// Number of recent events shown on the Overview tab. The Events page has the older ones.
 const EVENTS_SHOWN: usize = 8;
@@ -133,6 +133,9 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
                     dt { "Failover" } dd { (plans::failover(plan)) }
                     dt { "Backups" } dd { (capitalized(&plan.history)) }
                     dt { "Connections" } dd { "Up to " (count(plan.max_connections())) }
+                }
+                @if let Some(pair) = standby::status::of(caller, &service.id) {
+                    dt { "Region pair" } dd { (standby::status::summary(&service.id, &pair)) }
                 }
                 @if is_protected { dt { "Deletion" } dd { "Protected" } }
                 dt { "Location" } dd { (plans::location_with_label(console, overview)) }
