@@ -19,8 +19,8 @@ use pontoon_control::events::PROBLEM;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_net::region_link::parse_secret;
 use pontoon_proto::RegionStatus;
-use pontoon_supervisor::Cluster;
 use pontoon_supervisor::region::{self, Invitation};
+use pontoon_supervisor::{Cluster, Spec};
 
 pub use status::StandbyStatus;
 
@@ -151,12 +151,13 @@ impl Pairing<'_> {
     }
 
     /// Fails if `source` cannot get a standby, as far as that is known without asking its nodes.
-    /// `standby` is the service on this console for which it has been reserved.
+    /// `standby` is the service on this console for which it has been reserved. Returns the
+    /// definition of the source's cluster.
     pub(crate) fn check_source(
         &self,
         source: &Service,
         standby: Option<&str>,
-    ) -> Result<(), Error> {
+    ) -> Result<Spec, Error> {
         let name = &source.name;
         let dir = self.dir(&source.id)?;
         let refuse = |text: &str| Err(Error::Conflict(format!("{name} {text}")));
@@ -180,7 +181,8 @@ impl Pairing<'_> {
         region::check_supported(&dir, &spec).map_err(|error| {
             let subject = format!("the service in {}", dir.display());
             Error::Conflict(for_console(&format!("{error:#}").replace(&subject, name)))
-        })
+        })?;
+        Ok(spec)
     }
 
     /// Gives the service `id` a new link, in place of one that no standby has used. `standby` is

@@ -47,7 +47,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::clock::Clock;
 use pontoon_common::telemetry::file::Rotating;
-use pontoon_net::outbound;
+use pontoon_net::{outbound, region_link};
 use pontoon_term::shutdown_signal;
 
 use super::cluster_dir::{PROXY_KEY, config_text};
@@ -375,6 +375,17 @@ impl Container {
         }
         for (name, content) in crate::shards::directory::files_for(&self.dir, config_dir)? {
             append_file(&mut archive, &name, &content)?;
+        }
+
+        let link = crate::region::link_path(&self.dir);
+        match std::fs::read(&link) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                append_absence(&mut archive, region_link::FILE_NAME)?;
+            }
+            read => {
+                let content = read.with_context(|| link.display().to_string())?;
+                append_file(&mut archive, region_link::FILE_NAME, &content)?;
+            }
         }
         Ok(archive.into_inner()?)
     }
@@ -707,6 +718,14 @@ fn header(len: u64, mode: u32) -> tar::Header {
     header.set_uid(UID);
     header.set_gid(UID);
     header
+}
+
+/// Makes the file `name` missing. An upload cannot delete a file, but can replace it with a symbolic
+/// link to nothing.
+fn append_absence<W: Write>(archive: &mut tar::Builder<W>, name: &str) -> std::io::Result<()> {
+    let mut header = header(0, 0o777);
+    header.set_entry_type(tar::EntryType::Symlink);
+    archive.append_link(&mut header, name, "absent")
 }
 
 fn append_file<W: Write>(

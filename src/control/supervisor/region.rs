@@ -65,11 +65,20 @@ pub fn endpoint(spec: &Spec) -> String {
     format!("{}:{}", spec.host(), spec.port)
 }
 
+/// Whether only processes on the service's own machine reach `endpoint`, and no containers.
+pub fn is_loopback(endpoint: &str) -> bool {
+    let address = endpoint.parse::<std::net::SocketAddr>();
+    endpoint.starts_with("localhost:") || address.is_ok_and(|at| at.ip().is_loopback())
+}
+
 /// Fails for a kind of cluster that cannot be part of a pair.
 pub fn check_supported(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
     let obstacles = [
         (shards::root_of(dir).is_some(), "has shards"),
-        (spec.engines.is_some(), "runs on Docker hosts"),
+        (
+            spec.engines.is_some() && is_loopback(&endpoint(spec)),
+            "runs on Docker hosts, and has no --service-host that containers can reach",
+        ),
         (spec.console_port != 0, "has a console"),
     ];
     for (applies, obstacle) in obstacles {
@@ -191,11 +200,7 @@ impl Replacement {
         let mut spec = before.clone();
         if before.formed {
             spec.cluster_id = new_cluster_id();
-            for old in &before.nodes {
-                let node = spec.new_node(dir, before.is_witness(old), true)?;
-                spec.nodes.push(node);
-            }
-            spec.nodes.drain(..before.nodes.len());
+            spec.replace_nodes(dir)?;
         }
 
         let staging = dir.join(STAGING);

@@ -319,6 +319,31 @@ impl Spec {
         })
     }
 
+    /// Replaces every node with a new one of its kind. The old ones may still be running, but must
+    /// stop before the new ones start.
+    pub(crate) fn replace_nodes(&mut self, dir: &Path) -> anyhow::Result<()> {
+        let before = self.clone();
+        let highest = self.nodes.drain(..).map(|n| n.id).max().unwrap_or(0);
+        self.next_id = self.next_id.max(highest + 1);
+
+        for old in &before.nodes {
+            let is_witness = before.is_witness(old);
+            let mut node = self.new_node(dir, is_witness, false)?;
+
+            // The service port at a Docker host looks taken while an old container listens there.
+            let address = |n: &Node| n.home.as_ref().map(|home| home.address);
+            let has_port = |n: &Node| {
+                n.home.is_some() && address(n) == address(&node) && n.client_port == before.port
+            };
+            if !is_witness && before.nodes.iter().any(has_port) && !self.nodes.iter().any(has_port)
+            {
+                node.client_port = before.port;
+            }
+            self.nodes.push(node);
+        }
+        Ok(())
+    }
+
     fn refuse_copy(&self, dir: &Path) -> anyhow::Result<()> {
         let mut data_nodes = self.nodes.iter().filter(|node| !self.is_witness(node));
         data_nodes.try_for_each(|node| {

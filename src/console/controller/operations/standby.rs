@@ -51,6 +51,8 @@ pub(super) struct Inherited {
     /// The ID of the default plan, unless the catalog has none that is large enough.
     plan: Option<String>,
     memory_mib: u64,
+    /// The source's endpoint.
+    endpoint: String,
     pub shards: u16,
     /// The source, if this console runs it.
     pub source: Option<Service>,
@@ -68,14 +70,17 @@ impl Inherited {
 
     /// Fails if a standby cannot have `plan`, or cannot run on `runtime`.
     pub(super) fn check(&self, plan: &Plan, runtime: Runtime) -> Result<(), Error> {
-        if runtime != Runtime::Local {
-            return Err(Error::Invalid(
-                "a standby cannot run on Docker hosts or in Kubernetes; choose a region whose \
-                 services run on the console's machine"
-                    .into(),
-            ));
+        let endpoint = &self.endpoint;
+        match runtime {
+            Runtime::Kubernetes => Err(Error::Invalid(
+                "the console cannot run a standby in Kubernetes; choose another region".into(),
+            )),
+            Runtime::Docker if region::is_loopback(endpoint) => Err(Error::Invalid(format!(
+                "containers cannot reach the source at {endpoint}; give its console a \
+                 --service-host, and power the source off and on"
+            ))),
+            _ => check_plan_holds(plan, self.memory_mib),
         }
-        check_plan_holds(plan, self.memory_mib)
     }
 }
 
@@ -125,6 +130,7 @@ impl Operations {
                 return Ok(Inherited {
                     plan: plan.map(|plan| plan.id.clone()),
                     memory_mib,
+                    endpoint: invitation.link.peer.clone(),
                     shards: 1,
                     source: None,
                 });
@@ -132,7 +138,7 @@ impl Operations {
         };
 
         let source = self.authorize_change(id)?;
-        self.pairing().check_source(&source, None)?;
+        let spec = self.pairing().check_source(&source, None)?;
         if self.pairing().has_link(id) {
             return Err(Error::Conflict(format!(
                 "{} has invited a standby; detach it to revoke the invitation",
@@ -142,6 +148,7 @@ impl Operations {
         Ok(Inherited {
             plan: Some(source.plan.clone()),
             memory_mib: source.memory_mib.into(),
+            endpoint: region::endpoint(&spec),
             shards: services.shard_count(id)?,
             source: Some(source),
         })

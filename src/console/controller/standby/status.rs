@@ -70,6 +70,12 @@ fn lasting_problem(pair: &Pair, observed: &Observed, progress: Option<&str>) -> 
     needs_user.then(|| for_console(problem))
 }
 
+/// A source gets a new password instead.
+fn password_problem(pair: &Pair, observed: &Observed) -> Option<String> {
+    let is_outdated = observed.is_password_outdated && pair.role == PairRole::Standby;
+    is_outdated.then(|| PASSWORD_OUTDATED.into())
+}
+
 impl Pairing<'_> {
     fn copy_progress(&self, id: &str) -> Option<String> {
         let text = std::fs::read_to_string(self.dir(id).ok()?.join(PROGRESS_FILE)).ok()?;
@@ -97,9 +103,7 @@ impl Pairing<'_> {
             _ if !is_on => Some("the service is not powered on".into()),
             _ if is_new => observed.start_error.clone(),
             None => Some("the service has no primary".into()),
-            Some(_) if link_up => observed
-                .is_password_outdated
-                .then(|| PASSWORD_OUTDATED.into()),
+            Some(_) if link_up => password_problem(&pair, &observed),
             Some(status) => lasting_problem(&pair, &observed, progress.as_deref())
                 .or_else(|| Some(for_console(&status.problem)))
                 .filter(|text| !text.is_empty()),
@@ -136,6 +140,7 @@ impl Pairing<'_> {
 
         let stopped = pair.as_ref();
         let stopped = stopped.and_then(|p| lasting_problem(p, &observed, progress.as_deref()));
+        let password = pair.as_ref().and_then(|p| password_problem(p, &observed));
         let status = observed.status.filter(|_| pair.is_some());
         let late = status.filter(|s| s.lag_ms > LAG_MAX_MS && !s.needs_copy && stopped.is_none());
         let late = late.map(|status| {
@@ -147,7 +152,6 @@ impl Pairing<'_> {
             };
             format!("the standby region is over {seconds} s behind; {cause}")
         });
-        let password = observed.is_password_outdated && pair.is_some();
 
         let condition = |node, text: Option<String>| {
             (
@@ -158,10 +162,7 @@ impl Pairing<'_> {
         Ok([
             condition(alerts::REGION_LAG, late),
             condition(alerts::REGION_STOPPED, stopped),
-            condition(
-                alerts::REGION_PASSWORD,
-                password.then(|| PASSWORD_OUTDATED.into()),
-            ),
+            condition(alerts::REGION_PASSWORD, password),
         ])
     }
 }
