@@ -433,7 +433,7 @@ mod tests {
                 .into_string()
         };
         let stale = page(&[Some(2048.0), None, None]);
-        assert_eq!(stale.matches(">no data<").count(), 26);
+        assert_eq!(stale.matches(">no data<").count(), 28);
         assert!(page(&[]).contains("No metrics were recorded in the last hour."));
     }
 }
