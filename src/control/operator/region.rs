@@ -209,7 +209,8 @@ impl Pass<'_> {
         let is_refused = self.is_paired() && self.wanted_shards > 1;
         if is_refused {
             let text = "a cache that is paired with another region cannot have shards; remove \
-                        spec.shards, or set the annotation pontoon.dev/detach and remove spec.region";
+                        spec.shards, or set the annotation pontoon.dev/detach and remove \
+                        spec.region";
             self.problems.push(text.into());
         }
         is_refused

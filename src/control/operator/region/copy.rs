@@ -40,6 +40,8 @@ pub(super) struct Failure {
     cause: String,
     /// In Unix milliseconds.
     retry_at_ms: u64,
+    /// The generation of the spec. Another one may fix the cause, and is tried at once.
+    spec_generation: Option<i64>,
 }
 
 impl Pass<'_> {
@@ -84,6 +86,7 @@ impl Pass<'_> {
         }
 
         let failure = self.state.region.copy_failure.as_ref();
+        let failure = failure.filter(|f| f.spec_generation == self.cache.metadata.generation);
         if let Some(failure) = failure.filter(|failure| now_ms() < failure.retry_at_ms) {
             self.problems.push(format!(
                 "the copy failed, and is repeated at {} or when you set the annotation {}: {}",
@@ -244,6 +247,7 @@ impl Pass<'_> {
             count: count + 1,
             cause: cause.clone(),
             retry_at_ms: now_ms() + delay.as_secs() * 1000,
+            spec_generation: self.cache.metadata.generation,
         });
         self.save().await?;
 

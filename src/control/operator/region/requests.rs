@@ -1,9 +1,9 @@
 //! Carries out the annotations that promote, resync or detach a cache.
 //!
 //! Invariants: a request stays pending until it has been answered, so none is lost. None takes
-//! effect twice: it is recorded with the generation before it is sent, and is sent again only within
-//! that generation, where the nodes ignore a repetition. A recent value is not accepted again, and
-//! neither is one that is older than the cache's state.
+//! effect twice: it is recorded with the generation before it is sent, and is sent again only
+//! within that generation, where the nodes ignore a repetition. A recent value is not accepted
+//! again, and neither is one that is older than the cache's state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
