@@ -190,9 +190,11 @@ impl Pass<'_> {
 
     /// Whether a cache that was ready has been down for less than `ELECTION_GRACE`. The status is
     /// not updated during that time, so that an election or a switchover does not make `Ready`
-    /// flap.
+    /// flap. The same holds for a new cluster, whose first primary may publish itself before its
+    /// kubelet reports that it runs.
     fn is_changing_primary(&mut self, old: &CacheStatus, new: &CacheStatus) -> bool {
-        if !old.is(condition::READY) || new.phase != "Down" {
+        let was_starting = ["Starting", "Restoring"].contains(&old.phase.as_str());
+        if !(old.is(condition::READY) || was_starting) || new.phase != "Down" {
             self.memory.unready_since = None;
             return false;
         }
