@@ -184,7 +184,11 @@ impl RulesCopier {
 
     /// Describes the users and settings with which a restored, recovered or forked service starts.
     pub fn report(&self, id: &str) -> Option<Report> {
-        self.saved_rules(id)?.1.report
+        let mut report = self.saved_rules(id)?.1.report?;
+        // The console reports a restored pair itself, and a fork cannot be paired again.
+        let is_about_pair = |note: &String| note.contains("paired with another region");
+        report.notes.retain(|note| !is_about_pair(note));
+        Some(report)
     }
 
     /// Updates the saved copy of a service's users and settings, which restores use. Does nothing

@@ -150,7 +150,11 @@ def test_an_invited_standby_is_forced_and_the_lost_writes_are_forked(new_console
 
     at_east.follow("east", "Standby region", "Invite another console")
     at_east.audit("invite")
-    at_east.follow("Create invitation")
+    at_east.follow("Create invitation", "Done", "Revoke an invitation")
+    standby = {"name": "local", "standby_of": east}
+    assert consoles[0].api("POST", "/service-checks", standby)[0] == 204
+    at_east.follow("Invite another console", "Create invitation")
+    assert consoles[0].api("POST", "/service-checks", standby)[0] == 409
     at_east.audit("invitation")
     invitation = at_east.copy("the invitation")
     assert at_east.attribute("#invitation", "value") == invitation

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from test_deletion import destroy
 
 from harness import wait_for
 from regions import cluster_id, dev, digest
@@ -236,6 +237,7 @@ def test_a_drill_with_two_consoles(new_console):
         shown = json.dumps([refused, console.api("GET", "/events?count=100")])
         shown += console.log.read_text() + json.dumps(west.api("GET", "?connection=false"))
         assert not any(secret in shown for secret in secrets)
+        assert "pontoon dev" not in shown
 
     # The source's console cannot know that the standby is gone.
     west.delete()
@@ -301,7 +303,7 @@ def test_a_restored_source_and_a_failover_of_the_standby(new_console):
     assert "resync the standby" in west.wait_event("the source was restored")["text"]
     assert "force the promotion" in west.refusal("POST", "/standby/promote", {})
     east.refusal("DELETE")
-    assert not east.events("new copy")
+    assert not east.events("new copy") and not east.events("pontoon dev")
 
     west.api("POST", "/standby/resync", expect=202)
     wait_following(east, west)
@@ -318,6 +320,72 @@ def test_a_restored_source_and_a_failover_of_the_standby(new_console):
     west.api("POST", "/standby/promote", {"force": True})
     east.delete()
     assert west.pair() is None
+
+
+@pytest.mark.long
+@pytest.mark.long_lease
+@pytest.mark.broken_disk
+def test_a_standby_that_loses_its_disk_stays_read_only(new_console):
+    console = new_console()
+    east = Side(console, console.create("hobbyist", "east"))
+    east.client().set("archived", 1)
+    west = create_standby(console, standby_of=east.id)
+    west.api("POST", "/backups", {"base": True})
+
+    fork = west.api("POST", "/fork", {"name": "fork", "plan": "hobbyist"}, 201)
+    fork = Side(console, fork["service"]["id"])
+    console.wait_running(fork.id)
+    assert fork.client().incr("archived") == 2
+    assert (fork.pair(), fork.api("GET")["standby_of"]) == (None, None)
+
+    destroy(west.service.status()["nodes"])
+    east.client().set("later", 1)
+    west.wait_event("the disks of this standby region are lost")
+    assert west.pair()["role"] == "standby"
+
+    (option,) = wait_for("the recovery options", lambda: west.api("GET")["left"])
+    west.api("POST", "/recover", {"confirm": option["confirm"]}, 202)
+    wait_for("the recovery", lambda: "was restored" in west.pair()["problem"])
+    west.api("POST", "/standby/resync", expect=202)
+    wait_following(east, west)
+    assert west.client().get("later") == b"1"
+
+    # The backup store has the replaced data, so the supervisor's own archive is deleted.
+    west.wait_event("to recover them, fork")
+    wait_for("the deletion", lambda: not list(west.service.dir.glob("unreplicated*")))
+
+
+@pytest.mark.long
+@pytest.mark.long_lease
+def test_a_full_standby_follows_again_with_a_larger_plan(new_console):
+    console = new_console()
+    east = Side(console, console.create("hobbyist", "east"))
+    west = create_standby(console, standby_of=east.id)
+    assert "standby region needs" in str(east.api("GET", "/plan-change?plan=hobbyist-1"))
+    east.api("PATCH", "", {"plan": "hobbyist-1"})
+    console.wait_running(east.id)
+    wait_following(east, west)
+
+    client = east.client()
+    for number in range(300):
+        client.set(f"key:{number}", b"x" * 1_000_000)
+    assert "change its plan" in west.wait_event("memory is full")["text"]
+
+    west.api("PATCH", "", {"plan": "hobbyist-1"})
+    west.wait_event("resolved: the standby's memory is full")
+    wait_following(east, west)
+
+
+@pytest.mark.long
+def test_an_invitation_is_subject_to_the_outbound_list(new_console):
+    console = new_console()
+    east = Side(console, console.create("hobbyist", "east"))
+    invitation = east.api("POST", "/standby/invitation")["invitation"]
+
+    restricted = new_console("--allow-outbound", f"127.0.0.1:{console.port}")
+    west = Side(restricted, request_standby(restricted, standby_invitation=invitation)[1]["id"])
+    assert "is not allowed" in wait_for("the problem", lambda: west.pair()["problem"])
+    assert east.pair() is None
 
 
 @pytest.mark.long

@@ -230,3 +230,23 @@ def test_a_pair_outlives_its_invitation_and_a_standby_its_source(new_console, tm
     assert "0 changed, 2 destroyed" in tofu.apply()
     assert service_ids(consoles[0]) == [] and west.timeout() == "300"
     tofu.assert_settled()
+
+
+@pytest.mark.long
+def test_an_unused_invitation_is_revoked(new_console, tmp_path):
+    console = new_console()
+    tofu = Workspace(tmp_path / "tofu", console)
+    invitation = INVITED_WEST.splitlines()[1]
+
+    def is_inviting():
+        standby = {"name": "local", "standby_of": service_ids(console)[0]}
+        return {204: False, 409: True}[console.api("POST", "/service-checks", standby)[0]]
+
+    for configuration in invitation, invitation.replace("west", "renamed"):
+        tofu.write(EAST + configuration)
+        tofu.apply()
+        assert is_inviting()
+
+    tofu.write(EAST)
+    tofu.apply()
+    assert not is_inviting()

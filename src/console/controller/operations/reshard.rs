@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::pairs::for_console;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_control::resharding::{Request, SURVEY_TIME, admit};
 use pontoon_control::shards::checked_count;
@@ -57,7 +58,7 @@ pub struct ReshardResult {
 }
 
 fn conflict(error: impl ToString) -> Error {
-    Error::Conflict(error.to_string())
+    Error::Conflict(for_console(&error.to_string()))
 }
 
 impl Operations {

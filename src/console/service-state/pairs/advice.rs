@@ -3,7 +3,7 @@
 //! Invariant: the result names no `pontoon dev` command, because those need the service's directory.
 
 /// Phrases and their replacements. A phrase comes before any shorter one that it contains.
-const REPLACEMENTS: [(&str, &str); 21] = [
+const REPLACEMENTS: [(&str, &str); 22] = [
     (
         "run `pontoon dev promote --force` there, and `pontoon dev resync` on the old source",
         "promote the standby by force, and resync the old source",
@@ -18,6 +18,7 @@ const REPLACEMENTS: [(&str, &str); 21] = [
     ),
     ("run `pontoon dev resync` on", "resync"),
     ("run `pontoon dev resync` there", "resync it"),
+    ("run `pontoon dev detach` first", "detach it first"),
     ("`pontoon dev detach` here", "detach this service"),
     ("with `pontoon dev detach`", "by detaching it"),
     (

@@ -33,11 +33,14 @@ pub(super) async fn submit(caller: SessionUser, Form(mut fields): Form<Fields>) 
     caller.check_csrf(field(&fields, "csrf"))?;
     let invitation = fields.remove(INVITATION).unwrap_or_default();
 
-    accept(&caller, input::trim(&invitation), &fields).or_else(|error| {
-        let form = error.into_form(&fields);
-        let form = form.map_err(|error| error_response(Some(&caller), &error))?;
-        Ok(render(&caller, &form))
-    })
+    match accept(&caller, input::trim(&invitation), &fields) {
+        Ok(redirect) => Ok(redirect),
+        Err(error) => {
+            let form = error.into_form(&fields);
+            let form = form.map_err(|error| error_response(Some(&caller), &error))?;
+            Ok(render(&caller, &form))
+        }
+    }
 }
 
 fn accept(caller: &SessionUser, invitation: &str, fields: &Fields) -> Result<Response, FieldError> {
