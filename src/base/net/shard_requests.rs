@@ -73,6 +73,8 @@ pub enum ShardRequest<'a> {
     Decisions { stamp: &'a [u8], tickets: &'a [u8] },
     /// Turns the connection into a link for routed sessions.
     Route,
+    /// Turns the connection into one for the messages of a pair of regions.
+    Region,
 }
 
 /// A message for the subscribers of another shard.
@@ -188,6 +190,7 @@ impl<'a> ShardRequest<'a> {
                 .word(tickets),
             Self::Decisions { stamp, tickets } => named(b"DECISIONS").word(stamp).word(tickets),
             Self::Route => named(b"ROUTE"),
+            Self::Region => named(b"REGION"),
         };
         encoder.0
     }
@@ -249,6 +252,7 @@ impl<'a> ShardRequest<'a> {
             },
             [b"DECISIONS", stamp, tickets] => Self::Decisions { stamp, tickets },
             [b"ROUTE"] => Self::Route,
+            [b"REGION"] => Self::Region,
             _ => return None,
         })
     }

@@ -43,6 +43,18 @@ pub struct Status {
     pub slots_planned: u16,
     /// Release 0.4.0 reports `None`, and cannot measure its slots.
     pub usage: Option<Usage>,
+    /// `None` unless the service is the source of a standby region.
+    pub standby: Option<Standby>,
+}
+
+/// What a standby region has last reported to shard 0 of its source; all 0 before its first report.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// The number of shards that a promotion would include.
+    pub followed: u16,
+    pub listed: u16,
+    /// The epoch of the slot map that it has applied.
+    pub map_epoch: u64,
 }
 
 /// A shard's copy of the slot map.

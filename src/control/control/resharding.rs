@@ -9,6 +9,8 @@
 //! - A handover is confirmed only once the new owner's archive has the keys. A shard that has
 //!   waited ten minutes for that goes on by itself.
 //! - A shard is removed only once its log is archived, and all remaining shards have the last map.
+//! - Slots move to a shard only once a standby region follows it, and a shard is removed only once
+//!   that standby has applied the last map.
 
 mod admission;
 mod driver;
@@ -17,7 +19,7 @@ mod tests;
 
 use std::fmt;
 
-use pontoon_net::shard_status::{MapSummary, Stage, Status};
+use pontoon_net::shard_status::{MapSummary, Stage, Standby, Status};
 use pontoon_resp::slot;
 
 pub use self::admission::{
@@ -145,6 +147,7 @@ impl Observed<'_> {
             // Every shard must know the new ones before any slot goes there.
             map => self
                 .wait_for_all(goal, |status| status.listed >= goal)
+                .or_else(|| self.wait_for_standby(|standby| goal == 1 || standby.followed >= goal))
                 .unwrap_or_else(|| self.set_goal(map.map_or(0, |map| map.holder))),
         }
     }
@@ -177,6 +180,9 @@ impl Observed<'_> {
         }
         match self.first_unready(map.goal, |status| !status.has_leftovers) {
             Some(number) => wait(format!("deleting the moved keys from shard {number}")),
+            None if self.change.established.len() > usize::from(map.goal) => self
+                .wait_for_standby(|standby| standby.map_epoch >= map.epoch)
+                .unwrap_or(Step::MarkMoved),
             None => Step::MarkMoved,
         }
     }
@@ -249,6 +255,7 @@ impl Observed<'_> {
             first.listed == goal && (goal > 1 || first.map.is_none())
         })
         .or_else(|| self.archive(Occasion::End, goal))
+        .or_else(|| self.wait_for_standby(|standby| standby.listed == goal))
         .unwrap_or(Step::Finish)
     }
 
@@ -282,6 +289,14 @@ impl Observed<'_> {
     /// Waits until the first `count` shards are ready.
     fn wait_for_all(&self, count: u16, is_ready: impl Fn(&Status) -> bool) -> Option<Step> {
         Some(self.wait_for(self.first_unready(count, is_ready)?))
+    }
+
+    /// Waits until the standby region is ready, if there is one.
+    fn wait_for_standby(&self, is_ready: impl Fn(Standby) -> bool) -> Option<Step> {
+        let standby = self.status(0)?.standby?;
+        (!is_ready(standby)).then(|| {
+            wait("waiting for the standby region; if it is gone, run `pontoon dev detach`".into())
+        })
     }
 
     fn wait_for(&self, number: u16) -> Step {

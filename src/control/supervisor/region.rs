@@ -18,11 +18,13 @@ use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
 use crate::replaced::unless_missing;
 use crate::spec::{self, Spec, new_cluster_id};
 use crate::status_file::{SERVICE_PASSWORD, node_dir};
-use crate::{ClusterDir, certs, shards};
+use crate::{ClusterDir, certs, managed, shards};
 
 /// The directory in which a copy is downloaded, and its nodes are built.
 const STAGING: &str = "copy";
 const LOCK: &str = "region-lock";
+/// Exists while only some shards have switched to a copy, and holds the source's endpoint.
+const SWITCHING: &str = "copy-incomplete";
 /// The file in which the supervisor describes a copy for other processes.
 pub const PROGRESS_FILE: &str = "copy-progress";
 /// The backup store for a superseded service's data, its master key, and the file that names the
@@ -71,10 +73,20 @@ pub fn is_loopback(endpoint: &str) -> bool {
     endpoint.starts_with("localhost:") || address.is_ok_and(|at| at.ip().is_loopback())
 }
 
+/// Whether the service in `root` can have shards while it is paired. One supervisor must run all of
+/// them, as local processes.
+pub fn supports_shards(root: &Path, spec: &Spec) -> bool {
+    spec.engines.is_none() && managed::refuse(root, "").is_ok()
+}
+
 /// Fails for a kind of cluster that cannot be part of a pair.
 pub fn check_supported(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
+    shards::refuse_shard(dir, "--dir")?;
     let obstacles = [
-        (shards::root_of(dir).is_some(), "has shards"),
+        (
+            shards::root_of(dir).is_some() && !supports_shards(dir, spec),
+            "has shards",
+        ),
         (
             spec.engines.is_some() && is_loopback(&endpoint(spec)),
             "runs on Docker hosts, and has no --service-host that containers can reach",
@@ -165,6 +177,27 @@ pub fn announce_endpoint(cluster: &ClusterDir) -> anyhow::Result<()> {
 /// Whether the cluster is a standby that has not got its first copy.
 pub fn lacks_first_copy(cluster: &ClusterDir) -> anyhow::Result<bool> {
     Ok(!cluster.spec.formed && link(&cluster.dir)?.is_some_and(|link| link.end == End::Second))
+}
+
+/// Keeps the stopped service in `root` from starting without another copy from `peer`, until
+/// [`end_switch`].
+pub fn begin_switch(root: &Path, peer: &str) -> anyhow::Result<()> {
+    spec::replace(&root.join(SWITCHING), peer.as_bytes(), true)
+}
+
+pub fn end_switch(root: &Path) -> anyhow::Result<()> {
+    let path = root.join(SWITCHING);
+    unless_missing(std::fs::remove_file(&path), &path)?;
+    Ok(fs::sync_dir(root)?)
+}
+
+/// The source's endpoint, if a switch of the service in `root` to a copy was interrupted.
+pub fn interrupted_switch(root: &Path) -> anyhow::Result<Option<String>> {
+    let path = root.join(SWITCHING);
+    match std::fs::read_to_string(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => Ok(Some(read.with_context(|| path.display().to_string())?)),
+    }
 }
 
 /// Like [`lacks_first_copy`], for a directory that another process may be creating.

@@ -1,9 +1,10 @@
 //! The directories of a service with shards.
 //!
 //! The service's directory is the cluster directory of shard 0, and holds those of the others as
-//! `shard-1`, `shard-2` and so on. They link to its CA and password. `shards.json` records their
-//! number. Shard N listens on the service's port plus N, if it can. `pontoon dev` supervises all
-//! shards in one process, and a console gives each shard a supervisor of its own.
+//! `shard-1`, `shard-2` and so on. They link to its CA, password and link to another region.
+//! `shards.json` records their number. Shard N listens on the service's port plus N, if it can.
+//! `pontoon dev` supervises all shards in one process, and a console gives each shard a supervisor of
+//! its own.
 //!
 //! Invariants: `shards.json` is written before the first `cluster.json`, so no shard ever starts as
 //! a service without shards. Once the service has run, a missing shard is never created again.
@@ -39,11 +40,12 @@ const VERSION: u32 = 1;
 pub(crate) const DIRECTORY: &str = pontoon_net::shard_directory::FILE_NAME;
 /// A file that exists while some shards have switched to restored data, and others have not.
 const RESTORING: &str = "restoring";
-const SHARED_FILES: [&str; 4] = [
+const SHARED_FILES: [&str; 5] = [
     "ca.pem",
     "ca.key",
     certs::PASSWORD,
     status_file::SERVICE_PASSWORD,
+    pontoon_net::region_link::FILE_NAME,
 ];
 
 /// The content of `shards.json`.

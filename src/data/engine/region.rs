@@ -1,11 +1,12 @@
 //! A service's part in a pair of regions: whether it may write, and the state of its link.
 //!
-//! `mirror` applies the source's batches at a standby, and `roles` changes the role. The crate
-//! `pontoon-region` decides when to do either.
+//! `mirror` applies the source's batches at a standby, `held` makes them wait for the other shards,
+//! and `roles` changes the role. The crate `pontoon-region` decides when to do each.
 //!
 //! Invariant: while [`is_standby`] holds, only this module changes data. Commands, expiry and
 //! eviction cannot, because `Ctx::mutate` refuses them.
 
+pub mod held;
 pub mod mirror;
 pub mod roles;
 #[cfg(test)]
@@ -14,7 +15,7 @@ mod tests;
 use pontoon_keyspace::region::{Following, Pairing, Stage};
 
 use crate::command::batch::Event;
-use crate::{EngineState, durability};
+use crate::{EngineState, durability, transactions};
 
 /// What a node knows about the pair besides the replicated rows.
 #[derive(Default)]
@@ -38,6 +39,22 @@ pub struct LinkState {
     pub current_ms: u64,
     /// The size of the log entries that the standby lacks.
     pub lag_bytes: u64,
+    /// At a standby, the number of the source's shards, or 0 if that is unknown.
+    pub source_shards: u16,
+    /// At a standby, like `Hold::received_ms`, which heartbeats do not change.
+    pub received_ms: u64,
+    /// At a source, the standby's last report.
+    pub standby_shards: StandbyShards,
+}
+
+/// How far a standby has followed a change of the number of shards.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StandbyShards {
+    /// The number of shards that a promotion would include.
+    pub followed: u16,
+    pub listed: u16,
+    /// The epoch of the slot map that it has applied.
+    pub map_epoch: u64,
 }
 
 /// A service's role in a pair.
@@ -87,6 +104,13 @@ fn seen_generation(state: &EngineState, link: u64) -> u64 {
     seen.map_or(0, |(_, generation)| generation)
 }
 
+/// The highest generation that this service has had or seen.
+pub fn known_generation(state: &EngineState) -> u64 {
+    Pairing::of(&state.ks.system).map_or(0, |pairing| {
+        pairing.generation.max(seen_generation(state, pairing.link))
+    })
+}
+
 /// The endpoint that the second end of `link` has last announced; empty if that is unknown.
 pub fn announced_endpoint(state: &EngineState, link: u64) -> String {
     let stored = Pairing::of(&state.ks.system).filter(|pairing| pairing.link == link);
@@ -122,8 +146,10 @@ pub fn observe_generation(state: &mut EngineState, link: u64, generation: u64) {
     }
 }
 
-/// Ends what waits for a write of this service: blocked commands, and the stream to Redis replicas.
+/// Ends what waits for a write of this service: blocked commands, parts of transactions, and the
+/// stream to Redis replicas.
 fn release_writers(state: &mut EngineState) {
+    transactions::forget_parts(state);
     state.unblock_all();
     if state.record.on {
         state.pending.events.push(Event::StreamEnds);

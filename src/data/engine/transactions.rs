@@ -218,7 +218,22 @@ pub(crate) fn end_era(state: &mut EngineState) {
 /// Takes over the intents of earlier primaries, before any command runs.
 pub(crate) fn start_leading(state: &mut EngineState) {
     state.transactions.last_step = applied_stamp(state);
+    if !crate::region::is_standby(state) {
+        parts::recover(state);
+    }
+}
+
+/// Drops the parts of a service that has become a standby region. Its source finishes their intents.
+pub(crate) fn forget_parts(state: &mut EngineState) {
+    parts::forget_all(state);
+    queue::wake_all(state);
+}
+
+/// Takes over the intents of the other region, in the batch that promotes this one.
+pub(crate) fn take_over_intents(state: &mut EngineState) {
+    forget_parts(state);
     parts::recover(state);
+    mark_step(state);
 }
 
 /// Records that the pending batch has a step on which other shards will rely.

@@ -1,17 +1,21 @@
 //! The rows that pair a service with a standby service in another region.
 //!
 //! A standby's data is an exact copy of its source's, including the [`Pairing`]. Its own state is
-//! the [`Following`] row, which has no part in the digest.
+//! the [`Following`] row and its [`HeldBatch`]es, which have no part in the digest.
 //!
 //! Invariants: after the same batch of the source, both services have the same digest. A service
 //! that has a [`Following`] row accepts no writes.
 
+use bytes::Bytes;
+
 use crate::mutation::codec::{Error, get_bytes, get_u64, put_bytes, put_u64};
 use crate::system::Table;
-use crate::{Effects, Keyspace, Sequence, System};
+use crate::{Effects, Keyspace, Sequence, System, SystemTables};
 
-/// The name of the only entry of `Table::Pairing`, and of `Table::Following`.
+/// The name of the [`Pairing`] in `Table::Pairing`, and of the [`Following`] in `Table::Following`.
 pub const NAME: &[u8] = b"region";
+/// What precedes the log index in the name of a [`HeldBatch`], which is in `Table::Following`.
+const HELD_PREFIX: &[u8] = b"held";
 
 /// The last entry of a source's log that a standby has applied. It is never inside a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,6 +63,8 @@ pub enum Stage {
     Superseded = 2,
     /// An operator has asked for a new copy.
     Outdated = 3,
+    /// It is shard 0, and completes a forced promotion once the other shards have.
+    Promoting = 4,
 }
 
 /// The state of a standby.
@@ -69,11 +75,70 @@ pub struct Following {
     /// The random number with which this standby has asked for a handover, or 0. It keeps a copy
     /// of the standby's directory from taking the same handover.
     pub token: u64,
+    pub hold: Hold,
+}
+
+/// How far a shard of a standby has advanced. All times are cluster times in the source's log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Hold {
+    /// The number of shards that advance together. With fewer than two, no batch is held.
+    pub shards: u16,
+    /// Every batch up to this time is held or applied.
+    pub received_ms: u64,
+    /// Batches up to this time may be applied. At [`Stage::Promoting`], no later one will be.
+    pub released_ms: u64,
+    /// The time of the copy that the data started from, or 0 once all shards have passed it.
+    pub copied_ms: u64,
+    /// The generation that [`Stage::Promoting`] leads to.
+    pub next_generation: u64,
+}
+
+/// A batch of the source that a shard has stored, and applies once all shards have reached its time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldBatch {
+    /// The index of its last part in the source's log.
+    pub index: u64,
+    pub time_ms: u64,
+    /// The digest of the data after it.
+    pub digest: u128,
+    pub mutations: Bytes,
+}
+
+impl HeldBatch {
+    /// All held batches, in the order of the source's log.
+    pub fn all(system: &System) -> impl Iterator<Item = HeldBatch> {
+        let rows = system.table(Table::Following).iter();
+        rows.filter_map(|(name, row)| {
+            let index = name.strip_prefix(HELD_PREFIX)?.try_into().ok()?;
+            let (time_ms, rest) = row.split_first_chunk()?;
+            let (digest, mutations) = rest.split_first_chunk()?;
+            Some(HeldBatch {
+                index: u64::from_be_bytes(index),
+                time_ms: u64::from_be_bytes(*time_ms),
+                digest: u128::from_be_bytes(*digest),
+                mutations: row.slice_ref(mutations),
+            })
+        })
+    }
+
+    pub fn name(&self) -> Vec<u8> {
+        [HELD_PREFIX, &self.index.to_be_bytes()].concat()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let time_ms = self.time_ms.to_be_bytes();
+        [&time_ms[..], &self.digest.to_be_bytes(), &self.mutations].concat()
+    }
 }
 
 /// Makes restored data that of a service without another region. Returns a message for the user if
 /// it had one.
 pub fn unpair(keyspace: &mut Keyspace, effects: &mut Effects) -> Option<String> {
+    let held: Vec<_> = HeldBatch::all(&keyspace.system).collect();
+    for batch in held {
+        keyspace.update_system_entry(Table::Following as u8, &batch.name(), None, effects);
+    }
+
     let removed = [Table::Pairing, Table::Following]
         .map(|table| keyspace.update_system_entry(table as u8, NAME, None, effects));
     removed.iter().any(Option::is_some).then(|| {
@@ -175,6 +240,7 @@ impl Following {
             stage,
             position: Position::default(),
             token: 0,
+            hold: Hold::default(),
         }
     }
 
@@ -183,6 +249,17 @@ impl Following {
         put_u64(&mut row, self.stage as u64);
         put_u64(&mut row, self.token);
         self.position.put(&mut row);
+
+        let hold = &self.hold;
+        for field in [
+            hold.shards.into(),
+            hold.received_ms,
+            hold.released_ms,
+            hold.copied_ms,
+            hold.next_generation,
+        ] {
+            put_u64(&mut row, field);
+        }
         row
     }
 
@@ -194,12 +271,20 @@ impl Following {
                 1 => Stage::HandedOver,
                 2 => Stage::Superseded,
                 3 => Stage::Outdated,
+                4 => Stage::Promoting,
                 _ => return Err(Error::Number),
             };
             Ok(Following {
                 stage,
                 token: get_u64(rest)?,
                 position: Position::get(rest)?,
+                hold: Hold {
+                    shards: get_u64(rest)?.try_into().map_err(|_| Error::Number)?,
+                    received_ms: get_u64(rest)?,
+                    released_ms: get_u64(rest)?,
+                    copied_ms: get_u64(rest)?,
+                    next_generation: get_u64(rest)?,
+                },
             })
         };
         read(&mut row).unwrap_or_else(|_| Following::at_stage(Stage::Follows))
@@ -250,10 +335,29 @@ mod tests {
             stage: Stage::Superseded,
             position: position(),
             token: 9,
+            hold: Hold {
+                shards: 10,
+                received_ms: 11,
+                released_ms: 12,
+                copied_ms: 13,
+                next_generation: 14,
+            },
         };
-        let row = [2, 9, 1, b'c', 2, 3, 4, 5, 6];
+        let row = [2, 9, 1, b'c', 2, 3, 4, 5, 6, 10, 11, 12, 13, 14];
         assert_eq!(following.encode(), row);
         assert_eq!(Following::decode(&row), following);
+
+        let held = HeldBatch {
+            index: 1,
+            time_ms: 2,
+            digest: 3,
+            mutations: Bytes::from_static(&[4]),
+        };
+        assert_eq!(held.name(), b"held\0\0\0\0\0\0\0\x01");
+        assert_eq!(
+            hex::encode(held.encode()),
+            "00000000000000020000000000000000000000000000000304"
+        );
     }
 
     #[test]

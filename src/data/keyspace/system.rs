@@ -246,7 +246,7 @@ impl System {
         } else if table == Table::Pairing as u8 {
             let pairing = value.as_deref().and_then(|row| Pairing::decode(row).ok());
             self.pairing = pairing.map(Box::new);
-        } else if table == Table::Following as u8 {
+        } else if table == Table::Following as u8 && name == region::NAME {
             self.following = value.as_deref().map(Following::decode).map(Box::new);
         }
 

@@ -28,7 +28,7 @@ pub const TABLES: [Table; 4] = [
 pub struct Ticket {
     pub epoch: u64,
     pub serial: u64,
-    /// See [`crate::shard::Ownership::cluster`].
+    /// See [`crate::shard::Ownership::cluster`]. A pair of regions mixes its generation in.
     pub cluster: u64,
 }
 

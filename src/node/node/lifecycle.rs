@@ -97,16 +97,8 @@ async fn start(
     let (server, cluster_view) = server::create(env, config, extras, &engine, &group_slot)?;
     server::open_metrics_port(config, &server).await?;
     let connector = region::connector(env, config);
-    let (storage, pool) = {
-        let loading = storage::load_and_accept_clients(env, config, &server, fatal);
-        let asking = async {
-            if let Some(connector) = &connector {
-                pontoon_region::check_generation(&engine, &**connector).await;
-            }
-            Ok(())
-        };
-        tokio::try_join!(loading, asking)?.0
-    };
+    let loading = storage::load_and_accept_clients(env, config, &server, fatal);
+    let (storage, pool) = region::load_and_check(connector.as_deref(), &server, loading).await?;
 
     // Start replication.
     let peers = Peers::new(env.dial(config)?)?;

@@ -15,6 +15,7 @@ use pontoon_common::disk_space::Space;
 use pontoon_common::{background, fault_injection};
 use pontoon_keyspace::region::Pairing;
 use pontoon_proto::{LogEntry, SnapshotChunk};
+use pontoon_wal::Log;
 
 use crate::backup_source::{self, Transfer};
 use crate::extent::fetch_extent;
@@ -93,9 +94,9 @@ pub async fn supported_version(group: &Group) -> u32 {
 /// The log that a standby region has not confirmed yet.
 #[derive(Clone, Copy)]
 pub(crate) struct Claim {
-    /// The last index that the standby has, or `u64::MAX` if it needs nothing from this log.
-    index: u64,
-    is_honored: bool,
+    /// The last index that the standby is known to have, unless later entries are purged already.
+    index: Option<u64>,
+    purge_limit: u64,
 }
 
 impl Claim {
@@ -109,35 +110,53 @@ impl Claim {
             Pairing::in_log(&core.ks.system, &group.cluster_id).map(|pairing| pairing.claim)
         };
         let purged = group.log.purged().map_or(0, |id| id.index);
-        let index = index.filter(|index| *index >= purged).unwrap_or(u64::MAX);
 
+        // The standby may be well beyond its stored claim, so one that is too large is only cut.
         let limit = match group.log.space() {
             Space::Ok => log_limit_bytes(group),
             _ => group.options.log_keep_bytes,
         };
-        let fits = index == u64::MAX || group.log.bytes_after(index) <= limit;
-        let is_honored = fits && !fault_injection::is("purge-claimed-log");
-        Some(Claim { index, is_honored })
+        let honored = index.filter(|_| !fault_injection::is("purge-claimed-log"));
+        let purge_limit = honored.map(|index| first_within(&group.log, index.max(purged), limit));
+        Some(Claim {
+            index: index.filter(|index| *index >= purged),
+            purge_limit: purge_limit.unwrap_or(u64::MAX),
+        })
     }
 
     /// The last index that the standby allows to be purged.
     pub(crate) fn purge_limit(self) -> u64 {
-        if self.is_honored {
-            self.index
-        } else {
-            u64::MAX
-        }
+        self.purge_limit
     }
 
     /// Lowers `upto`, the last index to purge, to what the standby allows.
     pub(crate) fn limit(self, upto: u64) -> u64 {
-        if !self.is_honored && upto > self.index {
+        let upto = upto.min(self.purge_limit);
+        if let Some(index) = self.index.filter(|index| upto > *index) {
             tracing::warn!(
-                index = self.index,
+                index,
                 "purging entries that the standby region lacks, because it is too far behind or \
                  the disk is low; run `pontoon dev resync` there"
             );
         }
-        upto.min(self.purge_limit())
+        upto
     }
+}
+
+/// The lowest index from `low` on after which the log has at most `bytes`.
+fn first_within(log: &Log, mut low: u64, bytes: u64) -> u64 {
+    if log.bytes_after(low) <= bytes {
+        return low;
+    }
+
+    let mut high = log.last().map_or(low, |id| id.index);
+    while low < high {
+        let middle = low.midpoint(high);
+        if log.bytes_after(middle) <= bytes {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+    low
 }

@@ -17,6 +17,7 @@ use pontoon_proto::{Empty, RegionPromotion, RegionRole, RegionStatus};
 use pontoon_raft::listener::BoxService;
 
 use crate::primary::Primary;
+use crate::shards::requests;
 pub use crate::wire::Error;
 use crate::{Region, driver};
 
@@ -25,9 +26,11 @@ use crate::{Region, driver};
 const HANDOVER_LAG_MAX_MS: u64 = 1000;
 /// How long a handover waits for a link that is down.
 const LINK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a forced promotion waits for the other shards.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-fn status_of(core: &EngineState) -> RegionStatus {
+pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
     let status = region::status(core);
     let following = Following::of(&core.ks.system);
     let stage = following.map(|following| following.stage);
@@ -44,6 +47,7 @@ fn status_of(core: &EngineState) -> RegionStatus {
         index: following.map_or(0, |following| following.position.index),
         needs_copy: matches!(stage, Some(Stage::Superseded | Stage::Outdated)),
         superseded: stage == Some(Stage::Superseded),
+        ..RegionStatus::default()
     }
 }
 
@@ -53,14 +57,24 @@ fn not_paired() -> Error {
 
 impl Region {
     pub async fn status(&self) -> Result<RegionStatus, Error> {
-        Primary::of(&self.group)?
-            .commit(|core| status_of(core))
-            .await
+        requests::status(self, Primary::of(&self.group)?).await
+    }
+
+    /// Returns the primary for a request that changes the service.
+    fn primary(&self) -> Result<Primary<'_>, Error> {
+        requests::require_shard_0(self)?;
+        Primary::of(&self.group)
     }
 
     /// Makes this standby the source without the other region. Returns the status before that.
     pub async fn promote_by_force(&self) -> Result<RegionStatus, Error> {
-        let primary = Primary::of(&self.group)?;
+        let primary = self.primary()?;
+        let has_shards =
+            primary.with(|core| region::is_standby(core) && requests::has_shards(self, core));
+        if has_shards.await? {
+            return self.promote_shards_by_force(primary).await;
+        }
+
         let promoted = primary.commit(|core| {
             let before = status_of(core);
             match region::role(core) {
@@ -82,12 +96,30 @@ impl Region {
         Ok(before)
     }
 
+    async fn promote_shards_by_force(&self, primary: Primary<'_>) -> Result<RegionStatus, Error> {
+        let mut before = requests::status(self, primary).await?;
+        if let Some(cut_ms) = requests::begin_promotion(self, primary).await? {
+            before.current_ms = cut_ms;
+        }
+
+        let deadline = Instant::now() + SHARDS_TIMEOUT;
+        while primary.commit(|core| region::is_standby(core)).await? {
+            if Instant::now() >= deadline {
+                return Err(Error::interrupted(
+                    "the promotion has started, and completes once every shard has a primary",
+                ));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(before)
+    }
+
     /// Swaps the roles with the source, and loses nothing. Returns the status before that.
     pub async fn promote(&self, timeout: Duration) -> Result<RegionStatus, Error> {
         let _changing = self.changing.lock().await;
         let deadline = Instant::now() + timeout;
-        let primary = Primary::of(&self.group)?;
-        let before = await_short_lag(primary, deadline).await?;
+        let primary = self.primary()?;
+        let before = await_short_lag(self, primary, deadline).await?;
 
         if let Some(token) = primary.commit(roles::request_handover).await? {
             self.handover.send_replace(token);
@@ -110,7 +142,7 @@ impl Region {
     /// Stops following, so that the supervisor replaces the data with a copy of the other region's.
     pub async fn resync(&self) -> Result<RegionStatus, Error> {
         let _changing = self.changing.lock().await;
-        let primary = Primary::of(&self.group)?;
+        let primary = self.primary()?;
         let is_source = || {
             Error::refused(
                 "the service is the source; run this on its standby, or promote that first",
@@ -130,7 +162,7 @@ impl Region {
 
         let stored = primary.commit(|core| {
             match region::role(core) {
-                Role::Source => return Err(is_source()),
+                Role::Source | Role::Standby(Stage::Promoting) => return Err(is_source()),
                 // These may have writes of their own, which are archived first.
                 Role::Unpaired | Role::Standby(Stage::Superseded | Stage::HandedOver) => {
                     roles::await_copy(core, Stage::Superseded);
@@ -144,7 +176,11 @@ impl Region {
 
     /// Makes this source forget its standby. Returns the status before that.
     pub async fn detach(&self) -> Result<RegionStatus, Error> {
-        let primary = Primary::of(&self.group)?;
+        let primary = self.primary()?;
+        if !primary.with(|core| region::is_standby(core)).await? {
+            requests::detach(self, primary).await?;
+        }
+
         let detached = primary.commit(|core| {
             if region::is_standby(core) {
                 return Err(Error::refused(
@@ -171,12 +207,17 @@ impl Drop for Withdrawal<'_> {
 }
 
 /// Waits until a handover would be quick, or the service already is the source.
-async fn await_short_lag(primary: Primary<'_>, deadline: Instant) -> Result<RegionStatus, Error> {
+async fn await_short_lag(
+    region: &Region,
+    primary: Primary<'_>,
+    deadline: Instant,
+) -> Result<RegionStatus, Error> {
     let link_deadline = deadline.min(Instant::now() + LINK_TIMEOUT);
     loop {
-        let read = primary.with(|core| (region::role(core), status_of(core)));
-        let (role, status) = read.await?;
-        let is_ready = status.link_up && status.lag_ms <= HANDOVER_LAG_MAX_MS;
+        let status = requests::status(region, primary).await?;
+        let role = primary.with(|core| region::role(core)).await?;
+        let is_settled = [status.wanted_shards, status.settled_shards] == [status.listed_shards; 2];
+        let is_ready = status.link_up && is_settled && status.lag_ms <= HANDOVER_LAG_MAX_MS;
         match role {
             Role::Unpaired => return Err(not_paired()),
             Role::Source => return Ok(status),
@@ -191,6 +232,11 @@ async fn await_short_lag(primary: Primary<'_>, deadline: Instant) -> Result<Regi
                  lost, add --force",
                 status.problem
             )));
+        }
+        if now >= deadline && !is_settled {
+            return Err(Error::refused(
+                "nothing was changed, because the number of shards is changing; let that finish",
+            ));
         }
         if now >= deadline {
             return Err(Error::refused(format!(

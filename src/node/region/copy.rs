@@ -14,7 +14,7 @@ use pontoon_common::background;
 use pontoon_common::transfer::Meter;
 use pontoon_common::write_batch::WriteBatch;
 use pontoon_keyspace::mutation::version;
-use pontoon_keyspace::region::{Following, NAME, Position, Stage};
+use pontoon_keyspace::region::{Following, Hold, NAME, Position, Stage};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Sequence, rows};
 use pontoon_proto::snapshot_chunk::Part;
@@ -36,12 +36,34 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Download {
     connection: wire::Connection,
     pub sizes: RegionCopyHeader,
+    wanted: Wanted,
+}
+
+/// Which shard of the source to copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    /// The whole service, which must have no shards.
+    Unsharded,
+    /// Shard 0, whose header has the number of shards and the generation.
+    First,
+    Other {
+        number: u16,
+        generation: u64,
+    },
+    /// A shard that has no slots yet, for a standby that is running.
+    Added {
+        number: u16,
+        generation: u64,
+    },
 }
 
 /// A complete and verified checkpoint of the source. Its files are deleted when this is dropped.
 pub struct Checkpoint {
     dir: SnapshotDir,
     source_cluster_id: String,
+    shards: u16,
+    /// Whether the other shards must reach this copy's time before all can be promoted.
+    has_slots: bool,
 }
 
 impl Download {
@@ -51,6 +73,22 @@ impl Download {
         connector: &dyn Connector,
         status: &RegionStatus,
     ) -> Result<Download, Error> {
+        Download::start_shard(connector, status, Wanted::Unsharded).await
+    }
+
+    /// Like [`Download::start`], for a service that may have shards.
+    pub async fn start_shard(
+        connector: &dyn Connector,
+        status: &RegionStatus,
+        wanted: Wanted,
+    ) -> Result<Download, Error> {
+        let (shard, generation) = match wanted {
+            Wanted::Unsharded | Wanted::First => (0, 0),
+            Wanted::Other { number, generation } | Wanted::Added { number, generation } => {
+                (number.into(), generation)
+            }
+        };
+
         let peer = connector.peer().await;
         let peer = peer.map_err(|error| Error::refused(format!("{error:#}")))?;
         let peer = peer.ok_or_else(|| Error::refused("the link file is missing"))?;
@@ -58,15 +96,23 @@ impl Download {
         let hello = RegionHello {
             role: RegionRole::Standby.into(),
             generation: status.generation,
+            shard,
             ..RegionHello::default()
         };
         let (mut connection, _) = wire::call(connector, &peer.or_at(&status.peer), hello).await?;
 
-        let supported_version = version::supported();
-        let request = Body::Copy(RegionCopy { supported_version });
+        let request = Body::Copy(RegionCopy {
+            supported_version: version::supported(),
+            supports_shards: wanted != Wanted::Unsharded,
+            generation,
+        });
         connection.writer.send(request).await?;
         match connection.reader.receive_within(SOURCE_TIMEOUT).await? {
-            Body::CopyHeader(sizes) => Ok(Download { connection, sizes }),
+            Body::CopyHeader(sizes) => Ok(Download {
+                connection,
+                sizes,
+                wanted,
+            }),
             _ => Err(Error::unexpected()),
         }
     }
@@ -99,6 +145,8 @@ impl Download {
         Ok(Checkpoint {
             dir: background::in_place(|| receiver.finish()).map_err(failed)?,
             source_cluster_id: header.cluster_id,
+            shards: crate::shards::count(self.sizes.shards),
+            has_slots: !matches!(self.wanted, Wanted::Added { .. }),
         })
     }
 }
@@ -150,6 +198,18 @@ impl Checkpoint {
                 time_ms: 0,
             },
         };
+
+        if self.shards > 1 {
+            following.hold = Hold {
+                shards: self.shards,
+                copied_ms: if self.has_slots {
+                    at.service_time_ms
+                } else {
+                    0
+                },
+                ..Hold::default()
+            };
+        }
 
         let mut batch = WriteBatch::default();
         let name = rows::system_row(Table::Following as u8, NAME);

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_engine::region::{self, Role, roles};
+use pontoon_engine::EngineState;
+use pontoon_engine::region::{self, Role, held, roles};
 use pontoon_keyspace::region::{Following, Stage};
 use pontoon_proto::RegionHello;
 
@@ -17,7 +18,7 @@ use crate::wire::{self, Connection, Error};
 use crate::{Region, standby};
 
 /// How often a node checks whether it has become the primary of a paired service.
-const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 /// How soon a standby calls again after an interruption.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// How often the other region is called otherwise.
@@ -38,7 +39,7 @@ pub(crate) async fn run(region: Arc<Region>) {
 /// Returns how long to wait before the next step.
 async fn take_step(region: &Region, primary: Primary<'_>) -> Duration {
     let result = match primary.with(|core| region::role(core)).await {
-        Ok(Role::Unpaired) | Err(_) => return IDLE_INTERVAL,
+        Ok(Role::Unpaired | Role::Standby(Stage::Promoting)) | Err(_) => return IDLE_INTERVAL,
         Ok(Role::Source) => watch_standby(region, primary).await,
         Ok(Role::Standby(Stage::Follows | Stage::HandedOver)) => follow(region, primary).await,
         Ok(Role::Standby(stage)) => await_copy(region, primary, stage).await,
@@ -81,7 +82,8 @@ pub(crate) async fn call(
     primary: Primary<'_>,
 ) -> Result<(Connection, RegionHello, RegionHello), Error> {
     let peer = find_peer(region, primary).await?;
-    let own = primary.hello(peer.link).await?;
+    let mut own = primary.hello(peer.link).await?;
+    own.shard = region.shards.own().into();
     let (connection, theirs) = wire::call(&*region.connector, &peer, own.clone()).await?;
     primary.observe(&peer, &theirs).await?;
     Ok((connection, own, theirs))
@@ -113,8 +115,11 @@ async fn watch_standby(region: &Region, primary: Primary<'_>) -> Result<Duration
 }
 
 async fn follow(region: &Region, primary: Primary<'_>) -> Result<Duration, Error> {
+    if primary.with(|core| awaits_shard_0(region, core)).await? {
+        return Ok(IDLE_INTERVAL);
+    }
     if primary.with(|core| roles::holds_handover(core)).await? {
-        complete_handover(primary).await?;
+        complete_handover(region, primary, roles::holds_handover).await?;
         // The former source calls at once, so there is no need to look for it.
         return Ok(CALL_INTERVAL);
     }
@@ -135,15 +140,28 @@ async fn follow(region: &Region, primary: Primary<'_>) -> Result<Duration, Error
     Ok(Duration::ZERO)
 }
 
-async fn complete_handover(primary: Primary<'_>) -> Result<(), Error> {
+/// Whether this shard has applied a handover, which takes effect once all shards have.
+fn awaits_shard_0(region: &Region, core: &EngineState) -> bool {
+    match region.shards.own() {
+        0 => held::is_required(core) && roles::holds_handover(core),
+        _ => roles::applied_handover(core).is_some(),
+    }
+}
+
+/// Makes the standby the source, unless `is_granted` has ceased to hold.
+pub(crate) async fn complete_handover(
+    region: &Region,
+    primary: Primary<'_>,
+    is_granted: impl Fn(&EngineState) -> bool,
+) -> Result<(), Error> {
     // Each attempt that finds uncommitted batches waits for them.
     loop {
         let attempt = primary.commit(|core| {
-            let is_ready = roles::holds_handover(core) && region::uncommitted(core).is_none();
+            let is_ready = is_granted(core) && region::uncommitted(core).is_none();
             if is_ready {
                 roles::complete_handover(core, primary.cluster_id());
             }
-            (is_ready, roles::holds_handover(core))
+            (is_ready, is_granted(core))
         });
 
         match attempt.await? {
@@ -153,6 +171,7 @@ async fn complete_handover(primary: Primary<'_>) -> Result<(), Error> {
         }
     }
 
+    region.shards.service.notify();
     tracing::info!("promoted: this service is now the source, and accepts writes");
     Ok(())
 }

@@ -3,7 +3,8 @@
 //! The two primaries talk over one connection (`wire`). Each side calls the other whenever there is
 //! none (`driver`), and they compare their roles (`decision`). The standby then receives the
 //! source's committed entries (`source`), and proposes their changes as its own (`standby`). Its
-//! first data is a checkpoint (`copy`). Operators promote it through `admin`.
+//! first data is a checkpoint (`copy`). Operators promote it through `admin`. With `shards`, each
+//! shard does all this with its counterpart, and shard 0 keeps them in step.
 //!
 //! Invariants:
 //! - A service reports only committed state to the other, and stores everything that it must not
@@ -19,6 +20,7 @@ mod decision;
 mod driver;
 mod gap;
 mod primary;
+mod shards;
 mod source;
 mod standby;
 mod wire;
@@ -35,6 +37,8 @@ use pontoon_proto::RegionHello;
 use pontoon_raft::group::Group;
 
 use self::connector::Connector;
+pub use self::shards::Service;
+use self::shards::Shards;
 use self::wire::Connection;
 
 /// How long a starting node waits for the other region.
@@ -44,6 +48,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Region {
     group: Arc<Group>,
     connector: Arc<dyn Connector>,
+    shards: Shards,
     /// Makes the driver look at the role again without waiting.
     changed: Notify,
     /// The cluster ID of the standby that follows. Its connection subscribes, and ends when this is
@@ -58,11 +63,16 @@ pub struct Region {
 }
 
 impl Region {
-    /// Starts the task that keeps the link up.
-    pub fn start(group: Arc<Group>, connector: Arc<dyn Connector>) -> Arc<Region> {
+    /// Starts the tasks that keep the link up.
+    pub fn start(
+        group: Arc<Group>,
+        connector: Arc<dyn Connector>,
+        service: Box<dyn Service>,
+    ) -> Arc<Region> {
         let region = Arc::new(Region {
             group,
             connector,
+            shards: Shards::new(service),
             changed: Notify::new(),
             follower: watch::Sender::default(),
             handover: watch::Sender::new(0),
@@ -70,33 +80,44 @@ impl Region {
             switching: Default::default(),
         });
         tokio::spawn(driver::run(region.clone()));
+        shards::spawn_tasks(&region);
         region
     }
 
     /// Serves a connection from the other end of the link, which the caller has authenticated.
     pub async fn serve(self: Arc<Self>, stream: Stream) {
-        if let Err(error) = source::serve(&self, Connection::new(stream)).await {
+        if let Err(error) = shards::serve_region(&self, Connection::new(stream)).await {
             tracing::debug!(%error, "connection from the other region closed");
+        }
+    }
+
+    /// Serves a connection from another shard of this service.
+    pub async fn serve_shard(self: Arc<Self>, stream: Stream) {
+        if let Err(error) = shards::serve_shard(&self, Connection::new(stream)).await {
+            tracing::debug!(%error, "connection from another shard closed");
         }
     }
 }
 
 /// Asks the other region for its generation. A node does this before it can become the primary, so
-/// that a source which returns after a forced promotion accepts no write.
-pub async fn check_generation(engine: &Engine, connector: &dyn Connector) {
-    let ask = async {
-        let peer = connector.peer().await.ok()??;
-        let announced = region::announced_endpoint(&*engine.locked().await, peer.link);
-        let peer = peer.or_at(&announced);
-        let (_, hello) = wire::call(connector, &peer, RegionHello::default())
-            .await
-            .ok()?;
-        Some((peer.link, hello.generation))
+/// that a source which returns after a forced promotion accepts no write. Returns false if the node
+/// has a link, but no address for it.
+pub async fn check_generation(engine: &Engine, connector: &dyn Connector, shard: u16) -> bool {
+    let Ok(Some(peer)) = connector.peer().await else {
+        return true;
     };
+    let announced = region::announced_endpoint(&*engine.locked().await, peer.link);
+    let peer = peer.or_at(&announced);
 
-    if let Ok(Some((link, generation))) = tokio::time::timeout(START_TIMEOUT, ask).await
+    let hello = RegionHello {
+        shard: shard.into(),
+        ..RegionHello::default()
+    };
+    let call = wire::call(connector, &peer, hello);
+    if let Ok(Ok((_, theirs))) = tokio::time::timeout(START_TIMEOUT, call).await
         && !fault_injection::is("returning-source-writes")
     {
-        region::observe_generation(&mut *engine.locked().await, link, generation);
+        region::observe_generation(&mut *engine.locked().await, peer.link, theirs.generation);
     }
+    !peer.endpoint.is_empty()
 }

@@ -8,16 +8,19 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-use pontoon_engine::region::{self, Role, roles};
+use pontoon_engine::region::{self, Role, StandbyShards, held, roles};
 use pontoon_engine::{EngineState, tiering};
 use pontoon_keyspace::region::{Pairing, Stage};
-use pontoon_proto::{RegionCopy, RegionCopyHeader, RegionEntries, RegionPosition, RegionProgress};
+use pontoon_keyspace::shard::Ownership;
+use pontoon_proto::{
+    RegionCopy, RegionCopyHeader, RegionEntries, RegionHello, RegionPosition, RegionProgress,
+};
 use pontoon_raft::region_source;
 use pontoon_wal::Log;
 
 use crate::primary::Primary;
 use crate::wire::{Body, Connection, Error, Reader, Writer};
-use crate::{Region, decision, driver, gap};
+use crate::{Region, decision, driver, gap, shards};
 
 /// How long new entries gather. Waking for each commit would cost the source more CPU time.
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,8 +34,13 @@ const CLAIM_STEP_LEN: u64 = 4 << 20;
 /// How long a receiver of a copy may take for one chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn serve(region: &Region, mut connection: Connection) -> Result<(), Error> {
-    let result = answer(region, &mut connection).await;
+/// Serves a connection that has started with `theirs`.
+pub(crate) async fn serve(
+    region: &Region,
+    mut connection: Connection,
+    theirs: RegionHello,
+) -> Result<(), Error> {
+    let result = answer(region, &mut connection, theirs).await;
     let request = match result {
         Ok(request) => request,
         Err(error) => {
@@ -59,11 +67,12 @@ enum Request<'a> {
     Copied,
 }
 
-/// Exchanges the first messages, and checks the request that follows them.
-async fn answer<'a>(region: &'a Region, connection: &mut Connection) -> Result<Request<'a>, Error> {
-    let Body::Hello(theirs) = connection.reader.receive().await? else {
-        return Err(Error::unexpected());
-    };
+/// Answers the first message, and checks the request that follows it.
+async fn answer<'a>(
+    region: &'a Region,
+    connection: &mut Connection,
+    theirs: RegionHello,
+) -> Result<Request<'a>, Error> {
     let primary = Primary::of(&region.group)?;
     let peer = driver::find_peer(region, primary).await?;
     primary.observe(&peer, &theirs).await?;
@@ -149,7 +158,7 @@ async fn send_log(
     primary.report_up().await?;
 
     let Err(error) = tokio::select! {
-        result = send_entries(primary, &mut writer, index) => result,
+        result = send_entries(region, primary, &mut writer, index) => result,
         result = read_progress(region, primary, &mut reader) => result,
         _ = newer.changed() => return Ok(()),
     };
@@ -164,6 +173,7 @@ async fn send_log(
 }
 
 async fn send_entries(
+    region: &Region,
     primary: Primary<'_>,
     writer: &mut Writer,
     mut sent: u64,
@@ -176,6 +186,8 @@ async fn send_entries(
             let message = RegionEntries {
                 time_us: region::time_us(core),
                 data_limit: tiering::data_limit_bytes(core),
+                complete_ms: held::complete_ms(core, primary.engine().lease_valid()),
+                shards: region.shards.listed().into(),
                 ..RegionEntries::default()
             };
             serves_log(primary, core).map(|()| (core.applied.0, message))
@@ -223,12 +235,18 @@ async fn read_progress(
 
         let has_handed_over = primary.with(|core| {
             record_progress(primary, core, &progress);
-            progress.handover != 0 && roles::hand_over(core, progress.handover)
+            // The standby must have every shard, and only shard 0 decides for them.
+            let listed = region.shards.listed();
+            let is_wanted = progress.handover != 0 && region.shards.own() == 0;
+            is_wanted
+                && progress.followed_shards == u32::from(listed)
+                && roles::hand_over(core, progress.handover, listed)
         });
         if has_handed_over.await? {
             primary.commit(|_| ()).await?;
             tracing::info!("handed over to the standby region; this service accepts no writes");
             region.changed.notify_one();
+            region.shards.wake_leader();
         }
     }
 }
@@ -239,6 +257,11 @@ fn record_progress(primary: Primary<'_>, core: &mut EngineState, progress: &Regi
     let link = region::link_mut(core);
     link.lag_bytes = lag_bytes;
     link.current_ms = progress.current_ms;
+    link.standby_shards = StandbyShards {
+        followed: shards::count(progress.followed_shards),
+        listed: shards::count(progress.listed_shards),
+        map_epoch: progress.map_epoch,
+    };
 
     let step = CLAIM_STEP_LEN.min(region_source::log_limit_bytes(primary.group) / 16);
     roles::record_standby(core, |pairing| {
@@ -252,6 +275,45 @@ fn record_progress(primary: Primary<'_>, core: &mut EngineState, progress: &Regi
     });
 }
 
+/// Makes this service the source for a copy, and returns the header without the size of the files.
+fn attach(
+    region: &Region,
+    primary: Primary<'_>,
+    core: &mut EngineState,
+    link: u64,
+    request: &RegionCopy,
+) -> Result<RegionCopyHeader, Error> {
+    let listed = region.shards.listed();
+    if listed > 1 && !request.supports_shards {
+        return Err(Error::refused(
+            "the other service has shards, so only `pontoon dev` can run its standby",
+        ));
+    }
+
+    let is_first = region.shards.own() == 0;
+    let generation = (!is_first).then_some(request.generation);
+    let version = request.supported_version;
+    let attached = roles::attach(core, link, primary.cluster_id(), version, generation);
+    let generation = attached.map_err(|error| {
+        let text = format!("the other service cannot supply a copy: {error}");
+        match error {
+            // A new shard raises its cluster version within seconds.
+            roles::AttachError::OldSource if !is_first => Error::Interrupted(text),
+            _ => Error::Refused(text),
+        }
+    })?;
+
+    let own = Ownership::of(&core.ks.system);
+    Ok(RegionCopyHeader {
+        file_bytes: 0,
+        data_bytes: core.memory(),
+        memory_bytes: tiering::options(core).plan_bytes,
+        generation,
+        shards: listed.into(),
+        is_resharding: shards::settled(own) != listed,
+    })
+}
+
 /// Makes this service the source, if it is not yet, and sends a checkpoint that includes that.
 async fn send_copy(
     region: &Region,
@@ -260,17 +322,9 @@ async fn send_copy(
     request: &RegionCopy,
     writer: &mut Writer,
 ) -> Result<(), Error> {
-    let attached = primary.commit(|core| {
-        let header = RegionCopyHeader {
-            file_bytes: 0,
-            data_bytes: core.memory(),
-            memory_bytes: tiering::options(core).plan_bytes,
-        };
-        roles::attach(core, link, primary.cluster_id(), request.supported_version).map(|()| header)
-    });
-    let mut header = attached.await?.map_err(|error| {
-        Error::refused(format!("the other service cannot supply a copy: {error}"))
-    })?;
+    let mut header = primary
+        .commit(|core| attach(region, primary, core, link, request))
+        .await??;
 
     let failed = |status: tonic::Status| Error::interrupted(status.message());
     let checkpoint = region_source::checkpoint(&region.group).await;

@@ -15,31 +15,34 @@ use pontoon_common::memory::pressure;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::region::mirror::{self, Assembler, Batch};
-use pontoon_engine::region::{self, Role, roles};
+use pontoon_engine::region::{self, Role, held, roles};
 use pontoon_engine::tiering::{self, Readiness};
 use pontoon_keyspace::region::{Following, Pairing, Position, Stage};
+use pontoon_keyspace::shard::Ownership;
 use pontoon_proto::{RegionEntries, RegionProgress};
 use pontoon_raft::region_source;
 use pontoon_wal::KIND_NORMAL;
 
-use crate::Region;
 use crate::decision::RESYNC;
 use crate::primary::Primary;
 use crate::wire::{self, Body, Connection, Error, Reader, Writer};
+use crate::{Region, shards};
 
 /// The bytes of mutations after which the engine's lock is released.
-const TURN_LEN: usize = 32 * 1024;
+pub(crate) const TURN_LEN: usize = 32 * 1024;
 /// Raft's heartbeats move to another thread while more than this many bytes are applied.
 const LONG_TURN_LEN: usize = 1024 * 1024;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the members are asked for their cluster versions.
 const VERSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a standby checks whether a commit or the disk has made room for more changes.
-const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// After this long without room, the standby reports that it is full.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The owner of the reads of cold values. No client has this ID.
 const READER_ID: u64 = u64::MAX - 1;
+
+pub(crate) const AWAITS_SHARD: &str = "waiting for a shard that is further behind";
 
 pub(crate) fn may_follow(core: &EngineState) -> bool {
     matches!(
@@ -75,7 +78,7 @@ pub(crate) async fn follow(
     };
 
     tokio::select! {
-        result = apply_messages(primary, &mut connection.reader, position) => result,
+        result = apply_messages(region, primary, &mut connection.reader, position) => result,
         never = reporting => match never {},
         never = poll_versions => never,
     }
@@ -102,6 +105,9 @@ async fn report_progress(
                 current_ms: region::link_mut(core).current_ms,
                 supported_version: supported_version(),
                 handover: token,
+                followed_shards: held::progress(core).shards.max(1).into(),
+                listed_shards: region.shards.listed().into(),
+                map_epoch: Ownership::of(&core.ks.system).map_or(0, |own| own.map.epoch),
             }
         });
         writer.send(Body::Progress(progress.await?)).await?;
@@ -111,6 +117,7 @@ async fn report_progress(
 }
 
 async fn apply_messages(
+    region: &Region,
     primary: Primary<'_>,
     reader: &mut Reader,
     position: Position,
@@ -125,13 +132,16 @@ async fn apply_messages(
         let checked = primary.with(|core| {
             if may_follow(core) {
                 mirror::follow_time(core, message.time_us, is_first);
-                region::link_mut(core).lag_bytes = message.lag_bytes;
+                let link = region::link_mut(core);
+                link.lag_bytes = message.lag_bytes;
+                link.source_shards = shards::count(message.shards);
             }
             check_capacity(primary, core, message.data_limit)
         });
         checked.await??;
+        region.shards.check_release()?;
 
-        if !apply_message(primary, &mut assembler, &message).await? {
+        if !apply_message(region, primary, &mut assembler, &message).await? {
             return Ok(());
         }
         if std::mem::take(&mut is_first) {
@@ -142,6 +152,7 @@ async fn apply_messages(
 
 /// Returns whether to go on following.
 async fn apply_message(
+    region: &Region,
     primary: Primary<'_>,
     assembler: &mut Assembler,
     message: &RegionEntries,
@@ -152,12 +163,12 @@ async fn apply_message(
         let payload = (entry.kind == u32::from(KIND_NORMAL)).then_some(&entry.body);
         let batch = assembler.push((entry.term, entry.index), payload);
         if let Some(batch) = batch.map_err(explain)? {
-            len += batch.mutations.len();
+            len += batch.content.mutations.len();
             batches.push(batch);
         }
 
         if len >= TURN_LEN {
-            if !apply_turn(primary, &batches, assembler.position(), 0).await? {
+            if !apply_turn(region, primary, &batches, assembler.position(), None).await? {
                 return Ok(false);
             }
             batches.clear();
@@ -167,43 +178,42 @@ async fn apply_message(
     }
 
     let is_current = message.is_current && !assembler.is_within_batch();
-    let current_ms = if is_current {
-        message.time_us / 1000
-    } else {
-        0
-    };
-    apply_turn(primary, &batches, assembler.position(), current_ms).await
+    let latest = is_current.then_some(message);
+    apply_turn(region, primary, &batches, assembler.position(), latest).await
 }
 
-/// Applies whole batches in one hold of the engine's lock. Returns whether to go on following.
+/// Applies or holds whole batches, without releasing the engine's lock. `latest` is their message,
+/// if the source had no further batch then. Returns whether to go on following.
 async fn apply_turn(
+    region: &Region,
     primary: Primary<'_>,
     batches: &[Batch],
     position: &Position,
-    current_ms: u64,
+    latest: Option<&RegionEntries>,
 ) -> Result<bool, Error> {
-    let len: usize = batches.iter().map(|batch| batch.mutations.len()).sum();
     let deadline = Instant::now() + ROOM_TIMEOUT;
+    let mut awaits_shards = false;
 
     while Instant::now() < deadline {
         let attempt = primary.with(|core| {
-            if !may_follow(core) {
+            if !may_follow(core) || roles::applied_handover(core).is_some() {
                 return Some(Ok(false));
             }
-            if !mirror::has_room(core) || !has_values(core, batches) {
+            if !mirror::has_room(core) {
                 return None;
             }
+            if !held::is_required(core) {
+                let current_ms = latest.map_or(0, |message| message.time_us / 1000);
+                return apply_now(core, batches, position, current_ms);
+            }
 
-            let generation = generation_of(core);
-            let mut apply = || mirror::apply(core, batches, position, current_ms);
-            let applied = match len {
-                ..LONG_TURN_LEN => apply(),
-                _ => background::in_place(apply),
-            };
-
-            // A handover ends the source's log, even if it is meant for another standby.
-            let has_ended = roles::holds_handover(core) || generation_of(core) != generation;
-            Some(applied.map(|()| !has_ended))
+            awaits_shards = !held::has_room(core, region.shards.due_ms());
+            if awaits_shards {
+                return None;
+            }
+            let complete_ms = latest.map_or(0, |message| message.complete_ms);
+            in_turn(batches, || held::hold(core, batches, position, complete_ms));
+            Some(Ok(true))
         });
 
         match attempt.await? {
@@ -211,7 +221,45 @@ async fn apply_turn(
             None => tokio::time::sleep(ROOM_POLL_INTERVAL).await,
         }
     }
+
+    if awaits_shards {
+        return Err(Error::interrupted(AWAITS_SHARD));
+    }
     Err(full())
+}
+
+/// Returns whether to go on following, or `None` if the batches must wait.
+fn apply_now(
+    core: &mut EngineState,
+    batches: &[Batch],
+    position: &Position,
+    current_ms: u64,
+) -> Option<Result<bool, mirror::Error>> {
+    // Batches are still held just after the service has lost its other shards.
+    if held::exist(core) || !has_values(core, batches) {
+        return None;
+    }
+
+    let generation = generation_of(core);
+    let applied = in_turn(batches, || {
+        mirror::apply(core, batches, position, current_ms)
+    });
+
+    // A handover ends the source's log, even if it is meant for another standby.
+    let has_ended = roles::holds_handover(core) || generation_of(core) != generation;
+    Some(applied.map(|()| !has_ended))
+}
+
+/// Runs `work` on `batches`, and keeps Raft's heartbeats going if that takes long.
+pub(crate) fn in_turn<T>(batches: &[Batch], work: impl FnOnce() -> T) -> T {
+    match batches
+        .iter()
+        .map(|batch| batch.content.mutations.len())
+        .sum()
+    {
+        ..LONG_TURN_LEN => work(),
+        _ => background::in_place(work),
+    }
 }
 
 fn generation_of(core: &EngineState) -> Option<u64> {
@@ -219,14 +267,14 @@ fn generation_of(core: &EngineState) -> Option<u64> {
 }
 
 /// Whether the values that `batches` change are in memory. If not, starts to read them.
-fn has_values(core: &mut EngineState, batches: &[Batch]) -> bool {
+pub(crate) fn has_values(core: &mut EngineState, batches: &[Batch]) -> bool {
     if !tiering::may_have_cold_keys(core) || batches.is_empty() {
         return true;
     }
 
     let keys = batches.iter();
     let keys: Vec<_> = keys
-        .flat_map(|batch| tiering::mutated_keys(&batch.mutations))
+        .flat_map(|batch| tiering::mutated_keys(&batch.content.mutations))
         .collect();
     let flags = Flags::WRITE.union(Flags::DENYOOM);
     let waker = || Waker::noop().clone();
@@ -260,14 +308,14 @@ fn check_capacity(
     Ok(())
 }
 
-fn full() -> Error {
+pub(crate) fn full() -> Error {
     Error::refused(
         "the standby's memory is full; restart it with at least the source's --memory, and it \
          follows again",
     )
 }
 
-fn explain(error: mirror::Error) -> Error {
+pub(crate) fn explain(error: mirror::Error) -> Error {
     Error::Refused(match error {
         mirror::Error::Diverged(_) => format!("{error}; {RESYNC}"),
         _ => format!("the standby cannot apply the source's log: {error}"),

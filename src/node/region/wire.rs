@@ -24,6 +24,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const HEADER_LEN: usize = 4;
 /// The most bytes for which one read makes room.
 const READ_LEN: usize = 256 * 1024;
+const SPLICE_BUFFER_LEN: usize = 64 * 1024;
 
 /// Why changes have stopped flowing.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +71,18 @@ impl Connection {
             reader: Reader { stream, buffer },
             writer: Writer(writer),
         }
+    }
+
+    /// Passes all further bytes between the two connections, until either ends.
+    pub(crate) async fn splice(self, other: Connection) -> Result<(), Error> {
+        if !self.reader.buffer.is_empty() || !other.reader.buffer.is_empty() {
+            return Err(Error::unexpected());
+        }
+
+        let [mut near, mut far] = [self, other].map(|c| c.reader.stream.unsplit(c.writer.0));
+        let len = SPLICE_BUFFER_LEN;
+        let copied = tokio::io::copy_bidirectional_with_sizes(&mut near, &mut far, len, len).await;
+        copied.map(drop).map_err(|error| broken(error.kind()))
     }
 }
 

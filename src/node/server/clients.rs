@@ -75,6 +75,8 @@ pub struct Client {
     pub(crate) is_shard: AtomicBool,
     /// The connection of this session goes on as a link for routed sessions.
     pub(crate) becomes_link: AtomicBool,
+    /// That link carries the messages of a pair of regions instead.
+    pub(crate) is_for_region: AtomicBool,
     pub(crate) uses_replica_endpoint: AtomicBool,
     /// The client has connected to the service URI, and was given to a shard other than 0.
     pub(crate) is_guest: AtomicBool,

@@ -1,10 +1,12 @@
 //! What clients see of a standby region: its role and link in INFO, and the scripts that they load.
+//! It also gives the link its connections, from the other region and between the shards.
 //!
 //! Invariant: nothing here changes the data, which must stay equal to the source's.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
+use anyhow::Context;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -15,6 +17,7 @@ use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Following;
 use pontoon_keyspace::system::Table;
 use pontoon_net::region_link::Receiver;
+use pontoon_net::transport::{BoxFuture, Stream};
 
 use crate::Server;
 use crate::replicaof::{Link, State};
@@ -27,18 +30,49 @@ pub(crate) const IS_STANDBY: CommandError = CommandError::new(
     "READONLY this service is a standby region; promote it with `pontoon dev promote`",
 );
 
+/// Serves a connection that another shard has opened with [`connect_to_shard`].
+pub type ShardReceiver = Arc<dyn Fn(Stream) -> BoxFuture<'static, ()> + Send + Sync>;
+
 #[derive(Default)]
 pub(crate) struct RegionState {
     /// Takes the other region's connections, once the node has started.
     pub receiver: OnceLock<Receiver>,
+    pub shard_receiver: OnceLock<ShardReceiver>,
     /// The scripts that clients have loaded into a standby, by SHA-1. They are not replicated, so
     /// clients load them again after a failover or a promotion, as with Redis.
     scripts: Mutex<BTreeMap<Vec<u8>, Bytes>>,
 }
 
-/// Passes the connections that ask for the region link to `receiver`.
-pub fn set_receiver(server: &Server, receiver: Receiver) {
-    let _ = server.live.region.receiver.set(receiver);
+/// Sets who gets the connections from the other region, and those from this service's shards.
+pub fn set_receivers(server: &Server, of_region: Receiver, of_shards: ShardReceiver) {
+    let _ = server.live.region.receiver.set(of_region);
+    let _ = server.live.region.shard_receiver.set(of_shards);
+}
+
+/// The number of this node's shard. A service without shards counts as shard 0.
+pub fn shard_number(server: &Server) -> u16 {
+    server.live.shards.get().map_or(0, |shards| shards.number)
+}
+
+/// The number of shards in this node's directory.
+pub fn listed_shards(server: &Server) -> u16 {
+    server.live.shards().map_or(1, |shards| shards.listed())
+}
+
+/// Connects to the primary of shard `number`.
+///
+/// # Errors
+/// Fails if that shard is unknown, or has no primary.
+pub async fn connect_to_shard(server: &Server, number: u16) -> anyhow::Result<Stream> {
+    let shards = server.live.shards().context("the service has no shards")?;
+    shards.open_region_stream(number).await
+}
+
+/// Makes the shard notice that the link has changed its role or its slot map.
+pub fn notify_shard(server: &Server) {
+    if let Some(shards) = server.live.shards.get() {
+        shards.notify();
+    }
 }
 
 /// Returns the script with this SHA-1, in lower case.

@@ -53,11 +53,12 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Semaphore, watch};
 
 use pontoon_common::background;
-use pontoon_engine::EngineState;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::shard::{Ownership, cluster_hash};
 use pontoon_net::shard_directory::{Directory, Entry, SHARDS_MAX};
+use pontoon_net::transport::Stream;
 
 pub(crate) use self::liveness::is_ping;
 use self::messages::Outbox;
@@ -243,6 +244,22 @@ impl Shards {
     #[inline]
     pub(crate) fn is_confirmed(&self, own: &Ownership) -> bool {
         own.number == self.number && own.cluster == self.cluster
+    }
+
+    /// Whether this node may serve clients by `own`. A standby region has its source's.
+    #[inline]
+    pub(crate) fn serves_by(&self, core: &EngineState, own: &Ownership) -> bool {
+        self.is_confirmed(own) || own.number == self.number && region::is_standby(core)
+    }
+
+    /// Makes the tasks look at this shard's [`Ownership`], and at its role in a pair of regions.
+    pub(crate) fn notify(&self) {
+        self.changed.send_replace(());
+    }
+
+    /// Connects to the primary of shard `number`, for the messages of a pair of regions.
+    pub(crate) async fn open_region_stream(&self, number: u16) -> anyhow::Result<Stream> {
+        self.open_link(number).await?.into_region_stream().await
     }
 
     /// Returns an error if the node's data is known to belong elsewhere.

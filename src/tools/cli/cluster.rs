@@ -13,7 +13,7 @@ use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use pontoon_common::{input, preflight, telemetry};
 use pontoon_console_controller::Integrations;
-use pontoon_supervisor::region::{announce_endpoint, lacks_first_copy};
+use pontoon_supervisor::region::announce_endpoint;
 use pontoon_supervisor::{
     Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile,
     Stopped, default_dir, parse_host, parse_setting, shards,
@@ -99,8 +99,8 @@ pub(super) struct Start {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(shards::SHARDS_MAX)))]
     shards: Option<u16>,
     /// Create the service as the standby region of another, given by its directory or by a file
-    /// from `invite`. It has that service's data, users and password, and by default its plan and
-    /// memory, and refuses writes until `promote`
+    /// from `invite`. It has that service's data, shards, users and password, and by default
+    /// its plan and memory. It refuses writes until `promote`
     #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["shards", "single_shard", "engines", "console"])]
     standby_of: Option<PathBuf>,
     /// Supervise only the shard in --dir, as a console does
@@ -443,13 +443,6 @@ impl Start {
         {
             tracing::warn!("cannot update the link to the other region: {error:#}");
         }
-        if lacks_first_copy(&clusters[0])? {
-            tokio::select! {
-                copied = standby::take_first_copy(clusters.remove(0)) => copied?,
-                received = &mut signal => return received,
-            }
-            clusters = self.open(&dir, overrides)?;
-        }
 
         let output = self.output;
         let announce = |primary: u64, files: &[StatusFile]| match files {
@@ -466,6 +459,15 @@ impl Start {
         };
 
         loop {
+            if standby::lacks_copy(&clusters[0])? {
+                clusters.truncate(1);
+                tokio::select! {
+                    copied = standby::take_copy(clusters.remove(0)) => copied?,
+                    received = &mut signal => return received,
+                }
+                clusters = self.open(&dir, overrides)?;
+            }
+
             let mut copy = None;
             let stop = async {
                 tokio::select! {
@@ -479,7 +481,7 @@ impl Start {
             let Some(copy) = copy else {
                 return Ok(());
             };
-            copy.install(pontoon_supervisor::hold(&dir)?);
+            copy.install(pontoon_supervisor::hold(&dir)?).await;
             clusters = self.open(&dir, overrides)?;
         }
     }

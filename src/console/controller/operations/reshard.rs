@@ -105,6 +105,7 @@ impl Operations {
                 is_forced: request.force || request.check,
                 survey_time: Duration::from_secs(seconds),
                 is_changing: unfinished.is_some(),
+                supports_standby: false,
                 options: OPTIONS,
             };
             let admitted = admit(request, sessions).await;

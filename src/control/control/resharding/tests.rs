@@ -52,6 +52,34 @@ fn shards(count: u16, goal: u16) -> Vec<Status> {
 }
 
 #[test]
+fn a_standby_region_gets_a_shard_before_its_slots_and_loses_it_after_them() {
+    let step = |count: u16, map_goal: u16, goal: u16, standby: Standby| {
+        let mut statuses = shards(map_goal, map_goal);
+        statuses.resize(count.into(), statuses[0].clone());
+        statuses.iter_mut().for_each(|status| status.listed = count);
+        statuses[0].standby = Some(standby);
+
+        let statuses: Vec<_> = statuses.into_iter().map(Some).collect();
+        plan(
+            &change(count.into(), goal),
+            &Completed::default(),
+            &statuses,
+        )
+    };
+    let standby = |followed, map_epoch| Standby {
+        followed,
+        listed: 3,
+        map_epoch,
+    };
+    let waits = |step: Step| step.to_string().contains("standby region");
+
+    assert!(waits(step(3, 2, 3, standby(2, 5))));
+    assert_eq!(step(3, 2, 3, standby(3, 5)), set_goal(false));
+    assert!(waits(step(3, 2, 2, standby(3, 4))));
+    assert_eq!(step(3, 2, 2, standby(3, 5)), Step::MarkMoved);
+}
+
+#[test]
 fn a_stalled_change_is_retried_once_and_reported_until_eviction_is_accepted() {
     let mut statuses = shards(3, 2);
     statuses[0].may_evict = Some(false);

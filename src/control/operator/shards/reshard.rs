@@ -373,6 +373,7 @@ impl Pass<'_> {
                 SURVEY_TIME
             },
             is_changing: layout.change.is_some(),
+            supports_standby: false,
             options: OPTIONS,
         };
         let generation = self.cache.metadata.generation;

@@ -34,6 +34,24 @@ pub fn begin(
     is_managed: bool,
     port_of: impl Fn(u16) -> Option<u16>,
 ) -> anyhow::Result<()> {
+    create(root, goal, is_managed, port_of)?;
+
+    let mut layout = read_layout(root)?;
+    layout.count = layout.count.max(goal);
+    layout.write(root)?;
+    directory::write(root)
+}
+
+/// Like [`begin`], but the new shards do not count yet, and so are not started.
+///
+/// # Errors
+/// Fails if a shard cannot be created.
+pub fn create(
+    root: &Path,
+    goal: u16,
+    is_managed: bool,
+    port_of: impl Fn(u16) -> Option<u16>,
+) -> anyhow::Result<()> {
     let mut layout = read_layout(root)?;
     layout.is_converted |= layout.count == 1;
     layout.is_managed |= is_managed;
@@ -63,9 +81,27 @@ pub fn begin(
         link_shared_files(&dir)?;
         ClusterDir::open(&dir, &overrides).with_context(|| format!("shard {number}"))?;
     }
+    Ok(())
+}
 
-    layout.count = layout.count.max(goal);
-    layout.write(root)?;
+/// Makes a standby region consist of its first `count` shards, as a change that has not ended. Its
+/// shard 0 may lack a slot map meanwhile, because the source decides when it gets or loses one.
+///
+/// # Errors
+/// Fails if a file cannot be written.
+pub fn follow(root: &Path, count: u16) -> anyhow::Result<()> {
+    let layout = read_layout(root)?;
+    if (layout.count, layout.goal, layout.is_converted) == (count, Some(count), true) {
+        return Ok(());
+    }
+
+    Layout {
+        count,
+        goal: Some(count),
+        is_converted: true,
+        ..layout
+    }
+    .write(root)?;
     directory::write(root)
 }
 

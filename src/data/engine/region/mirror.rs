@@ -9,15 +9,16 @@ use pontoon_common::fault_injection;
 use pontoon_keyspace::Sequence;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::Reader;
-use pontoon_keyspace::mutation::entry::{self, Entry, Header};
+use pontoon_keyspace::mutation::entry::{self, Entry};
 use pontoon_keyspace::mutation::{Mutation, version};
-use pontoon_keyspace::region::{Following, Position, Stage};
+use pontoon_keyspace::region::{Following, HeldBatch, Position, Stage};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{evict, tiering};
 
 use super::roles::store_following;
 use crate::EngineState;
 use crate::lock_times::{self, Cause};
+use crate::transactions::queue;
 
 /// Why a standby cannot apply its source's log. No message shows a key.
 #[derive(Debug, thiserror::Error)]
@@ -32,10 +33,18 @@ pub enum Error {
 
 /// A whole batch of the source.
 pub struct Batch {
-    /// The header and log index of its last part.
-    header: Header,
-    index: u64,
-    pub mutations: Bytes,
+    pub content: HeldBatch,
+    /// Only the injected bug `split-batch` sets this.
+    is_partial: bool,
+}
+
+impl From<HeldBatch> for Batch {
+    fn from(content: HeldBatch) -> Batch {
+        Batch {
+            content,
+            is_partial: false,
+        }
+    }
 }
 
 /// Turns a source's log entries into the batches that took effect there, by the rules of
@@ -99,20 +108,20 @@ impl Assembler {
             Entry::Shift { .. } => return Err(Error::Diverged(index)),
         };
 
-        if header.more && fault_injection::is("split-batch") {
-            self.parts += 1;
-            self.partial.extend_from_slice(mutations);
-            let mutations = self.partial.clone().into();
-            return Ok(Some(Batch {
-                header,
+        let batch_of = |mutations: Bytes| Batch {
+            content: HeldBatch {
                 index,
+                time_ms: header.time_ms,
+                digest: header.digest,
                 mutations,
-            }));
-        }
+            },
+            is_partial: header.more,
+        };
         if header.more {
             self.parts += 1;
             self.partial.extend_from_slice(mutations);
-            return Ok(None);
+            let is_split = fault_injection::is("split-batch");
+            return Ok(is_split.then(|| batch_of(self.partial.clone().into())));
         }
 
         *sequence = Sequence {
@@ -125,11 +134,7 @@ impl Assembler {
             self.partial.extend_from_slice(mutations);
             std::mem::take(&mut self.partial).into()
         };
-        Ok(Some(Batch {
-            header,
-            index,
-            mutations,
-        }))
+        Ok(Some(batch_of(mutations)))
     }
 
     fn discard_parts(&mut self) -> Option<Batch> {
@@ -155,6 +160,41 @@ pub fn apply(
     position: &Position,
     current_ms: u64,
 ) -> Result<(), Error> {
+    apply_batches(state, batches, current_ms)?;
+
+    // A heartbeat without entries needs no write.
+    if !is_stored(state, position) {
+        let following = following_at(state, position);
+        store_following(state, Some(&following));
+    }
+    Ok(())
+}
+
+/// Whether the standby's row says that it follows from `position`.
+pub(super) fn is_stored(state: &EngineState, position: &Position) -> bool {
+    Following::of(&state.ks.system).is_some_and(|stored| {
+        stored.stage == Stage::Follows && stored.position.index == position.index
+    })
+}
+
+/// Returns the standby's row once it has reached `position`.
+pub(super) fn following_at(state: &EngineState, position: &Position) -> Following {
+    let stored = Following::of(&state.ks.system).cloned();
+    let mut following = stored.unwrap_or_else(|| Following::at_stage(Stage::Follows));
+    let stored_ms = following.position.sequence.time_ms;
+
+    following.stage = Stage::Follows;
+    following.position = position.clone();
+    following.position.sequence.time_ms = stored_ms.max(state.region.link.current_ms);
+    following
+}
+
+/// Like [`apply`], but stores no position.
+pub(super) fn apply_batches(
+    state: &mut EngineState,
+    batches: &[Batch],
+    current_ms: u64,
+) -> Result<(), Error> {
     debug_assert!(state.is_primary() && super::is_standby(state));
     lock_times::attribute(state, Cause::Apply);
     state.tick();
@@ -166,31 +206,26 @@ pub fn apply(
     }
 
     let offset = ClockOffset::of(&state.ks);
-    let batch_ms = batches.last().map(|b| offset.to_internal(b.header.time_ms));
+    let batch_ms = batches
+        .last()
+        .map(|b| offset.to_internal(b.content.time_ms));
     let link = &mut state.region.link;
     link.current_ms = link.current_ms.max(current_ms).max(batch_ms.unwrap_or(0));
 
-    // A heartbeat without entries needs no write.
-    let stored = Following::of(&state.ks.system).filter(|stored| stored.stage == Stage::Follows);
-    if stored.is_none_or(|stored| stored.position.index != position.index) {
-        let mut following = Following {
-            stage: Stage::Follows,
-            position: position.clone(),
-            token: stored.map_or(0, |stored| stored.token),
-        };
-        following.position.sequence.time_ms = link.current_ms;
-        store_following(state, Some(&following));
+    // The source may have finished a transaction whose keys a reader waits for.
+    if !batches.is_empty() {
+        queue::wake_all(state);
     }
-
     state.serve_blocked();
     Ok(())
 }
 
 fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
+    let is_unchecked = batch.is_partial;
+    let batch = &batch.content;
     let diverged = || Error::Diverged(batch.index);
     let is_tiered = tiering::has_tiered_rows(&state.ks);
     let tracks_access = is_tiered || evict::ranks_by_use(state.settings.eviction.policy);
-    let is_unchecked = batch.header.more && fault_injection::is("split-batch");
     let mut previous_key = None;
 
     for mutation in Reader::new(&batch.mutations) {
@@ -224,7 +259,7 @@ fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
         ctx.mutate_unchecked(mutation).map_err(|_| diverged())?;
     }
 
-    if state.ks.digest() != batch.header.digest && !is_unchecked {
+    if state.ks.digest() != batch.digest && !is_unchecked {
         return Err(diverged());
     }
     Ok(())
@@ -242,5 +277,9 @@ pub fn follow_time(state: &mut EngineState, source_us: u64, may_step_back: bool)
     state.clock.follow(source_us, offset, may_step_back);
     if may_step_back {
         state.now_ms = state.now_ms.min(source_us / 1000);
+        // The next primary would otherwise start from the later time of the last entry.
+        if state.sequence.time_ms > offset.to_cluster(state.now_ms) {
+            state.force_proposal();
+        }
     }
 }

@@ -8,29 +8,30 @@ use pontoon_common::fault_injection;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::region::{Following, NAME, Pairing, Position, Stage};
-use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 
-use super::{LinkState, Role, release_writers, role, seen_generation};
-use crate::{EngineState, durability};
+use super::{LinkState, Role, held, known_generation, release_writers, role, seen_generation};
+use crate::{EngineState, durability, transactions};
 
 /// Why a service cannot get a standby.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachError {
     #[error("it is a standby itself; promote one of the two services first")]
     Standby,
-    #[error("it has shards, which a standby cannot follow")]
-    Shards,
     #[error("some of its nodes run an older release; finish their upgrade")]
     OldSource,
     #[error("it uses cluster version {0}; upgrade the standby first")]
     OldStandby(u32),
 }
 
-fn store(state: &mut EngineState, table: Table, value: Option<Vec<u8>>) {
+pub(super) fn store_entry(
+    state: &mut EngineState,
+    table: Table,
+    name: &[u8],
+    value: Option<&[u8]>,
+) {
     debug_assert!(state.is_primary());
-    let name = NAME;
-    let mutation = match &value {
+    let mutation = match value {
         Some(value) => Mutation::SystemPut {
             table: table as u8,
             name,
@@ -48,11 +49,13 @@ fn store(state: &mut EngineState, table: Table, value: Option<Vec<u8>>) {
 }
 
 fn store_pairing(state: &mut EngineState, pairing: Option<&Pairing>) {
-    store(state, Table::Pairing, pairing.map(Pairing::encode));
+    let row = pairing.map(Pairing::encode);
+    store_entry(state, Table::Pairing, NAME, row.as_deref());
 }
 
 pub(super) fn store_following(state: &mut EngineState, following: Option<&Following>) {
-    store(state, Table::Following, following.map(Following::encode));
+    let row = following.map(Following::encode);
+    store_entry(state, Table::Following, NAME, row.as_deref());
 }
 
 /// Returns a pairing in which this cluster is the source, and keeps its log from here on.
@@ -70,19 +73,17 @@ fn new_pairing(state: &mut EngineState, link: u64, generation: u64, cluster_id: 
 }
 
 /// Makes the service the source of the standby on `link`, which is about to get a copy and supports
-/// `standby_version`.
+/// `standby_version`. A shard other than 0 is given that shard's `generation`, which this returns.
 pub fn attach(
     state: &mut EngineState,
     link: u64,
     cluster_id: &str,
     standby_version: u32,
-) -> Result<(), AttachError> {
+    generation: Option<u64>,
+) -> Result<u64, AttachError> {
     let cluster_version = state.ks.system.cluster_version();
     if super::is_standby(state) {
         return Err(AttachError::Standby);
-    }
-    if Ownership::of(&state.ks.system).is_some() {
-        return Err(AttachError::Shards);
     }
     if cluster_version < version::REGIONS {
         return Err(AttachError::OldSource);
@@ -92,13 +93,13 @@ pub fn attach(
     }
 
     // A restore removes the pairing, so its standby may remember a later generation.
-    let generation = match Pairing::of(&state.ks.system).filter(|own| own.link == link) {
-        Some(own) => own.generation,
-        None => seen_generation(state, link) + 1,
-    };
+    let own = Pairing::of(&state.ks.system).filter(|own| own.link == link);
+    let generation = generation
+        .or(own.map(|own| own.generation))
+        .unwrap_or_else(|| seen_generation(state, link) + 1);
     let pairing = new_pairing(state, link, generation, cluster_id);
     store_pairing(state, Some(&pairing));
-    Ok(())
+    Ok(generation)
 }
 
 /// Makes a source forget its standby.
@@ -145,8 +146,8 @@ pub fn request_handover(state: &mut EngineState) -> Option<u64> {
 }
 
 /// Stops the writes of a source, and gives the next generation to the standby with this `token`.
-/// Returns false if the service is not a source.
-pub fn hand_over(state: &mut EngineState, token: u64) -> bool {
+/// Returns false if the service, which has this many `shards`, is not a source.
+pub fn hand_over(state: &mut EngineState, token: u64, shards: u16) -> bool {
     let stored = Pairing::of(&state.ks.system).filter(|_| role(state) == Role::Source);
     let Some(mut pairing) = stored.cloned() else {
         return false;
@@ -160,6 +161,7 @@ pub fn hand_over(state: &mut EngineState, token: u64) -> bool {
 
     let mut following = Following::at_stage(Stage::HandedOver);
     following.position.sequence.time_ms = state.tick();
+    following.hold.shards = shards;
     store_following(state, Some(&following));
     release_writers(state);
     true
@@ -176,9 +178,17 @@ pub fn holds_handover(state: &EngineState) -> bool {
     following.stage == Stage::Follows && following.token != 0 && is_granted
 }
 
-/// Makes a standby that [`holds_handover`] the source. All of its batches must have committed.
+/// The token of the handover with which the log that this standby follows has ended, if it has.
+pub fn applied_handover(state: &EngineState) -> Option<u64> {
+    let following = Following::of(&state.ks.system)?;
+    let pairing = Pairing::in_log(&state.ks.system, &following.position.cluster_id)?;
+    let has_ended = following.stage == Stage::Follows && pairing.start.is_none();
+    (has_ended && pairing.handover != 0).then_some(pairing.handover)
+}
+
+/// Makes a standby that has applied a handover the source. All of its batches must have committed.
 pub fn complete_handover(state: &mut EngineState, cluster_id: &str) {
-    debug_assert!(holds_handover(state) && state.last_uncommitted_batch().is_none());
+    debug_assert!(state.last_uncommitted_batch().is_none());
     let Some(old) = Pairing::of(&state.ks.system).cloned() else {
         return;
     };
@@ -198,17 +208,31 @@ pub fn complete_handover(state: &mut EngineState, cluster_id: &str) {
 
 /// Makes a standby the source of a new generation, without the other service's consent.
 pub fn promote_by_force(state: &mut EngineState, cluster_id: &str) {
-    let old = Pairing::of(&state.ks.system).map(|old| (old.link, old.generation));
-    let pairing = old.map(|(link, generation)| {
-        let generation = generation.max(seen_generation(state, link)) + 1;
-        new_pairing(state, link, generation, cluster_id)
-    });
+    let link = Pairing::of(&state.ks.system).map_or(0, |old| old.link);
+    promote_to(state, cluster_id, link, known_generation(state) + 1);
+}
+
+/// Like [`promote_by_force`], for a given generation. Without a `link`, the service is unpaired.
+pub fn promote_to(state: &mut EngineState, cluster_id: &str, link: u64, generation: u64) {
+    let pairing = (link != 0).then(|| new_pairing(state, link, generation, cluster_id));
     start_writing(state, pairing.as_ref());
+}
+
+/// Records at shard 0 that all shards are to be cut at `cut_ms`, and promoted to `generation`.
+pub fn begin_promotion(state: &mut EngineState, cut_ms: u64, generation: u64) {
+    let stored = Following::of(&state.ks.system).cloned();
+    let mut following = stored.unwrap_or_else(|| Following::at_stage(Stage::Promoting));
+    following.stage = Stage::Promoting;
+    following.hold.released_ms = cut_ms;
+    following.hold.next_generation = generation;
+    store_following(state, Some(&following));
 }
 
 fn start_writing(state: &mut EngineState, pairing: Option<&Pairing>) {
     store_pairing(state, pairing);
     store_following(state, None);
+    held::discard(state);
+    transactions::take_over_intents(state);
 
     // The marker of asynchronous writes came with the old source's data.
     durability::close_window(state);

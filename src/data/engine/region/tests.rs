@@ -69,6 +69,26 @@ impl Service {
         self.follow_from(following.unwrap().position, log)
     }
 
+    /// Holds the rest of `log`, as a shard does. Returns the times of its batches.
+    fn hold(&mut self, log: &[Bytes]) -> Vec<u64> {
+        let mut state = self.engine.lock();
+        let position = Following::of(&state.ks.system).unwrap().position.clone();
+        let skipped = position.index as usize;
+        let mut assembler = Assembler::after(position);
+
+        let entries = (1..).zip(log).skip(skipped);
+        let pushed = entries.map(|(index, payload)| assembler.push((1, index), Some(payload)));
+        let batches: Vec<_> = pushed.filter_map(Result::unwrap).collect();
+        held::hold(&mut state, &batches, assembler.position(), 0);
+        batches.iter().map(|batch| batch.content.time_ms).collect()
+    }
+
+    fn release(&mut self, due_ms: u64) {
+        let mut state = self.engine.lock();
+        let batches = held::due(&state, due_ms, usize::MAX);
+        held::release(&mut state, &batches, due_ms).unwrap();
+    }
+
     fn digest(&self) -> u128 {
         self.engine.lock().ks.digest()
     }
@@ -86,7 +106,7 @@ fn pair() -> (Service, Service) {
             value: entry.as_bytes(),
         };
         state.ctx(0).mutate(raise).unwrap();
-        roles::attach(&mut state, LINK, "a", version::REGIONS).unwrap();
+        roles::attach(&mut state, LINK, "a", version::REGIONS, None).unwrap();
     }
     source.commit();
 
@@ -136,11 +156,33 @@ fn a_batch_that_leads_to_other_data_changes_nothing() {
 }
 
 #[test]
+fn a_promotion_keeps_only_the_held_batches_that_were_released() {
+    let (mut source, mut standby) = pair();
+    for key in [b"early", b"later"] {
+        source.engine.lock().now_ms += 100;
+        assert!(source.set(key, b"1"));
+        source.commit();
+    }
+
+    let before = standby.digest();
+    let times = standby.hold(&source.log);
+    standby.release(times[0] - 1);
+    assert_eq!(standby.digest(), before);
+    let progress = held::progress(&standby.engine.lock());
+    assert_eq!(progress.received_ms, times[1] - 1);
+
+    standby.release(times[0]);
+    roles::promote_by_force(&mut standby.engine.lock(), "b");
+    assert!(standby.has(b"early") && !standby.has(b"later"));
+    assert!(!held::exist(&standby.engine.lock()));
+}
+
+#[test]
 fn a_handover_swaps_the_roles_without_a_copy() {
     let (mut old, mut new) = pair();
     let token = roles::request_handover(&mut new.engine.lock()).unwrap();
     assert!(old.set(b"last", b"1"));
-    assert!(roles::hand_over(&mut old.engine.lock(), token));
+    assert!(roles::hand_over(&mut old.engine.lock(), token, 1));
     assert!(!old.set(b"late", b"1"));
     old.commit();
     assert!(!roles::holds_handover(&new.engine.lock()));
@@ -161,7 +203,7 @@ fn a_handover_swaps_the_roles_without_a_copy() {
 fn a_handover_to_a_copy_of_the_standby_does_not_promote_it() {
     let (mut source, mut standby) = pair();
     let token = roles::request_handover(&mut standby.engine.lock()).unwrap();
-    roles::hand_over(&mut source.engine.lock(), token ^ 1);
+    roles::hand_over(&mut source.engine.lock(), token ^ 1, 1);
     source.commit();
 
     standby.follow(&source.log).unwrap();

@@ -16,6 +16,7 @@ use pontoon_common::fault_injection;
 use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::locks::{KeySet, Locks, Mode};
 use pontoon_keyspace::mutation::codec::Reader;
+use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::{Intent, Stamp, Ticket, intents, keys_of};
@@ -27,6 +28,7 @@ use super::{Receipt, decisions, delete, depend_on, mark_step, put, queue};
 use crate::EngineState;
 use crate::command::CommandError;
 use crate::command::propagate::{Op, applied};
+use crate::region::is_standby;
 use crate::state::events;
 
 /// How long a prepared part waits for its outcome before it asks the decider.
@@ -83,11 +85,17 @@ fn owns(keyspace: &Keyspace, key: &[u8]) -> bool {
 }
 
 fn next_ticket(state: &mut EngineState) -> Ticket {
+    // The other region of a pair fences this epoch's tickets when it takes over, and the epoch can
+    // outlast that. So each generation has tickets of its own, and so has a standby.
+    let cluster = Ownership::of(&state.ks.system).map_or(0, |own| own.cluster);
+    let generation = Pairing::of(&state.ks.system).map_or(0, |pairing| pairing.generation);
+    let cluster = cluster ^ (generation << 1 | u64::from(is_standby(state)));
+
     state.transactions.parts.serial += 1;
     Ticket {
         epoch: state.sequence.epoch,
         serial: state.transactions.parts.serial,
-        cluster: Ownership::of(&state.ks.system).map_or(0, |own| own.cluster),
+        cluster,
     }
 }
 
@@ -178,6 +186,11 @@ impl Part {
             put(state, Table::Intents, &self.ticket.encode(), &entry)?;
             mark_step(state);
             return Ok(batch);
+        }
+
+        // A standby region can store nothing, and no client writes there.
+        if is_standby(state) {
+            return Ok(0);
         }
 
         self.read_intent = Some(entry.clone());
@@ -404,6 +417,9 @@ pub fn maintain(state: &mut EngineState) {
     let now_us = state.boottime_us();
     let has_expired = |part: &&Part| {
         let idle_us = now_us.saturating_sub(part.active_us);
+        if part.decider.is_some() && is_standby(state) {
+            return part.is_in_doubt(now_us);
+        }
         if part.decider.is_some() {
             return fault_injection::is("participant-aborts-on-timeout")
                 && (part.is_orphan || idle_us > 100_000);
@@ -443,6 +459,17 @@ pub fn maintain(state: &mut EngineState) {
 pub(super) fn unlock_all(state: &mut EngineState) {
     for part in state.transactions.parts.by_ticket.values() {
         Locks::of_mut(&mut state.ks).unlock(&part.locks);
+    }
+}
+
+/// Drops all parts, and leaves their intents stored.
+pub(super) fn forget_all(state: &mut EngineState) {
+    let tickets: Vec<Ticket> = state.transactions.parts.by_ticket.keys().copied().collect();
+    for ticket in tickets {
+        Part::take(state, ticket);
+    }
+    for entry in std::mem::take(&mut state.transactions.parts.read_intents).keys() {
+        state.transactions.bytes -= entry.len();
     }
 }
 

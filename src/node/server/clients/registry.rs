@@ -207,6 +207,7 @@ impl Clients {
             shard_tasks: AtomicUsize::new(0),
             is_shard: AtomicBool::new(false),
             becomes_link: AtomicBool::new(false),
+            is_for_region: AtomicBool::new(false),
             uses_replica_endpoint: AtomicBool::new(false),
             is_guest: AtomicBool::new(false),
             is_http: AtomicBool::new(false),

@@ -180,7 +180,7 @@ impl Request<'_> {
         let is_slowed = shards.moves.slows_writes()
             && step.is_first
             && keys.iter().any(|(key, _)| own.map.is_moving(slot::of(key)));
-        let has_map = shards.is_confirmed(own) && own.map.version == version;
+        let has_map = shards.serves_by(self.core, own) && own.map.version == version;
         if has_map && own.phase != Phase::Frozen && !is_slowed && !is_exporting {
             return Ok(());
         }

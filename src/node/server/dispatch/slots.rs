@@ -300,7 +300,7 @@ impl Request<'_> {
     #[inline]
     fn check_ownership(&self, own: &Arc<Ownership>) -> Result<(), Obstacle> {
         let shards = self.server.live.shards.get();
-        let Some(shards) = shards.filter(|shards| shards.is_confirmed(own)) else {
+        let Some(shards) = shards.filter(|shards| shards.serves_by(self.core, own)) else {
             return self.await_map();
         };
         // A standby's map may be outdated, so the primary decides about a forwarded request.

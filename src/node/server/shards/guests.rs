@@ -154,11 +154,12 @@ impl Shards {
     pub(super) async fn manage_guests(self: Arc<Self>) {
         let mut removal = Removal::default();
         while let Some(server) = self.server.upgrade() {
-            let own = Ownership::of(&server.engine.locked().await.ks.system).cloned();
-            let map = own
-                .as_ref()
-                .filter(|own| self.is_confirmed(own))
-                .map(|own| &own.map);
+            let own = {
+                let core = server.engine.locked().await;
+                let own = Ownership::of(&core.ks.system);
+                own.filter(|own| self.serves_by(&core, own)).cloned()
+            };
+            let map = own.as_ref().map(|own| &own.map);
             let is_removed = map.is_some_and(|map| self.number >= map.goal);
             let has_slots = map.is_some_and(|map| map.owners().contains(&(self.number as u8)));
 

@@ -181,6 +181,12 @@ impl Link {
         Ok(self.client.into_stream())
     }
 
+    /// Ends the session, and returns its connection for the messages of a pair of regions.
+    pub(super) async fn into_region_stream(mut self) -> anyhow::Result<Stream> {
+        self.require(ShardRequest::Region).await?;
+        Ok(self.client.into_stream())
+    }
+
     /// Like [`Link::ask`], but also fails on an error reply.
     pub(super) async fn require(&mut self, request: ShardRequest<'_>) -> anyhow::Result<Value> {
         match self.ask(request).await? {

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::{Engine, EngineState, Guard, durability, shard, transactions};
+use pontoon_engine::{Engine, EngineState, Guard, durability, region, shard, transactions};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{FIRST_EPOCH, Hidden, Ownership, Phase, SlotMap};
@@ -72,8 +72,19 @@ pub(super) fn refusal(error: CommandError) -> anyhow::Error {
     anyhow!("{}", error.as_str())
 }
 
-/// Locks the engine once background work may change data. Fails if the `era` has ended.
+/// Locks the engine once background work may change data. Fails if the `era` has ended, or the
+/// service is a standby region.
 pub(super) async fn lock_primary(engine: &Engine, era: u64) -> anyhow::Result<Guard<'_>> {
+    let core = lock_in_any_region(engine, era).await?;
+    ensure!(
+        !region::is_standby(&core),
+        "the service is a standby region"
+    );
+    Ok(core)
+}
+
+/// Like [`lock_primary`], for work that a standby region does too.
+pub(super) async fn lock_in_any_region(engine: &Engine, era: u64) -> anyhow::Result<Guard<'_>> {
     loop {
         {
             let mut core = engine.locked().await;
@@ -159,6 +170,14 @@ impl Shards {
         Ok(())
     }
 
+    /// Whether another region decides this shard's map, users and settings.
+    pub(super) async fn is_standby_region(&self) -> bool {
+        match self.server.upgrade() {
+            Some(server) => region::is_standby(&*server.engine.locked().await),
+            None => false,
+        }
+    }
+
     /// The state of a shard that has no keys of other shards.
     pub(super) fn ownership(&self, map: SlotMap) -> Ownership {
         Ownership {
@@ -177,7 +196,7 @@ impl Shards {
         while let Some(is_primary) = self.is_primary() {
             changed.mark_unchanged();
             let mut delay = SEND_INTERVAL;
-            if is_primary && number < self.listed() {
+            if is_primary && number < self.listed() && !self.is_standby_region().await {
                 link = self.send_map(number, link).await.ok();
                 delay = if link.is_some() {
                     delay

@@ -206,6 +206,7 @@ impl Shards {
         }
 
         match own {
+            _ if self.is_standby_region().await => return Ok(Step::Idle),
             Some(own) if own.has_leftovers => self.delete_leftovers(server, era).await?,
             Some(own) if self.is_confirmed(own) => return self.advance(server, era, own).await,
             _ => self.confirm(&state).await?,

@@ -13,6 +13,7 @@ use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::blocking::{BlockedReply, Ran, ReplySlot};
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::region::is_standby;
 use pontoon_net::shard_requests::{
     ControllerRequest, Publication, Request, ShardRequest, prefix_len,
 };
@@ -22,6 +23,7 @@ use super::moves::import;
 use super::{Shards, gather, rules, status};
 use crate::commands::{self, config};
 use crate::dispatch::Exec;
+use crate::region::IS_STANDBY;
 use crate::scripts::Running;
 use crate::{Server, Session};
 
@@ -65,11 +67,16 @@ pub(crate) fn flags_of(
 /// Whether a request is answered even during CLIENT PAUSE, because it may be the one that ends it,
 /// or may unlock keys.
 pub(crate) fn ignores_pause(session: &Session, args: Args<'_>) -> bool {
-    use ShardRequest::{Activity, CloseRouted, Decisions, Gather, Inquire};
+    use ShardRequest::{Activity, CloseRouted, Decisions, Gather, Inquire, Region};
     matches!(
         decode(session, args),
         Ok(Request::Shard(
-            Gather { .. } | CloseRouted(_) | Activity(_) | Inquire { .. } | Decisions { .. }
+            Gather { .. }
+                | CloseRouted(_)
+                | Activity(_)
+                | Inquire { .. }
+                | Decisions { .. }
+                | Region
         ))
     )
 }
@@ -119,6 +126,10 @@ fn serve_shard(
     request: ShardRequest<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    if is_standby(exec.core) && needs_source(&request) {
+        return Err(IS_STANDBY);
+    }
+
     let is_holder = shards.number == rules::HOLDER;
     match request {
         ShardRequest::Ping => out.int(shards.answer_ping(exec.core) as i64),
@@ -194,7 +205,12 @@ fn serve_shard(
                 answer.map(Value::Bulk).map_err(failed)
             });
         }
-        ShardRequest::Route => {
+        ShardRequest::Route | ShardRequest::Region => {
+            let is_for_region = request == ShardRequest::Region;
+            exec.session
+                .client
+                .is_for_region
+                .store(is_for_region, Relaxed);
             exec.session.client.becomes_link.store(true, Relaxed);
             exec.session.closing = true;
             out.ok();
@@ -205,6 +221,21 @@ fn serve_shard(
         | ShardRequest::SyncRules => return Err(CommandError::SYNTAX),
     }
     Ok(())
+}
+
+/// Whether a request changes, or relies on, what only the source of a pair of regions decides. The
+/// shards of a pair change their roles one after another.
+fn needs_source(request: &ShardRequest<'_>) -> bool {
+    use ShardRequest::{Begin, Decisions, ExchangeMaps, GetRules, Import, Inquire};
+    matches!(
+        request,
+        GetRules { .. }
+            | ExchangeMaps { .. }
+            | Begin { .. }
+            | Import { .. }
+            | Inquire { .. }
+            | Decisions { .. }
+    )
 }
 
 fn serve_controller(

@@ -276,7 +276,7 @@ impl Shards {
     pub(super) async fn follow_rules(self: Arc<Self>) {
         let mut has_failed = false;
         while let Some(is_primary) = self.is_primary() {
-            if is_primary {
+            if is_primary && !self.is_standby_region().await {
                 let copied = self.copy_rules().await;
                 if let (Err(error), false) = (&copied, has_failed) {
                     tracing::warn!("cannot copy users and settings from shard {HOLDER}: {error:#}");

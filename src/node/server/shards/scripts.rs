@@ -130,8 +130,8 @@ pub(crate) fn missing(
 
 /// Answers another shard that asks for a script.
 pub(super) fn write(exec: &Exec<'_>, sha: &[u8], out: &mut ReplyBuffer) {
-    match exec.core.ks.system.table(Table::Scripts).get(sha) {
-        Some(source) => out.bulk(source),
+    match crate::region::find_script(exec.server, exec.core, sha) {
+        Some(source) => out.bulk(&source),
         None => out.null(),
     }
 }
@@ -152,7 +152,7 @@ impl Shards {
                 let found = self.find_script(sha).await;
                 is_complete &= found.is_ok();
                 if let Ok(Some(source)) = found {
-                    let mut core = maps::lock_primary(&server.engine, era).await?;
+                    let mut core = maps::lock_in_any_region(&server.engine, era).await?;
                     scripting::compile_and_store(&server, &mut core, &source)
                         .map_err(maps::refusal)?;
                 }

@@ -9,6 +9,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::Context;
 use futures_util::stream::{BoxStream, FuturesUnordered, select_all};
@@ -152,11 +153,19 @@ async fn serve(server: Arc<Server>, incoming: Incoming) {
         return tracing::warn!(%addr, "shard session refused: too many sessions");
     };
     client.about.lock().name = "shard".into();
-    let mut session = Session::new(client);
+    let mut session = Session::new(client.clone());
     session.login.authenticated = true;
 
     let conn = Conn::open(stream, server.clone(), session);
-    if let Some(stream) = conn.run_until_link().await {
+    let Some(stream) = conn.run_until_link().await else {
+        return;
+    };
+    let is_for_region = client.is_for_region.load(Relaxed);
+    drop(client);
+
+    if !is_for_region {
         forward::serve_channels(server, stream).await;
+    } else if let Some(receive) = server.live.region.shard_receiver.get() {
+        receive(stream).await;
     }
 }

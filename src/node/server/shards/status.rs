@@ -2,12 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use pontoon_engine::tiering;
+use pontoon_engine::region::{self, Role};
+use pontoon_engine::{EngineState, tiering};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{self, Ownership, SlotMap};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables};
-use pontoon_net::shard_status::{MapSummary, Status};
+use pontoon_net::shard_status::{MapSummary, Standby, Status};
 use pontoon_resp::slot;
 
 use super::Shards;
@@ -21,7 +22,7 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
     Status {
         listed: shards.listed(),
         map: own
-            .filter(|own| shards.is_confirmed(own))
+            .filter(|own| shards.serves_by(core, own))
             .map(|own| summary(&own.map)),
         has_leftovers: own.is_some_and(|own| own.has_leftovers),
         is_dismissing_guests: shards.is_dismissing_guests(),
@@ -43,7 +44,18 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
             Some(_) => Vec::new(),
             None => obstacles(exec),
         },
+        standby: standby(core),
     }
+}
+
+fn standby(core: &EngineState) -> Option<Standby> {
+    let status = region::status(core);
+    let reported = status.link.standby_shards;
+    (status.role == Role::Source).then_some(Standby {
+        followed: reported.followed,
+        listed: reported.listed,
+        map_epoch: reported.map_epoch,
+    })
 }
 
 fn summary(map: &SlotMap) -> MapSummary {
@@ -85,12 +97,8 @@ fn transfer_obstacles(exec: &Exec<'_>) -> Vec<String> {
     if exec.core.settings.follows || Lease::read(exec.core).is_active(exec.core) {
         found.push("the service follows another server; finish that import first".into());
     }
-    if pontoon_engine::region::role(exec.core) != pontoon_engine::region::Role::Unpaired {
-        found.push(
-            "the service is paired with another region, which cannot follow shards; run `pontoon \
-             dev detach` first"
-                .into(),
-        );
+    if region::is_standby(exec.core) {
+        found.push("the service is a standby region, and gets its shards from its source".into());
     }
     found.extend(replica_obstacle(exec));
     found

@@ -1,6 +1,7 @@
 //! The commands for a pair of regions: `invite`, `promote`, `resync` and `detach`, and the pair's
-//! part of `status`. `standby` creates a standby, and replaces its data.
+//! part of `status`. `standby` creates a standby, and replaces its data with a `copy`.
 
+mod copy;
 pub(super) mod standby;
 
 use std::io::IsTerminal;
@@ -16,6 +17,7 @@ use pontoon_common::input;
 use pontoon_common::time::stamp;
 use pontoon_proto::RegionStatus;
 use pontoon_supervisor::region::{self, Invitation};
+use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{Cluster, managed, read_spec};
 use pontoon_term::progress::{grouped, reported, waited};
 
@@ -113,6 +115,7 @@ fn parse_endpoint(text: &str) -> anyhow::Result<String> {
 /// Connects to the primary of the cluster in `dir`.
 async fn connect(dir: &Path) -> anyhow::Result<Client> {
     Cluster::at(dir).spec()?;
+    shards::refuse_shard(dir, "--dir")?;
     TargetArgs::of_dir(dir).open()?.region_client().await
 }
 
@@ -172,6 +175,24 @@ async fn check_can_invite(dir: &Path) -> anyhow::Result<()> {
         "standby" => bail!("the service in {shown} is a standby itself, and cannot have one"),
         _ => Ok(()),
     }
+}
+
+/// Fails if the running service in `dir` is paired, and cannot change its number of shards.
+pub(super) async fn check_can_reshard(dir: &Path) -> anyhow::Result<()> {
+    if !region::link_path(dir).exists() {
+        return Ok(());
+    }
+
+    ensure!(
+        region::supports_shards(dir, &Cluster::at(dir).spec()?),
+        "a service on Docker hosts cannot have shards while it is paired with another region; run \
+         `pontoon dev detach` first"
+    );
+    ensure!(
+        query(dir).await?.role != "standby",
+        "the service is a standby region, and gets its shards from its source; run this there"
+    );
+    Ok(())
 }
 
 /// Fails if the deletion of the cluster in `dir` could leave a standby without its source.
@@ -237,7 +258,8 @@ impl Promote {
         let mut lock = None;
         if self.force && status.role == "standby" {
             self.confirm(&status)?;
-            let busy = "the service is switching to a new copy; repeat this when it has restarted";
+            let busy =
+                "the service is switching to a new copy or other shards; repeat this shortly";
             lock = Some(region::try_lock(&dir)?.context(busy)?);
         }
 
@@ -249,6 +271,7 @@ impl Promote {
         });
         let found = waited("waiting for the source to hand over", promotion).await?;
         drop(lock);
+        end_resharding(&dir, &found)?;
 
         // An attempt whose reply was lost may have succeeded.
         let before = if found.role == "standby" {
@@ -301,6 +324,17 @@ impl Promote {
         ensure!(is_confirmed, "nothing was changed");
         Ok(())
     }
+}
+
+/// Records that a change of the shards has ended, if the standby's supervisor has not yet.
+fn end_resharding(dir: &Path, before: &RegionStatus) -> anyhow::Result<()> {
+    let count = shards::count(dir)?;
+    let is_settled = before.role == "standby" && before.settled_shards == u32::from(count);
+    let has_surplus = Cluster::at(shards::dir_of(dir, count)).exists();
+    if is_settled && !has_surplus && resize::goal(dir) == Some(count) {
+        resize::end(dir, None)?;
+    }
+    Ok(())
 }
 
 async fn resync(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
@@ -375,6 +409,7 @@ async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
 
 /// Returns the pair's lines and JSON for `status`, if the cluster in `dir` is part of one.
 pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Value)> {
+    shards::refuse_shard(dir, "--dir").ok()?;
     let has_link = region::link_path(dir).exists();
     let mut status = None;
     if is_running {

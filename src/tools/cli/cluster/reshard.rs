@@ -72,12 +72,8 @@ pub(crate) struct Args {
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let root = &args.target.dir()?;
     let wanted = args.count;
-    ensure!(
-        !pontoon_supervisor::region::link_path(root).exists(),
-        "the service is paired with another region, which cannot follow shards; run `pontoon dev \
-         detach` first"
-    );
     let _lock = lock(root)?;
+    super::region::check_can_reshard(root).await?;
     let survey = check(args, root).await?;
     let mut result = json!({ "shards": wanted, "survey": survey });
     if args.check {
@@ -186,6 +182,7 @@ async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
         is_forced: args.force,
         survey_time: Duration::from_secs(args.observe),
         is_changing: unfinished.is_some(),
+        supports_standby: true,
         options: OPTIONS,
     };
     let doing = match connect(root, &mut sessions).await?.len() {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use pontoon_common::fault_injection;
 use pontoon_engine::transactions::{self, decisions, parts, queue};
-use pontoon_engine::{Engine, EngineState, durability};
+use pontoon_engine::{Engine, EngineState, durability, region};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::transactions::{self as stored, Stamp, Ticket};
 use pontoon_net::shard_directory::SHARDS_MAX;
@@ -25,7 +25,7 @@ use super::check_replicas;
 use crate::Server;
 use crate::shards::Shards;
 use crate::shards::link::Link;
-use crate::shards::maps::{lock_primary, refusal};
+use crate::shards::maps::{lock_in_any_region, lock_primary, refusal};
 
 /// How often a primary looks for work, and how often if the service has no shards.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ impl Shards {
             let era = server.engine.era();
             let mut needed = BTreeSet::new();
             if server.engine.leading()
-                && let Ok(mut core) = lock_primary(&server.engine, era).await
+                && let Ok(mut core) = lock_in_any_region(&server.engine, era).await
             {
                 needed = self.maintain_parts(&mut core);
             }
@@ -83,7 +83,7 @@ impl Shards {
 
         // A restored shard first learns which shards there are.
         let own = Ownership::of(&core.ks.system);
-        if own.is_some_and(|own| !self.is_confirmed(own)) {
+        if own.is_some_and(|own| !self.is_confirmed(own)) || region::is_standby(core) {
             return BTreeSet::new();
         }
         let open = parts::in_doubt(core).chain(stored::decisions(&core.ks.system));

@@ -1,5 +1,5 @@
-//! The supervisor's part in a pair of regions: it gives a standby its first copy, and a new one
-//! whenever the nodes ask for it.
+//! The supervisor's part in a pair of regions: it gives a standby its first copy, a new one whenever
+//! the nodes ask for it, and as many shards as its source.
 //!
 //! Invariants: the old nodes serve until the new ones are complete on disk. Data that may hold
 //! writes of its own is archived before it is replaced.
@@ -8,27 +8,24 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use pontoon_common::transfer::Meter;
-use pontoon_config::MAXMEMORY_PERCENT;
-use pontoon_proto::{RegionCopyHeader, RegionStatus};
-use pontoon_raft::force_recover::seed::{Disk, NewCluster};
-use pontoon_raft::types::Member;
-use pontoon_region::connector::LinkFile;
-use pontoon_region::copy::{self, Download};
-use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE, Replacement};
+use pontoon_proto::RegionStatus;
+use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE};
 use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
-use pontoon_supervisor::{Cluster, ClusterDir, Spec, SpecOverrides, read_spec};
+use pontoon_supervisor::shards::{self, resize};
+use pontoon_supervisor::{Cluster, ClusterDir, SpecOverrides, read_spec};
 use pontoon_term::progress::reported;
 
+use super::copy::{self, ServiceCopy};
 use super::{check_can_invite, query};
 use crate::backup::destination::Destination;
 
 /// How often the primary is asked whether it needs a copy.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a copy waits for a source that is starting or failing over.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the nodes may take to notice a new list of shards.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest delay after a failed copy.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
@@ -96,27 +93,35 @@ impl Source {
     }
 }
 
-/// Gives a new standby its data.
-pub(crate) async fn take_first_copy(cluster: ClusterDir) -> anyhow::Result<()> {
+/// Whether the service, of which this is shard 0, must not start without [`take_copy`].
+pub(crate) fn lacks_copy(cluster: &ClusterDir) -> anyhow::Result<bool> {
+    Ok(region::lacks_first_copy(cluster)? || region::interrupted_switch(&cluster.dir)?.is_some())
+}
+
+/// Gives a stopped standby its data.
+pub(crate) async fn take_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     let meter = Meter::default();
-    let status = RegionStatus::default();
-    let copying = build_nodes(&cluster.dir, &status, &meter);
+    let status = RegionStatus {
+        peer: region::interrupted_switch(&cluster.dir)?.unwrap_or_default(),
+        ..RegionStatus::default()
+    };
+    let copying = ServiceCopy::build(&cluster.dir, &status, &meter);
     let copying = with_progress(&cluster.dir, &meter, copying);
     let built = reported("standby", || meter.describe(), copying).await;
     let context = "cannot copy the source's data; repeat this command to try again";
-    built.context(context)?.install(cluster)
+    built.context(context)?.install(cluster).await
 }
 
 /// A copy whose nodes are complete. No forced promotion can start while this exists.
 pub(crate) struct ReadyCopy {
-    replacement: Replacement,
+    copy: ServiceCopy,
     _lock: File,
 }
 
 impl ReadyCopy {
     /// Switches the stopped `cluster` to the copy. After a failure its old nodes ask for another.
-    pub(crate) fn install(self, cluster: ClusterDir) {
-        match self.replacement.install(cluster) {
+    pub(crate) async fn install(self, cluster: ClusterDir) {
+        match self.copy.install(cluster).await {
             Ok(()) => tracing::info!("starting the nodes of the new copy"),
             Err(error) => tracing::warn!("cannot switch to the new copy (will retry): {error:#}"),
         }
@@ -148,12 +153,15 @@ pub(crate) async fn next_copy(dir: &Path) -> ReadyCopy {
 }
 
 async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
-    if !region::link_path(dir).exists() {
+    if !region::link_path(dir).exists() || shards::refuse_shard(dir, "--dir").is_err() {
         return Ok(None);
     }
-    let Some(status) = query(dir).await.ok().filter(|status| status.needs_copy) else {
+    let Ok(status) = query(dir).await else {
         return Ok(None);
     };
+    if !status.needs_copy {
+        return follow_shards(dir, &status).await.map(|()| None);
+    }
 
     if status.superseded {
         set_progress(dir, "archiving the data that will be replaced");
@@ -163,8 +171,8 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
 
     tracing::info!("taking a new copy from the other region");
     let meter = Meter::default();
-    let copying = build_nodes(dir, &status, &meter);
-    let replacement = with_progress(dir, &meter, copying).await?;
+    let copying = ServiceCopy::build(dir, &status, &meter);
+    let copy = with_progress(dir, &meter, copying).await?;
 
     // A forced promotion during the copy has made the old data the one to keep.
     let lock = region::try_lock(dir)?.context("the service is being promoted")?;
@@ -172,10 +180,54 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
     let is_unchanged = now.needs_copy
         && now.generation == status.generation
         && now.superseded == status.superseded;
-    Ok(is_unchanged.then_some(ReadyCopy {
-        replacement,
-        _lock: lock,
-    }))
+    Ok(is_unchanged.then_some(ReadyCopy { copy, _lock: lock }))
+}
+
+/// Gives the running standby in `root` as many shards as its source has.
+async fn follow_shards(root: &Path, status: &RegionStatus) -> anyhow::Result<()> {
+    let count = shards::count(root)?;
+    let wanted = u16::try_from(status.wanted_shards)?;
+    if wanted == 0 || !region::supports_shards(root, &Cluster::at(root).spec()?) {
+        return Ok(());
+    }
+
+    if wanted > count {
+        tracing::info!(
+            shards = wanted,
+            "adding the shards that the source has added"
+        );
+        copy::add_shards(root, status, &Meter::default()).await?;
+    }
+    if wanted != count {
+        return change_count(root, wanted).await;
+    }
+
+    if status.settled_shards != status.wanted_shards {
+        return resize::follow(root, count);
+    }
+    if resize::goal(root).is_some() {
+        resize::retire(root).await?;
+        resize::end(root, None)?;
+    }
+    Ok(())
+}
+
+/// Lists `count` shards. A forced promotion must see either the old list or the new one.
+async fn change_count(root: &Path, count: u16) -> anyhow::Result<()> {
+    let lock = region::try_lock(root)?.context("the service is being promoted")?;
+    if query(root).await?.wanted_shards != u32::from(count) {
+        return Ok(());
+    }
+    resize::follow(root, count)?;
+
+    let deadline = Instant::now() + LIST_TIMEOUT;
+    let is_listed = |status: RegionStatus| status.listed_shards == u32::from(count);
+    while Instant::now() < deadline && !query(root).await.is_ok_and(is_listed) {
+        tokio::time::sleep(POLL_INTERVAL / 5).await;
+    }
+    drop(lock);
+
+    resize::retire(root).await.map(drop)
 }
 
 /// Backs up the running cluster in `dir` to a store in that directory, which needs no other
@@ -183,7 +235,10 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
 async fn archive_unreplicated(dir: &Path) -> anyhow::Result<()> {
     let store = dir.join(UNREPLICATED_STORE);
     let destination = Destination::local(&store, dir.join(UNREPLICATED_KEY))?;
-    destination.archive(dir).await?;
+    // The archive of shard 0 lists the others, so they must exist first.
+    for shard in shards::dirs(dir)?.iter().rev() {
+        destination.archive(shard).await?;
+    }
 
     let cluster_id = Cluster::at(dir).spec()?.cluster_id;
     pontoon_supervisor::replace(&dir.join(UNREPLICATED_ID), cluster_id.as_bytes(), true)?;
@@ -232,78 +287,4 @@ async fn with_progress<T>(dir: &Path, meter: &Meter, copying: impl Future<Output
     };
     set_progress(dir, "");
     result
-}
-
-/// Downloads a copy, and builds a node from it for each of those in `dir`.
-async fn build_nodes(
-    dir: &Path,
-    status: &RegionStatus,
-    meter: &Meter,
-) -> anyhow::Result<Replacement> {
-    let replacement = Replacement::plan(dir)?;
-    let download = start_download(dir, status).await?;
-    check_memory(&download.sizes, replacement.spec.memory_mib)?;
-    let checkpoint = download.finish(replacement.download_dir(), meter).await?;
-
-    let seeding = tokio::task::spawn_blocking(move || {
-        let cluster = new_cluster(&replacement.spec);
-        let ids = cluster.members.keys();
-        let dirs: Vec<PathBuf> = ids.map(|id| replacement.data_dir(*id)).collect();
-        checkpoint.seed(&cluster, dirs.iter().map(|dir| Disk::at(dir)).collect())?;
-        Ok(replacement)
-    });
-    seeding.await?
-}
-
-async fn start_download(dir: &Path, status: &RegionStatus) -> anyhow::Result<Download> {
-    let link = LinkFile(region::link_path(dir));
-    let deadline = Instant::now() + SOURCE_TIMEOUT;
-    loop {
-        match Download::start(&link, status).await {
-            Err(copy::Error::Interrupted(_)) if Instant::now() < deadline => {}
-            started => {
-                let peer = region::link(dir)?.map(|link| link.peer);
-                let peer = peer.filter(|peer| !peer.is_empty());
-                return started.context(peer.unwrap_or_else(|| status.peer.clone()));
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Fails if the source's data does not fit, and warns if it may outgrow the standby.
-fn check_memory(source: &RegionCopyHeader, memory_mib: u64) -> anyhow::Result<()> {
-    let source_mib = source.memory_bytes >> 20;
-    if memory_mib >= source_mib {
-        return Ok(());
-    }
-
-    let data_mib = source.data_bytes >> 20;
-    if data_mib > memory_mib * MAXMEMORY_PERCENT / 100 {
-        bail!(
-            "the source's {data_mib} MiB of data do not fit in --memory {memory_mib}; start the \
-             standby with --memory {source_mib}"
-        );
-    }
-    tracing::warn!(
-        "the standby has {memory_mib} MiB of memory and its source {source_mib}; it stops \
-         following if the data outgrows it"
-    );
-    Ok(())
-}
-
-fn new_cluster(spec: &Spec) -> NewCluster {
-    let members = spec.nodes.iter().map(|node| {
-        let member = Member {
-            peer_addr: spec.peer_addr(node),
-            client_addr: spec.client_addr(node),
-            announced: spec.announced(node),
-            data: !spec.is_witness(node),
-        };
-        (node.id, member)
-    });
-    NewCluster {
-        id: spec.cluster_id.clone(),
-        members: members.collect(),
-    }
 }

@@ -1,0 +1,98 @@
+//! What a shard does for shard 0, and how it describes itself.
+//!
+//! Invariants: a report describes committed state. An order can be repeated, and a late one from a
+//! former primary of shard 0 changes nothing.
+
+use pontoon_engine::EngineState;
+use pontoon_engine::region::{self, Role, held, roles};
+use pontoon_keyspace::region::{Pairing, Stage};
+use pontoon_proto::region_order::Kind;
+use pontoon_proto::{RegionOrder, RegionReport};
+
+use super::release;
+use crate::primary::Primary;
+use crate::wire::{Body, Connection, Error};
+use crate::{Region, admin, driver};
+
+/// Obeys `order`, and all that follow it on the connection.
+pub(super) async fn serve(
+    region: &Region,
+    mut connection: Connection,
+    mut order: RegionOrder,
+) -> Result<(), Error> {
+    loop {
+        match obey(region, &order).await {
+            Ok(report) => connection.writer.send(Body::Report(report)).await?,
+            Err(error) => {
+                connection.writer.report(&error).await;
+                return Err(error);
+            }
+        }
+
+        order = match connection.reader.receive().await? {
+            Body::Order(next) => next,
+            _ => return Err(Error::unexpected()),
+        };
+    }
+}
+
+async fn obey(region: &Region, order: &RegionOrder) -> Result<RegionReport, Error> {
+    let primary = Primary::of(&region.group)?;
+    match order.kind() {
+        Kind::Report => {}
+        Kind::Release => drop(region.shards.due_ms.send_replace(order.due_ms)),
+        Kind::Promote => release::promote(region, primary, order).await?,
+        Kind::TakeOver => {
+            let is_granted = |core: &_| roles::applied_handover(core) == Some(order.handover);
+            driver::complete_handover(region, primary, is_granted).await?;
+        }
+        Kind::HandOver | Kind::GiveWay | Kind::Detach => {
+            if primary
+                .commit(|core| step_down(region, core, order))
+                .await?
+            {
+                region.changed.notify_one();
+            }
+        }
+    }
+    primary.commit(|core| report(core)).await
+}
+
+/// Ends this shard's time as a source. Returns whether it was one.
+fn step_down(region: &Region, core: &mut EngineState, order: &RegionOrder) -> bool {
+    if region::is_standby(core) {
+        return false;
+    }
+
+    let generation = region::status(core).generation;
+    match order.kind() {
+        Kind::HandOver if generation + 1 == order.generation => {
+            return roles::hand_over(core, order.handover, region.shards.listed());
+        }
+        Kind::GiveWay if generation <= order.generation => {
+            roles::await_copy(core, Stage::Superseded);
+        }
+        Kind::Detach => roles::detach(core),
+        _ => return false,
+    }
+    true
+}
+
+pub(super) fn report(core: &EngineState) -> RegionReport {
+    let hold = held::progress(core);
+    let is_source = region::role(core) == Role::Source;
+    let handover = match Pairing::of(&core.ks.system) {
+        Some(pairing) if is_source => Some(pairing.handover),
+        _ => roles::applied_handover(core),
+    };
+
+    RegionReport {
+        status: Some(admin::status_of(core)),
+        known_generation: region::known_generation(core),
+        handover: handover.unwrap_or(0),
+        // Nothing follows a handover, so no other shard has to wait for this one.
+        received_ms: handover.map_or(hold.received_ms, |_| u64::MAX),
+        released_ms: hold.released_ms,
+        copied_ms: hold.copied_ms,
+    }
+}
