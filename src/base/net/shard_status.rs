@@ -50,6 +50,8 @@ pub struct Status {
 /// What a standby region has last reported to shard 0 of its source; all 0 before its first report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
+    /// It must take a new copy, which will have whichever shards exist by then.
+    pub awaits_copy: bool,
     /// The number of shards that a promotion would include.
     pub followed: u16,
     pub listed: u16,

@@ -294,7 +294,7 @@ impl Observed<'_> {
     /// Waits until the standby region is ready, if there is one.
     fn wait_for_standby(&self, is_ready: impl Fn(Standby) -> bool) -> Option<Step> {
         let standby = self.status(0)?.standby?;
-        (!is_ready(standby)).then(|| {
+        (!standby.awaits_copy && !is_ready(standby)).then(|| {
             wait("waiting for the standby region; if it is gone, run `pontoon dev detach`".into())
         })
     }

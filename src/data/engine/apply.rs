@@ -169,8 +169,10 @@ impl EngineState {
 
         let last_commit_ms = self.sequence.time_ms;
         // A leader may stamp this entry before it has applied the latest correction of cluster
-        // time, so in a corrected service only batches set the time.
-        let is_corrected = ClockOffset::is_stored(&self.ks);
+        // time, so in a corrected service only batches set the time. A standby region's step
+        // back is such a correction too.
+        let is_corrected =
+            ClockOffset::is_stored(&self.ks) || crate::region::time::has_stepped_back(self);
         self.sequence
             .open(epoch, if is_corrected { 0 } else { time_ms });
         if is_own {

@@ -157,6 +157,8 @@ fn check_weight(weight: usize) -> Result<(), CommandError> {
 /// absent, although a move of slots may have left copies of them here.
 pub fn install(state: &mut EngineState, keys: Args<'_>, values: &[u8]) -> Result<(), CommandError> {
     let mut ctx = state.ctx(0);
+    // These changes are always undone, so a standby region can make them for a read.
+    ctx.standby = false;
     for key in keys {
         if ctx.ks.key(0, key).is_some() {
             ctx.mutate(Mutation::Del { db: 0, key })?;

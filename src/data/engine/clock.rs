@@ -14,7 +14,7 @@
 //!   time, or a majority is behind.
 //! - Wall clocks set it only if no reachable voter has an estimate: in a new or restored service,
 //!   and after all machines have rebooted.
-//! - A standby region is exempt: its primary takes the time from the source (`region/mirror.rs`).
+//! - A standby region is exempt: its primary takes the time from the source (`region/time.rs`).
 
 mod anchor;
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! A service's part in a pair of regions: whether it may write, and the state of its link.
 //!
 //! `mirror` applies the source's batches at a standby, `held` makes them wait for the other shards,
-//! and `roles` changes the role. The crate `pontoon-region` decides when to do each.
+//! `time` follows the source's clock, and `roles` changes the role. The crate `pontoon-region` decides
+//! when to do each.
 //!
 //! Invariant: while [`is_standby`] holds, only this module changes data. Commands, expiry and
 //! eviction cannot, because `Ctx::mutate` refuses them.
@@ -11,6 +12,7 @@ pub mod mirror;
 pub mod roles;
 #[cfg(test)]
 mod tests;
+pub mod time;
 
 use pontoon_keyspace::region::{Following, Pairing, Stage};
 
@@ -25,6 +27,8 @@ pub(crate) struct Region {
     /// A link, and the endpoint that its other end has announced.
     announced: Option<(u64, String)>,
     link: LinkState,
+    /// The boot time at which this primary last set its time back, in microseconds.
+    stepped_back_us: u64,
 }
 
 /// The state of the link, as the primary knows it.

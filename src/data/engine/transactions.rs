@@ -229,6 +229,11 @@ pub(crate) fn forget_parts(state: &mut EngineState) {
     queue::wake_all(state);
 }
 
+/// Lets the next log entry have an earlier time than the steps so far, which are another region's now.
+pub(crate) fn forget_floor(state: &mut EngineState) {
+    state.transactions.floor_ms = 0;
+}
+
 /// Takes over the intents of the other region, in the batch that promotes this one.
 pub(crate) fn take_over_intents(state: &mut EngineState) {
     forget_parts(state);

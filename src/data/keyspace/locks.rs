@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use pontoon_common::fault_injection;
 
+use crate::region::Following;
 use crate::transactions::{Intent, Ticket};
 use crate::{Keys, Keyspace};
 
@@ -205,6 +206,11 @@ pub fn conflicts(keyspace: &Keyspace, key: &[u8], mode: Mode) -> bool {
 
 /// Like [`conflicts`], but a read that would find the key or a field expired counts as a write.
 pub fn conflicts_at(keyspace: &Keyspace, key: &[u8], mode: Mode, now_ms: u64) -> bool {
+    // A standby region only serves reads, which must not depend on its link to the source.
+    if Following::of(&keyspace.system).is_some() {
+        return false;
+    }
+
     let is_due = || {
         keyspace.key(0, key).is_some_and(|stored| {
             let first_field = stored.earliest_field_expiry().unwrap_or(0);

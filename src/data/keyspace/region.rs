@@ -14,6 +14,9 @@ use crate::{Effects, Keyspace, Sequence, System, SystemTables};
 
 /// The name of the [`Pairing`] in `Table::Pairing`, and of the [`Following`] in `Table::Following`.
 pub const NAME: &[u8] = b"region";
+/// The name of an empty entry in `Table::Following`. It exists while some nodes may not know that the
+/// internal time has been set back to that of the other region.
+pub const STEPPED_BACK: &[u8] = b"stepped-back";
 /// What precedes the log index in the name of a [`HeldBatch`], which is in `Table::Following`.
 const HELD_PREFIX: &[u8] = b"held";
 
@@ -50,6 +53,8 @@ pub struct Pairing {
     pub standby_version: u32,
     /// The endpoint that the service which was created as the standby has announced.
     pub second_endpoint: String,
+    /// The other service cannot follow before it takes a copy, as after a forced promotion.
+    pub awaits_copy: bool,
 }
 
 /// Why a service accepts no writes.
@@ -134,9 +139,9 @@ impl HeldBatch {
 /// Makes restored data that of a service without another region. Returns a message for the user if
 /// it had one.
 pub fn unpair(keyspace: &mut Keyspace, effects: &mut Effects) -> Option<String> {
-    let held: Vec<_> = HeldBatch::all(&keyspace.system).collect();
-    for batch in held {
-        keyspace.update_system_entry(Table::Following as u8, &batch.name(), None, effects);
+    let held = HeldBatch::all(&keyspace.system).map(|batch| batch.name());
+    for name in held.chain([STEPPED_BACK.into()]).collect::<Vec<_>>() {
+        keyspace.update_system_entry(Table::Following as u8, &name, None, effects);
     }
 
     let removed = [Table::Pairing, Table::Following]
@@ -200,6 +205,7 @@ impl Pairing {
             put_u64(&mut row, field);
         }
         put_bytes(&mut row, self.second_endpoint.as_bytes());
+        put_u64(&mut row, self.awaits_copy.into());
 
         put_u64(&mut row, self.start.is_some().into());
         if let Some(start) = &self.start {
@@ -220,6 +226,7 @@ impl Pairing {
             claim_time_ms: get_u64(rest)?,
             standby_version: get_u64(rest)?.try_into().map_err(|_| Error::Number)?,
             second_endpoint: get_text(rest)?,
+            awaits_copy: get_u64(rest)? != 0,
             start: match get_u64(rest)? {
                 0 => None,
                 _ => Some(Position::get(rest)?),
@@ -323,9 +330,10 @@ mod tests {
             claim_time_ms: 11,
             standby_version: 5,
             second_endpoint: "e".into(),
+            awaits_copy: false,
         };
         let row = [
-            7, 8, 9, 1, b'd', 10, 11, 5, 1, b'e', 1, 1, b'c', 2, 3, 4, 5, 6,
+            7, 8, 9, 1, b'd', 10, 11, 5, 1, b'e', 0, 1, 1, b'c', 2, 3, 4, 5, 6,
         ];
         assert_eq!(pairing.encode(), row);
         assert_eq!(Pairing::decode(&row), Ok(pairing));

@@ -38,7 +38,11 @@ pub(crate) async fn run(region: Arc<Region>) {
 
 /// Returns how long to wait before the next step.
 async fn take_step(region: &Region, primary: Primary<'_>) -> Duration {
-    let result = match primary.with(|core| region::role(core)).await {
+    let role = primary.with(|core| {
+        region::time::settle(core);
+        region::role(core)
+    });
+    let result = match role.await {
         Ok(Role::Unpaired | Role::Standby(Stage::Promoting)) | Err(_) => return IDLE_INTERVAL,
         Ok(Role::Source) => watch_standby(region, primary).await,
         Ok(Role::Standby(Stage::Follows | Stage::HandedOver)) => follow(region, primary).await,

@@ -144,13 +144,15 @@ impl<'a> Primary<'a> {
         .await
     }
 
-    /// Records why no changes are flowing, and logs each new reason once.
+    /// Records why no changes are flowing, and logs each new reason once. The details after a colon
+    /// can differ with every attempt, and are no new reason.
     pub(crate) async fn report_down(self, error: &Error) {
         let text = error.to_string();
         let recorded = self.with(|core| {
             let link = region::link_mut(core);
             link.is_up = false;
-            if std::mem::replace(&mut link.problem, text) != link.problem {
+            let previous = std::mem::replace(&mut link.problem, text);
+            if previous.split(':').next() != link.problem.split(':').next() {
                 tracing::warn!(peer = link.peer, "region link is down: {error}");
             }
         });

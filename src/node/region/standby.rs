@@ -131,7 +131,7 @@ async fn apply_messages(
         };
         let checked = primary.with(|core| {
             if may_follow(core) {
-                mirror::follow_time(core, message.time_us, is_first);
+                region::time::follow(core, message.time_us, is_first);
                 let link = region::link_mut(core);
                 link.lag_bytes = message.lag_bytes;
                 link.source_shards = shards::count(message.shards);

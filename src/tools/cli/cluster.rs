@@ -430,6 +430,22 @@ impl Start {
         shards::open(dir, self.shards, overrides)
     }
 
+    /// Opens the service again after a copy. What the flags have saved may have been changed since.
+    fn reopen(&self, dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<ClusterDir>> {
+        let overrides = SpecOverrides {
+            plan: None,
+            memory_mib: None,
+            cpu_percent: None,
+            disk_mib: None,
+            program: None,
+            ..overrides.clone()
+        };
+        if self.single_shard {
+            return self.open(dir, &overrides);
+        }
+        shards::open(dir, None, &overrides)
+    }
+
     /// Runs the service until a shutdown signal. A standby region restarts for each new copy.
     async fn supervise(
         &self,
@@ -465,7 +481,7 @@ impl Start {
                     copied = standby::take_copy(clusters.remove(0)) => copied?,
                     received = &mut signal => return received,
                 }
-                clusters = self.open(&dir, overrides)?;
+                clusters = self.reopen(&dir, overrides)?;
             }
 
             let mut copy = None;
@@ -482,7 +498,7 @@ impl Start {
                 return Ok(());
             };
             copy.install(pontoon_supervisor::hold(&dir)?).await;
-            clusters = self.open(&dir, overrides)?;
+            clusters = self.reopen(&dir, overrides)?;
         }
     }
 }

@@ -137,7 +137,13 @@ def test_planned_promotions_lose_and_tear_no_transaction(launch, stack, plan):
         with pytest.raises(redis.ReadOnlyError):
             standby.set(key, 1)
     assert reads.execute() == [script([f"{{{key}}}x"]) for key in KEYS] == lengths
+    total = "return redis.call('LLEN', KEYS[1]) + redis.call('LLEN', KEYS[2])"
+    assert standby.eval_ro(total, 2, "{a}x", "{b}x") == 2 * lengths[0]
     assert "gets its shards from its source" in refusal("reshard", west, 2)
+    assert "is one shard" in refusal("promote", shards_of(west)[1])
+
+    dev("resync", west, "--yes")
+    wait_equal(east, west)
 
     dev("detach", east, "--yes")
     assert all("region_role:none" in shard.command("INFO", "pontoon") for shard in east.shards)
@@ -224,5 +230,9 @@ def test_a_forced_promotion_during_a_resharding_keeps_every_slot(launch, stack, 
     dev("reshard", west, goal, "--observe=0")
     assert region(west)["role"] == "source" and len(shards_of(west)) == goal
     assert west.client().dbsize() == 100_000 + 6
+
+    # The old source was started with another number of shards.
+    link.heal()
+    wait_equal(west, east)
     for name in "xy":
-        assert appended(west, name) == sorted(appended(west, name))
+        assert appended(east, name) == appended(west, name)

@@ -67,6 +67,7 @@ fn a_standby_region_gets_a_shard_before_its_slots_and_loses_it_after_them() {
         )
     };
     let standby = |followed, map_epoch| Standby {
+        awaits_copy: false,
         followed,
         listed: 3,
         map_epoch,

@@ -18,7 +18,6 @@ use pontoon_keyspace::{evict, tiering};
 use super::roles::store_following;
 use crate::EngineState;
 use crate::lock_times::{self, Cause};
-use crate::transactions::queue;
 
 /// Why a standby cannot apply its source's log. No message shows a key.
 #[derive(Debug, thiserror::Error)]
@@ -212,10 +211,6 @@ pub(super) fn apply_batches(
     let link = &mut state.region.link;
     link.current_ms = link.current_ms.max(current_ms).max(batch_ms.unwrap_or(0));
 
-    // The source may have finished a transaction whose keys a reader waits for.
-    if !batches.is_empty() {
-        queue::wake_all(state);
-    }
     state.serve_blocked();
     Ok(())
 }
@@ -263,23 +258,4 @@ fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
         return Err(diverged());
     }
     Ok(())
-}
-
-/// Makes this primary's time follow the source's, which has reached at least `source_us`. With
-/// `may_step_back`, this node's earlier estimate is discarded. Staying behind the source keeps a
-/// promotion from shortening a TTL.
-pub fn follow_time(state: &mut EngineState, source_us: u64, may_step_back: bool) {
-    if fault_injection::is("standby-by-own-clock") {
-        return;
-    }
-
-    let offset = ClockOffset::of(&state.ks);
-    state.clock.follow(source_us, offset, may_step_back);
-    if may_step_back {
-        state.now_ms = state.now_ms.min(source_us / 1000);
-        // The next primary would otherwise start from the later time of the last entry.
-        if state.sequence.time_ms > offset.to_cluster(state.now_ms) {
-            state.force_proposal();
-        }
-    }
 }

@@ -214,7 +214,10 @@ pub fn promote_by_force(state: &mut EngineState, cluster_id: &str) {
 
 /// Like [`promote_by_force`], for a given generation. Without a `link`, the service is unpaired.
 pub fn promote_to(state: &mut EngineState, cluster_id: &str, link: u64, generation: u64) {
-    let pairing = (link != 0).then(|| new_pairing(state, link, generation, cluster_id));
+    let pairing = (link != 0).then(|| Pairing {
+        awaits_copy: true,
+        ..new_pairing(state, link, generation, cluster_id)
+    });
     start_writing(state, pairing.as_ref());
 }
 

@@ -133,6 +133,7 @@ impl EngineState {
         self.now_ms = self.applied_time_ms();
         self.clock
             .start_leading(self.now_ms, ClockOffset::of(&self.ks));
+        crate::region::time::start_leading(self, self.now_ms);
         let now_ms = self.tick();
         self.expired_before = self.ks.expired(now_ms);
         transactions::start_leading(self);

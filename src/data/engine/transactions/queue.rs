@@ -126,10 +126,6 @@ pub fn admit(
         .map_or(Admission::Queued, Admission::Stalled)
 }
 
-fn creates_intents(state: &EngineState) -> bool {
-    state.is_primary() && !crate::region::is_standby(state)
-}
-
 fn must_wait(state: &EngineState, claim: &Claim<'_>) -> bool {
     let queue = &state.transactions.queue;
     let place = queue
@@ -144,6 +140,7 @@ fn must_wait(state: &EngineState, claim: &Claim<'_>) -> bool {
     let held = Locks::of(&state.ks);
     let awaits_shard = match claim.purpose {
         Purpose::Use => false,
+        Purpose::Scan if crate::region::is_standby(state) => false,
         Purpose::Scan => held.intents().first().copied().is_some_and(is_earlier),
         Purpose::Flush => !held.is_empty(),
         Purpose::Decide | Purpose::Lock => is_behind(BARRIERS),
@@ -157,7 +154,7 @@ fn must_wait(state: &EngineState, claim: &Claim<'_>) -> bool {
         .chain(earlier_keys)
         .any(|(key, mode)| {
             // A standby cannot hold back further intents, so a busy key might never be free there.
-            let applies = creates_intents(state) || held.intent_on(key).is_some_and(is_earlier);
+            let applies = state.is_primary() || held.intent_on(key).is_some_and(is_earlier);
             applies && locks::conflicts_at(&state.ks, key, mode, state.now_ms())
                 || claim.purpose == Purpose::Lock && is_behind(state.ks.seed.hash(key))
         });
@@ -172,7 +169,7 @@ fn enter(
     timeout: Duration,
 ) -> u64 {
     let now_us = state.boottime_us();
-    let is_observer = claim.purpose == Purpose::Scan || !creates_intents(state);
+    let is_observer = claim.purpose == Purpose::Scan || !state.is_primary();
     let horizon = Locks::of(&state.ks).intents().last().copied();
 
     let queue = &mut state.transactions.queue;

@@ -12,7 +12,7 @@ use pontoon_proto::{RegionOrder, RegionReport};
 use super::release;
 use crate::primary::Primary;
 use crate::wire::{Body, Connection, Error};
-use crate::{Region, admin, driver};
+use crate::{Region, admin, driver, standby};
 
 /// Obeys `order`, and all that follow it on the connection.
 pub(super) async fn serve(
@@ -58,21 +58,20 @@ async fn obey(region: &Region, order: &RegionOrder) -> Result<RegionReport, Erro
     primary.commit(|core| report(core)).await
 }
 
-/// Ends this shard's time as a source. Returns whether it was one.
+/// Makes this shard stop writing or following. Returns whether that is a change.
 fn step_down(region: &Region, core: &mut EngineState, order: &RegionOrder) -> bool {
-    if region::is_standby(core) {
-        return false;
-    }
-
     let generation = region::status(core).generation;
+    let is_writable = !region::is_standby(core);
+    let gives_way = order.kind() == Kind::GiveWay && generation <= order.generation;
+
     match order.kind() {
         Kind::HandOver if generation + 1 == order.generation => {
             return roles::hand_over(core, order.handover, region.shards.listed());
         }
-        Kind::GiveWay if generation <= order.generation => {
-            roles::await_copy(core, Stage::Superseded);
-        }
-        Kind::Detach => roles::detach(core),
+        Kind::Detach if is_writable => roles::detach(core),
+        _ if gives_way && is_writable => roles::await_copy(core, Stage::Superseded),
+        // The source gives no copy to anyone while a shard follows it.
+        _ if gives_way && standby::may_follow(core) => roles::await_copy(core, Stage::Outdated),
         _ => return false,
     }
     true

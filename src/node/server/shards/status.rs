@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use pontoon_engine::region::{self, Role};
 use pontoon_engine::{EngineState, tiering};
 use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::shard::{self, Ownership, SlotMap};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables};
@@ -52,6 +53,7 @@ fn standby(core: &EngineState) -> Option<Standby> {
     let status = region::status(core);
     let reported = status.link.standby_shards;
     (status.role == Role::Source).then_some(Standby {
+        awaits_copy: Pairing::of(&core.ks.system)?.awaits_copy,
         followed: reported.followed,
         listed: reported.listed,
         map_epoch: reported.map_epoch,

@@ -195,6 +195,23 @@ pub(super) async fn check_can_reshard(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails for a standby that has no nodes to report on yet.
+pub(super) fn check_has_started(dir: &Path) -> anyhow::Result<()> {
+    let cluster = Cluster::at(dir);
+    if !region::awaits_first_copy(dir) || cluster.status().is_ok() {
+        return Ok(());
+    }
+
+    ensure!(
+        cluster.is_locked(),
+        "the standby has no copy of its source yet; repeat the command that created it"
+    );
+    bail!(
+        "the standby is taking its first copy: {}",
+        standby::progress(dir)
+    )
+}
+
 /// Fails if the deletion of the cluster in `dir` could leave a standby without its source.
 pub(crate) async fn check_can_delete(dir: &Path) -> anyhow::Result<()> {
     let link = region::link_path(dir);
@@ -246,6 +263,7 @@ async fn invite(target: &Target, standby: Option<&str>, out: &Path) -> anyhow::R
 impl Promote {
     async fn run(&self) -> anyhow::Result<()> {
         let dir = self.target.dir()?;
+        shards::refuse_shard(&dir, "--dir")?;
         let timeout = Duration::from_secs(self.timeout);
         let querying =
             through_elections(&dir, Instant::now() + timeout, async || query(&dir).await);
@@ -427,7 +445,7 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
     };
 
     let progress = standby::progress(dir);
-    if !progress.is_empty() {
+    if !progress.is_empty() && result["role"] != "source" {
         text += &format!("\n  copy: {progress}");
         result["copy"] = json!(progress);
     }

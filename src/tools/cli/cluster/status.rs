@@ -14,6 +14,7 @@ use pontoon_term::{ExitStatus, Output, print};
 
 /// Prints the status. The result is negative if a shard has no primary.
 pub(super) async fn print_status(output: Output, dir: &Path) -> anyhow::Result<ExitStatus> {
+    super::region::check_has_started(dir)?;
     let Status { supervisor, file } = Cluster::at(dir).status()?;
     let mut files = vec![file];
     for shard in &shards::dirs(dir)?[1..] {
