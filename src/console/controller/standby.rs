@@ -22,7 +22,7 @@ use pontoon_proto::RegionStatus;
 use pontoon_supervisor::region::{self, Invitation};
 use pontoon_supervisor::{Cluster, Spec};
 
-pub use status::StandbyStatus;
+pub use status::{RESTORED, StandbyStatus};
 
 /// How long the primary may take to report its status. The reconciler waits for it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use pontoon_engine::EngineState;
 use pontoon_engine::region::{self, Role, roles};
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::region::{Following, Stage};
+use pontoon_keyspace::region::{Following, Pairing, Stage};
 use pontoon_proto::regions_server::{Regions, RegionsServer};
 use pontoon_proto::{Empty, RegionPromotion, RegionRole, RegionStatus};
 use pontoon_raft::listener::BoxService;
@@ -30,12 +30,14 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 const SHARDS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+const AFTER_FORCE: &str = "this service was promoted by force, and the old source accepts writes until it reaches this one";
+
 pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
     let status = region::status(core);
     let following = Following::of(&core.ks.system);
     let stage = following.map(|following| following.stage);
 
-    RegionStatus {
+    let mut reported = RegionStatus {
         role: status.role.name().into(),
         generation: status.generation,
         peer: status.link.peer,
@@ -48,7 +50,17 @@ pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
         needs_copy: matches!(stage, Some(Stage::Superseded | Stage::Outdated)),
         superseded: stage == Some(Stage::Superseded),
         ..RegionStatus::default()
+    };
+
+    let awaits_copy = Pairing::of(&core.ks.system).is_some_and(|pairing| pairing.awaits_copy);
+    if status.role == Role::Source && awaits_copy {
+        reported.current_ms = 0;
+        reported.problem = match reported.problem.as_str() {
+            "" => AFTER_FORCE.into(),
+            problem => format!("{AFTER_FORCE}; {problem}"),
+        };
     }
+    reported
 }
 
 fn not_paired() -> Error {

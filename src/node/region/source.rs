@@ -286,7 +286,7 @@ fn attach(
     let listed = region.shards.listed();
     if listed > 1 && !request.supports_shards {
         return Err(Error::refused(
-            "the other service has shards, so only `pontoon dev` can run its standby",
+            "the other service has shards, which a managed standby cannot follow",
         ));
     }
 

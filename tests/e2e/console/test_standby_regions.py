@@ -209,7 +209,9 @@ def test_a_drill_with_two_consoles(new_console):
     pair = west.pair()
     assert not pair["link_up"] and pair["lag_seconds"] > 10 and pair["current_at"]
 
-    assert west.api("POST", "/standby/promote", {"force": True})["standby"]["generation"] == 2
+    pair = west.api("POST", "/standby/promote", {"force": True})["standby"]
+    assert (pair["generation"], pair["current_at"]) == (2, None)
+    assert "the old source accepts writes" in pair["problem"]
     assert west.events("forced promotion")[0]["severity"] == "warning"
     assert west.client().mget("replicated", "lost") == [b"1", None]
     west.client().set("later", 1)

@@ -15,7 +15,7 @@ use pontoon_engine::EngineState;
 use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::region::{self, Role};
-use pontoon_keyspace::region::{Following, Stage};
+use pontoon_keyspace::region::{Following, Pairing, Stage};
 use pontoon_raft::region_source;
 
 use super::Side;
@@ -50,6 +50,8 @@ struct Commits {
     passed: usize,
     /// Its position in that cluster's log.
     source_index: u64,
+    /// It has yet to follow its successor, from where that has started.
+    has_handed_over: bool,
     time: Time,
 }
 
@@ -118,7 +120,9 @@ impl Invariants {
     }
 
     fn record_commits(&self, own: &mut Commits, core: &EngineState, shared: &Shared) {
-        let following = Following::of(&core.ks.system).filter(|own| own.stage == Stage::Follows);
+        let following = Following::of(&core.ks.system);
+        own.has_handed_over = following.is_some_and(|own| own.stage == Stage::HandedOver);
+        let following = following.filter(|own| own.stage == Stage::Follows);
         if let Some(position) = following.map(|following| &following.position) {
             own.source_index = position.index;
             if own.source != position.cluster_id {
@@ -199,10 +203,16 @@ impl Invariants {
     fn note_overrun(&mut self, cluster_id: &str, handles: &NodeHandles) {
         // The source's claim trails the standby's position by a sixteenth, and by a report's delay.
         let limit = region_source::log_limit_bytes(&handles.group) / 4 * 3;
+        let start = Pairing::in_log(&handles.server.engine.lock().ks.system, cluster_id)
+            .and_then(|pairing| Some(pairing.start.as_ref()?.index));
+
         for (standby, commits) in &self.clusters {
-            if commits.source == cluster_id
-                && handles.group.log.bytes_after(commits.source_index) > limit
-            {
+            let index = match start {
+                _ if commits.source == cluster_id => commits.source_index,
+                Some(start) if commits.has_handed_over && standby != cluster_id => start,
+                _ => continue,
+            };
+            if handles.group.log.bytes_after(index) > limit {
                 self.overrun.insert(standby.clone());
             }
         }

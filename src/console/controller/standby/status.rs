@@ -21,7 +21,8 @@ const LAG_MAX_MS: u64 = 10_000;
 /// How the supervisor's progress message starts while it waits to repeat a copy.
 const COPY_FAILED: &str = "the copy failed";
 
-pub(crate) const RESTORED: &str = "this service was restored, so it accepts writes and is no longer \
+/// The problem of a paired service that was restored.
+pub const RESTORED: &str = "this service was restored, so it accepts writes and is no longer \
     linked to the other region; resync the service whose data is to be replaced, or detach this one";
 const PASSWORD_OUTDATED: &str = "the source has revoked the password in this standby's URI; use \
     the source's password, and give it to this console with PUT /api/v1/services/ID/standby/password";

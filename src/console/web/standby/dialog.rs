@@ -172,6 +172,10 @@ impl Dialog<'_> {
                     "The standby keeps its data, and stays read-only. Delete it; or, to keep it as "
                     "a service of its own, promote it by force and detach it too."
                 }
+                li {
+                    "After a forced promotion, an old source that has not given way yet never will. "
+                    "If it returns, both services accept writes."
+                }
                 li { "The two services cannot be paired again." }
             }
         };

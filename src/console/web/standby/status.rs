@@ -4,7 +4,7 @@
 
 use maud::{Markup, html};
 
-use pontoon_console_controller::standby::StandbyStatus;
+use pontoon_console_controller::standby::{RESTORED, StandbyStatus};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::pairs::{PairRole, Unreplicated};
 use pontoon_control::model::{DesiredState, Role, Service};
@@ -142,7 +142,7 @@ fn facts(caller: &SessionUser, pair: &StandbyStatus) -> Markup {
             dt { "Link" } dd { (link_badge(pair)) }
             @if let Some(progress) = &pair.copy { dt { "Copy" } dd { (capitalized(progress)) } }
             dt { "Lag" } dd { (lag(pair).unwrap_or("Unknown".into())) }
-            @if let Some(at) = &pair.current_at { dt { "Has writes up to" } dd { (moment(at)) } }
+            @if let Some(at) = &pair.current_at { dt { "Replicated up to" } dd { (moment(at)) } }
             dt { "Generation" } dd { (pair.generation) }
         }
     }
@@ -216,15 +216,13 @@ fn actions(path: &str, pair: &StandbyStatus) -> Markup {
                     }
                 },
                 PairRole::Source => {
-                    p.hint {
-                        "To swap the roles, promote the standby on its own page."
-                        @if !pair.link_up {
-                            " Resync this service only if it was restored, and should follow the "
-                            "other region."
-                        }
+                    @if pair.link_up {
+                        p.hint { "To swap the roles, promote the standby on its own page." }
                     }
                     div.actions {
-                        @if !pair.link_up { (opener(path, "resync", "Resync", true)) }
+                        @if pair.problem.as_deref() == Some(RESTORED) {
+                            (opener(path, "resync", "Resync", true))
+                        }
                         (opener(path, "detach", "Detach", true))
                     }
                 }

@@ -20,7 +20,7 @@ use crate::wire::{Body, Connection, Error};
 pub(super) struct Links(Vec<Option<Connection>>);
 
 /// The report of each listed shard, or why there is none.
-pub(super) struct Overview(Vec<Result<RegionReport, String>>);
+pub(super) struct Overview(Vec<Result<RegionReport, Error>>);
 
 impl Links {
     /// Gives each other shard `timeout` to obey. Fails unless this node is still the primary after
@@ -39,7 +39,9 @@ impl Links {
         let requests = (1..).zip(&mut self.0).map(|(number, link)| async move {
             let reply = tokio::time::timeout(timeout, ask(service, number, link, order)).await;
             let reply = reply.unwrap_or_else(|_| Err(Error::interrupted("it does not answer")));
-            reply.map_err(|error| format!("shard {number} is unavailable: {error}"))
+            reply.map_err(|error| {
+                Error::Interrupted(format!("shard {number} is unavailable: {error}"))
+            })
         });
         let mut reports = join_all(requests).await;
 
@@ -140,7 +142,7 @@ impl Overview {
                     })
                 }
                 Ok(None) => None,
-                Err(text) => Some(text.clone()),
+                Err(error) => Some(error.to_string()),
             };
 
             // A shard that only waits for another must not hide the cause.
@@ -181,7 +183,11 @@ mod tests {
 
     #[test]
     fn a_missing_report_prevents_a_decision_only_if_its_shard_counts() {
-        let overview = Overview(vec![Ok(report(1, 1)), Ok(report(1, 1)), Err("down".into())]);
+        let overview = Overview(vec![
+            Ok(report(1, 1)),
+            Ok(report(1, 1)),
+            Err(Error::unexpected()),
+        ]);
         assert_eq!(overview.first(2).unwrap().len(), 2);
         assert!(overview.all().is_err() && overview.first(4).is_err());
     }

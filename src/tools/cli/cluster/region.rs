@@ -492,7 +492,7 @@ fn describe(status: &RegionStatus) -> String {
         problem => problem,
     };
     text += &format!("\n  link down: {problem}");
-    if !status.needs_copy {
+    if !status.needs_copy && status.current_ms != 0 {
         text += &format!(
             "\n  the standby has the writes {}, {} ago",
             extent(status),
