@@ -3,6 +3,7 @@
 //! Invariant: the checkpoint includes the source's promise to keep its log from there on, so the
 //! standby can follow as soon as it starts.
 
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,17 +167,24 @@ impl Checkpoint {
         let (data_nodes, witnesses): (Vec<_>, Vec<_>) = nodes.partition(|(member, _)| member.data);
 
         // Each node gets files of its own, so that a corrupt block affects only one.
-        let mut remaining = data_nodes.len();
-        let mut position = None;
-        for (_, disk) in data_nodes {
-            remaining -= 1;
-            let copy = match remaining {
-                0 => None,
-                _ => Some(copy_files(self.dir.path(), disk.data_dir.join("copy"))?),
-            };
+        let copies = std::thread::scope(|scope| {
+            let copying = data_nodes.iter().skip(1).map(|(_, disk)| {
+                let to = disk.data_dir.join("copy");
+                scope.spawn(|| copy_files(self.dir.path(), to))
+            });
+            let threads: Vec<_> = copying.collect();
+            let copied = threads.into_iter().map(|thread| thread.join());
+            let copied = copied.map(|result| result.unwrap_or_else(|panic| resume_unwind(panic)));
+            copied.collect::<anyhow::Result<Vec<_>>>()
+        })?;
 
-            let files = copy.as_ref().unwrap_or(&self.dir).path();
-            position = Some(cluster.seed_data_node(disk, files, |at| self.following_row(at))?);
+        let mut position = None;
+        for ((_, disk), files) in data_nodes
+            .into_iter()
+            .zip([&self.dir].into_iter().chain(&copies))
+        {
+            let rows = |at: &_| self.following_row(at);
+            position = Some(cluster.seed_data_node(disk, files.path(), rows)?);
         }
 
         let position = position.context("the cluster has no data node")?;
