@@ -77,6 +77,8 @@ def lag_p99(east, west, rate):
 def planned_pause(source, standby):
     """The time between the last write at the source and the first at the standby."""
     clients = [source.client(), standby.client()]
+    clients[0].incr("writes")
+    stopped = time.monotonic()
     with ThreadPoolExecutor() as pool:
         promotion = pool.submit(dev, "promote", standby)
         with contextlib.suppress(redis.ReadOnlyError):

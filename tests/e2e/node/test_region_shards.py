@@ -236,3 +236,27 @@ def test_a_forced_promotion_during_a_resharding_keeps_every_slot(launch, stack, 
     wait_equal(west, east)
     for name in "xy":
         assert appended(east, name) == appended(west, name)
+
+
+@pytest.mark.long
+@pytest.mark.long_lease
+def test_a_standby_takes_the_shards_of_a_restored_source(launch, stack, backup):
+    east, west, _ = start_pair(launch, stack, 3)
+    append(east.client(), "x", 0)
+    backup("create", "--dir", east.dir)
+    append(east.client(), "x", 1)
+    wait_equal(east, west)
+
+    east.stop()
+    backup("restore", "--in-place", east.dir, "--full-backup")
+    east.start()
+    east.reshard(2)
+    wait_for("the problem", lambda: "was restored" in region(west)["problem"])
+    assert appended(west, "x") == [0, 1]
+
+    dev("resync", west, "--yes")
+    wait_equal(east, west)
+    dev("promote", west)
+    append(west.client(), "x", 2)
+    wait_equal(west, east)
+    assert (appended(east, "x"), len(shards_of(west))) == ([0, 2], 2)
