@@ -133,8 +133,10 @@ struct NewService {
     /// ID of a region in the catalog. Defaults to the cloud's first region.
     #[serde(default)]
     region: String,
-    /// ID of a plan in the catalog, such as `startup` or `premium-16`. Only a standby may omit it,
-    /// and then gets its source's.
+    /// ID of a plan in the catalog, such as `startup` or `premium-16`. A standby gets its source's if
+    /// this is empty.
+    // A standby may also omit it, but generated clients pass the required fields by position.
+    #[schema(required = true, value_type = String)]
     plan: Option<String>,
     /// `database` (the default) has synchronous writes and no eviction. `cache` has asynchronous
     /// writes and evicts by `allkeys-s3fifo`, from before the service is `running`.
