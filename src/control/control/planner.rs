@@ -4,14 +4,17 @@
 //!
 //! - It returns one action at a time, and every action can safely be repeated.
 //! - A node's state may be unknown. Being unreachable does not by itself mark a node as failed.
-//! - A node is replaced only while there is a primary, and only if its disk is known to be lost,
-//!   its whole host has long been unreachable, or it has long been unreachable and the witness has
-//!   no space to keep the log for it.
+//! - A node is marked as failed only if its disk is known to be lost, its whole host has long been
+//!   unreachable, or it has long been unreachable and the witness has no space to keep the log for
+//!   it. It is replaced only while there is a primary.
 //! - No step breaks a majority: a healthy standby is restarted or removed only while all voters are
 //!   healthy, and a hung one only while the others form a majority.
 
+mod encryption;
+
 use super::model::DesiredState;
 use super::plan::Plan;
+pub use encryption::{DiskStatus, next_with_disks};
 
 /// The number of entries by which a voter may lag and still count as caught up.
 const LAG_MAX: u64 = 1000;
@@ -183,7 +186,7 @@ pub enum Action {
     Join(u64),
     /// Replace `old` with `new` once `new` has caught up.
     Replace {
-        /// A node that has failed or shares its host.
+        /// A node that has failed, shares its host, or has the wrong disk encryption.
         old: u64,
         /// The replacement node.
         new: u64,

@@ -1,6 +1,7 @@
 //! The planner's decisions in single situations, and across each change of plan.
 
 mod convergence;
+mod encryption;
 
 use super::*;
 

@@ -20,6 +20,7 @@ const IMPOSSIBLE: Revision = 0;
 struct Node {
     status: NodeStatus,
     revision: Revision,
+    encrypted: bool,
 }
 
 impl Node {
@@ -33,6 +34,9 @@ struct World {
     wanted: Revision,
     /// The revision with which nodes start.
     applied: Revision,
+    wants_encryption: bool,
+    /// Whether new nodes are encrypted.
+    encrypts: bool,
     nodes: Vec<Node>,
     primary: u64,
     last_id: u64,
@@ -50,6 +54,8 @@ impl World {
             },
             wanted: 1,
             applied: 1,
+            wants_encryption: false,
+            encrypts: false,
             nodes: Vec::new(),
             primary: 1,
             last_id: 0,
@@ -70,7 +76,7 @@ impl World {
         ServiceStatus {
             exists: true,
             supervised: true,
-            planned: self.applied == self.wanted,
+            planned: self.applied == self.wanted && self.encrypts == self.wants_encryption,
             primary: Some(self.primary),
             nodes: nodes.collect(),
             ..ServiceStatus::default()
@@ -90,6 +96,7 @@ impl World {
                 ..NodeStatus::default()
             },
             revision: self.applied,
+            encrypted: self.encrypts,
         });
     }
 
@@ -117,14 +124,25 @@ impl World {
 
     /// Carries out the planner's next step. False if there is none.
     fn step(&mut self) -> bool {
-        let Some(action) = next(&self.spec, &self.observe()) else {
+        let mismatched = self
+            .nodes
+            .iter()
+            .filter(|n| n.encrypted != self.wants_encryption);
+        let disks = DiskStatus {
+            mismatched: mismatched.map(|n| n.status.id).collect(),
+            ..DiskStatus::default()
+        };
+        let Some(action) = next_with_disks(&self.spec, &self.observe(), &disks) else {
             return false;
         };
         self.history.push(format!("{action:?}"));
 
         let mut stopped = 0;
         match action {
-            Action::SetPlan => self.applied = self.wanted,
+            Action::SetPlan => {
+                self.applied = self.wanted;
+                self.encrypts = self.wants_encryption;
+            }
             Action::AddNode { witness, .. } => self.add(witness),
             Action::Join(id) => _ = self.catch_up(id),
             Action::Replace { old, new } => {
@@ -153,12 +171,14 @@ impl World {
     fn edit(&mut self, rng: &mut StdRng) {
         if rng.random() {
             (self.spec.data, self.spec.witnesses) = shape_of(Plan::NAMES.choose(rng).unwrap());
+        } else if rng.random_ratio(1, 3) {
+            self.wants_encryption = !self.wants_encryption;
         } else {
             self.wanted = rng.random_range(0..3);
         }
         self.history.push(format!(
-            "edit: {} data nodes, revision {}",
-            self.spec.data, self.wanted
+            "edit: {} data nodes, revision {}, encrypted: {}",
+            self.spec.data, self.wanted, self.wants_encryption
         ));
     }
 
@@ -189,6 +209,10 @@ impl World {
         count(false) == self.spec.data
             && count(true) == self.spec.witnesses
             && self.nodes.iter().all(is_current)
+            && self
+                .nodes
+                .iter()
+                .all(|n| n.encrypted == self.wants_encryption)
     }
 }
 
