@@ -51,9 +51,10 @@ pub fn next_with_disks(
     // Such a node has been replaced, or was added before the specification changed. In the second
     // case it may be unable to start, and would then block every repair.
     if let Some(spare) = status.nodes.iter().find(|n| !n.voter && is_mismatched(n)) {
-        return Some(match spare.member {
-            true => Action::Leave(spare.id),
-            false => Action::RemoveNode(spare.id),
+        return Some(if spare.member {
+            Action::Leave(spare.id)
+        } else {
+            Action::RemoveNode(spare.id)
         });
     }
 
