@@ -7,6 +7,17 @@ tonic::include_proto!("pontoon.v1");
 /// because `NodeRequest` is a released type.
 pub const ANY_STANDBY: &str = "pontoon-any-standby";
 
+/// The metadata of a reply to `Admin.Status` that holds the node's [`disk_key_id`]. It is no field,
+/// because `StatusReply` is a released type.
+pub const DISK_KEY_ID: &str = "pontoon-disk-key-id";
+
+/// The fingerprint of the master key that wraps the data key of the node that sent `status`. It is
+/// empty if the node's disk is not encrypted. `Admin.Watch` does not report it.
+pub fn disk_key_id(status: &tonic::Response<StatusReply>) -> &str {
+    let value = status.metadata().get(DISK_KEY_ID);
+    value.and_then(|id| id.to_str().ok()).unwrap_or("")
+}
+
 /// Asks for a switchover to node `id`. Unless `is_required` is set, the primary may choose a
 /// standby that is better prepared.
 pub fn transfer_request(id: u64, is_required: bool) -> tonic::Request<NodeRequest> {

@@ -25,6 +25,21 @@ impl Extras {
             problems.push(Problem::new("async_lag_ms", wrong, right));
         }
 
+        let disk_key = self.disk_key.to_string_lossy();
+        if !disk_key.is_empty() && !self.disk_key_command.is_empty() {
+            let right = "set only one of disk_key and disk_key_command";
+            problems.push(Problem::new(
+                "disk_key",
+                "disk_key_command is also set",
+                right,
+            ));
+        }
+        // Later errors would print the path, and with it the key.
+        if disk_key.len() >= 64 && disk_key.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let right = "write the key to a file, and give the file's path";
+            problems.push(Problem::new("disk_key", "this is a key, not a path", right));
+        }
+
         for (key, address) in [
             ("service_endpoint", &self.service_endpoint),
             ("replica_endpoint", &self.replica_endpoint),

@@ -253,6 +253,13 @@ keys! {
     /// The file that lists the service's shards, which the supervisor writes. Empty =
     /// shard-directory.json beside peer_ca, once that exists.
     shard_directory: PathBuf, Text, PathBuf::new();
+    /// A file with the key that encrypts data_dir: 64 hexadecimal digits. Keep it on another disk.
+    /// To change the key while the node runs, add the new key as the first line. Encryption cannot
+    /// be turned on or off for a directory that holds data. Empty = no encryption.
+    disk_key: PathBuf, Text, PathBuf::new();
+    /// A shell command that prints what the disk_key file would contain, for example by asking a
+    /// key service. It runs at startup and then every minute.
+    disk_key_command: String, Text, String::new();
 }
 
 /// The commands that are refused by default (`restricted_commands`).

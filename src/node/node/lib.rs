@@ -9,6 +9,7 @@ mod cluster;
 pub mod compat;
 pub mod corruption;
 mod disk_limits;
+mod encryption;
 mod engine;
 pub mod env;
 mod lifecycle;
@@ -48,6 +49,7 @@ pub async fn run_with_extras(
     let data_dir = &config.data_dir;
     data_dir::make_folder(data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
+    let _encryption = encryption::unlock(data_dir, &extras).await?;
     corruption::refuse(data_dir)?;
 
     let result = serve(env, &config, &extras, shutdown).await;

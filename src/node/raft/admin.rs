@@ -281,6 +281,13 @@ impl Admin for Service {
                 response.metadata_mut().insert(name, text);
             }
         }
+
+        let key_id = pontoon_disk_key::key_id_for(&self.0.incoming);
+        if let Some(Ok(key_id)) = key_id.map(|id| id.parse()) {
+            response
+                .metadata_mut()
+                .insert(pontoon_proto::DISK_KEY_ID, key_id);
+        }
         Ok(response)
     }
 

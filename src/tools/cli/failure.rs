@@ -91,6 +91,10 @@ pub(super) fn report(output: Output, error: &anyhow::Error) -> ExitCode {
         Output::Text => _ = writeln!(std::io::stderr(), "pontoon: {message}"),
         Output::Json => print_json(code_of(error), &message),
     }
+
+    if pontoon_disk_key::is_key_error(error.as_ref()) {
+        return ExitCode::from(pontoon_disk_key::EXIT_CODE);
+    }
     ExitCode::FAILURE
 }
 

@@ -1,0 +1,63 @@
+//! The errors of disk keys. None of them means that a node's data is corrupt or lost.
+
+use std::io;
+use std::path::PathBuf;
+
+/// The exit code of a node that cannot start because of an [`Error`]. Its data is intact, so the
+/// node must be neither replaced nor repaired.
+pub const EXIT_CODE: u8 = 68;
+
+/// Why a text is not a list of master keys. It never quotes the text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    #[error("it contains no key; create one with `openssl rand -hex 32`")]
+    Empty,
+    #[error("line {0} is not a key; write one key of 64 hexadecimal digits on each line")]
+    Line(usize),
+    #[error("it has more than {0} keys; remove those that no node uses")]
+    TooMany(usize),
+}
+
+/// Why a directory cannot be unlocked, or its key cannot be changed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot read the disk key from {origin}: {cause}")]
+    Unavailable { origin: String, cause: io::Error },
+    #[error("the disk key from {origin} is invalid: {cause}")]
+    Invalid { origin: String, cause: ParseError },
+    #[error(
+        "the disk key is missing: {} is encrypted with key {key_id}; pass that key with \
+         --disk-key or --disk-key-command",
+        dir.display()
+    )]
+    Missing { dir: PathBuf, key_id: String },
+    #[error(
+        "the disk key is wrong: {} is encrypted with key {key_id}, but {} was given; add the \
+         right key as a further line",
+        dir.display(),
+        given.join(", ")
+    )]
+    Wrong {
+        dir: PathBuf,
+        key_id: String,
+        given: Vec<String>,
+    },
+    #[error(
+        "a disk key is set, but the data in {} is not encrypted; start this node without the key, \
+         or replace it with a new node that has the key",
+        dir.display()
+    )]
+    Unencrypted { dir: PathBuf },
+    #[error(
+        "{} is not a data key that this release can read; restore the file, or replace the node",
+        path.display()
+    )]
+    Unreadable { path: PathBuf },
+    #[error("cannot access the data key {}: {cause}", path.display())]
+    Io { path: PathBuf, cause: io::Error },
+}
+
+/// Whether `error` or one of its causes is an [`Error`]. The process then exits with [`EXIT_CODE`].
+pub fn is_key_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| error.source()).any(|error| error.is::<Error>())
+}

@@ -1,0 +1,46 @@
+//! The keys of encrypted disks.
+//!
+//! The administrator's *master keys* ([`Keys`]) come from a file or a command ([`Source`]). Each
+//! data directory has a random *data key*, which its file [`DATA_KEY_FILE`] holds wrapped by one
+//! master key. A directory is encrypted if it has that file, which is decided when it is created.
+//!
+//! # Using a directory
+//! A directory is *unlocked* much as a file system is mounted. As long as the [`Unlocked`] guard
+//! exists, the log, the store, checkpoints and temporary files below that path are encrypted and
+//! decrypted in this process, so no other function takes a key. After renaming the directory,
+//! unlock the new path. Opening a locked directory fails, and is not reported as corruption.
+//!
+//! - A node unlocks its own directory with `disk_key` or `disk_key_command`.
+//! - To **create** a directory (`restore_shard`, `restore_node`, `Checkpoint::seed`), call
+//!   [`unlock`] on it first, with the source that its node will use. This writes
+//!   [`DATA_KEY_FILE`], so check beforehand that the directory is empty, and move that file along
+//!   with the others.
+//! - To **read or recover** a stopped or replaced node (`StoppedNode::open`, `Survivor::open`,
+//!   `rules_on_disk`), call [`unlock_existing`] first. It also accepts an unencrypted directory.
+//! - A **standby region's copy** is downloaded before its nodes exist. Call [`unlock_scratch`] on
+//!   the path that `Download::finish` gets, and keep the guard until `Checkpoint::seed` returns.
+//! - **Verifying a backup** needs no key: its temporary files always have a key of their own.
+//! - A running node follows a change of the master key by itself. For a directory whose node is
+//!   stopped, call [`rewrap`] before the previous key is discarded.
+//!
+//! A node reports the fingerprint of its master key in the metadata of `Admin.Status`; see
+//! `pontoon_proto::disk_key_id`. [`key_id_of`] reads it from a directory.
+//!
+//! Invariants: no failure in this crate changes or deletes data, and no key is ever printed.
+
+mod data_key;
+mod directory;
+mod error;
+mod keys;
+mod source;
+mod watch;
+
+pub use data_key::{DATA_KEY_FILE, DataKey, key_id_of, rewrap};
+pub use directory::{Unlocked, key_for, key_id_for, unlock, unlock_existing, unlock_scratch};
+pub use error::{EXIT_CODE, Error, ParseError, is_key_error};
+pub use keys::{Keys, MasterKey};
+pub use source::Source;
+pub use watch::Watcher;
+
+#[cfg(test)]
+mod tests;

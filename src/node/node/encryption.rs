@@ -1,0 +1,42 @@
+//! Unlocks a node's data directory, and follows changes of its master key.
+//!
+//! Invariant: the key is checked before any data is read, so that a missing or wrong key is never
+//! mistaken for corruption.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+
+use pontoon_common::background;
+use pontoon_config as config;
+use pontoon_disk_key::{self as disk_key, Source, Unlocked, Watcher};
+
+/// Keeps the data directory unlocked, and its data key wrapped by the current master key.
+pub(crate) struct Encryption {
+    _directory: Unlocked,
+    _watcher: Option<Watcher>,
+}
+
+/// Unlocks `data_dir` with the configured key.
+pub(crate) async fn unlock(data_dir: &Path, extras: &config::Extras) -> anyhow::Result<Encryption> {
+    let Some(source) = Source::from_settings(&extras.disk_key, &extras.disk_key_command) else {
+        return Ok(Encryption {
+            _directory: disk_key::unlock(data_dir, None)?,
+            _watcher: None,
+        });
+    };
+
+    let directory = {
+        let dir = data_dir.to_owned();
+        let source = source.clone();
+        background::blocking(move || disk_key::unlock(&dir, Some(&source))).await??
+    };
+    let watcher = Watcher::start(directory.clone(), source).context("cannot start a thread")?;
+
+    let key_id = disk_key::key_id_for(data_dir);
+    tracing::info!(key_id, "the data directory is encrypted");
+    Ok(Encryption {
+        _directory: directory,
+        _watcher: Some(watcher),
+    })
+}
