@@ -16,6 +16,20 @@ pub enum Unit {
     Octal,
 }
 
+/// The content of a [`Kind::Document`].
+#[derive(Clone, Copy, PartialEq)]
+pub enum Format {
+    /// CA certificates in PEM.
+    Certificates,
+    /// Certificate revocation lists in PEM.
+    RevocationLists,
+    /// A JSON array of token rules.
+    TokenRules,
+}
+
+/// The length of a [`Kind::Document`], in bytes.
+pub const DOCUMENT_LEN_MAX: usize = 256 * 1024;
+
 /// The values that a setting or another CONFIG parameter accepts.
 #[derive(Clone, Copy)]
 pub enum Kind {
@@ -46,6 +60,8 @@ pub enum Kind {
     Subcommands,
     /// A Redis version, such as `7.4.0`.
     Version,
+    /// Text with several lines. It is stored as given, without the white space around it.
+    Document(Format),
 }
 
 impl Kind {

@@ -9,7 +9,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-pub use kind::{Kind, Unit};
+pub use kind::{DOCUMENT_LEN_MAX, Format, Kind, Unit};
 pub use table::{GROUPS, SETTINGS};
 
 /// The declaration of a setting.

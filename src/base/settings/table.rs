@@ -2,18 +2,20 @@
 
 use pontoon_common::limits::DATABASES_MAX;
 
+use crate::Format::*;
 use crate::Kind::*;
 use crate::Setting;
 use crate::Unit::*;
 
 const CONNECTIONS: &str = "Connections";
+const LOGINS: &str = "Certificates and tokens";
 const DURABILITY: &str = "Durability";
 const MEMORY: &str = "Memory and databases";
 const COMMANDS: &str = "Commands";
 const PUBSUB: &str = "Publish and subscribe";
 
 /// The titles of the groups, in the order of the console's form.
-pub const GROUPS: &[&str] = &[CONNECTIONS, DURABILITY, MEMORY, COMMANDS, PUBSUB];
+pub const GROUPS: &[&str] = &[CONNECTIONS, DURABILITY, MEMORY, COMMANDS, PUBSUB, LOGINS];
 
 const INT: i128 = i32::MAX as i128;
 
@@ -278,6 +280,71 @@ pub const SETTINGS: &[Setting] = &[
         label: "Name for Sentinel clients",
         about: "The name under which clients that are configured for Redis Sentinel find the \
                 service",
+        ..PONTOON
+    },
+    Setting {
+        name: "tls-client-ca",
+        kind: Document(Certificates),
+        group: LOGINS,
+        label: "CAs of client certificates",
+        about: "Certificates of the CAs that issue the clients' certificates, in PEM",
+        ..PONTOON
+    },
+    Setting {
+        name: "tls-client-crl",
+        kind: Document(RevocationLists),
+        group: LOGINS,
+        label: "Revoked client certificates",
+        about: "Certificate revocation lists of those CAs, in PEM; a revoked certificate's \
+                connections are closed",
+        ..PONTOON
+    },
+    Setting {
+        name: "tls-auth-clients",
+        kind: Word(&["no", "yes", "optional"]),
+        default: "no",
+        group: LOGINS,
+        label: "Client certificates",
+        about: "Whether new connections must present a certificate from one of the CAs in \
+                tls-client-ca",
+        choice_labels: &[
+            ("no", "Not requested"),
+            ("optional", "Optional"),
+            ("yes", "Required"),
+        ],
+        ..REDIS
+    },
+    Setting {
+        name: "tls-auth-clients-user",
+        kind: Word(&["CN", "URI", "off"]),
+        default: "off",
+        group: LOGINS,
+        label: "User of a client certificate",
+        about: "The field of a client's certificate that names the user to sign in as",
+        choice_labels: &[
+            ("off", "None: clients also send AUTH"),
+            ("CN", "Common name"),
+            ("URI", "URI, such as a SPIFFE ID"),
+        ],
+        ..PONTOON
+    },
+    Setting {
+        name: "token-rules",
+        kind: Document(TokenRules),
+        group: LOGINS,
+        label: "Token rules",
+        about: "The signed tokens (JWT) that AUTH accepts, as a JSON array of objects with user, \
+                issuer, audience and claims",
+        ..PONTOON
+    },
+    Setting {
+        name: "token-subscriber-grace",
+        kind: Number(0, 86_400, Seconds),
+        default: "0",
+        group: LOGINS,
+        label: "Subscribers with expired tokens",
+        about: "Seconds for which a RESP2 subscriber, which cannot repeat AUTH, stays connected \
+                after its token has expired",
         ..PONTOON
     },
 ];

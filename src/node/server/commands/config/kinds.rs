@@ -5,11 +5,14 @@
 
 use std::borrow::Cow;
 
+use pontoon_common::input;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::table;
+use pontoon_login::Rules;
+use pontoon_login::certificates::{Authorities, Revocations};
 use pontoon_net::allowlist::Allow;
 use pontoon_resp::number;
-use pontoon_settings::{Kind, Unit};
+use pontoon_settings::{DOCUMENT_LEN_MAX, Format, Kind, Unit};
 
 use crate::tls_policy::Versions;
 
@@ -60,7 +63,23 @@ pub(super) fn parse(kind: Kind, value: &[u8], current: &str) -> Result<String, P
             .into()),
         Kind::Subcommands => parse_subcommands(&text),
         Kind::Version => parse_version(&text),
+        Kind::Document(format) => parse_document(value, format),
     }
+}
+
+fn parse_document(value: &[u8], format: Format) -> Result<String, ParseError> {
+    let text = std::str::from_utf8(value).map_err(|_| "the text is not valid UTF-8")?;
+    let text = input::trim(text);
+    if text.len() > DOCUMENT_LEN_MAX {
+        return Err(format!("the text is larger than {} KiB", DOCUMENT_LEN_MAX / 1024).into());
+    }
+
+    let problem = match format {
+        Format::Certificates => Authorities::parse(text).err().map(|e| e.to_string()),
+        Format::RevocationLists => Revocations::parse(text).err().map(|e| e.to_string()),
+        Format::TokenRules => Rules::parse(text).err().map(|e| e.to_string()),
+    };
+    problem.map_or_else(|| Ok(text.into()), |problem| Err(problem.into()))
 }
 
 fn one_of(words: &[&str]) -> ParseError {

@@ -222,7 +222,6 @@ static CONFIG_ONLY: &[Parameter] = &[
     p("syslog-ident", "", Text, "redis", IMMUTABLE),
     p("tcp-backlog", "", Number(0, INT, Plain), "511", IMMUTABLE),
     p("tcp-keepalive", "", Number(0, INT, Plain), "300", 0),
-    p("tls-auth-clients", "", Word(&["no", "yes", "optional"]), "yes", 0),
     p("tls-ca-cert-dir", "", Text, "", 0),
     p("tls-ca-cert-file", "", Text, "", 0),
     p("tls-cert-file", "", Text, "", 0),

@@ -1,0 +1,152 @@
+//! An issuer's public keys, as a JSON Web Key Set (RFC 7517), and their signatures (RFC 7518).
+//!
+//! Invariant: only public-key algorithms exist here, and the key's type must fit the algorithm. A
+//! token therefore cannot have a public key used as an HMAC secret.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The number of usable keys in one set.
+const KEYS_MAX: usize = 64;
+/// The bytes of one key as JSON. An RSA key with 8192 bits takes 1,400.
+const KEY_LEN_MAX: usize = 2048;
+
+/// Why a key set is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidKeys {
+    #[error("expected a JSON Web Key Set, which is an object with the array \"keys\"")]
+    Syntax,
+    #[error("the set contains a private or symmetric key; give only public keys")]
+    Secret,
+    #[error("the set has no signing key of the types RSA, P-256, P-384 or Ed25519")]
+    Empty,
+    #[error("the set has more than {KEYS_MAX} keys")]
+    TooMany,
+}
+
+/// A signature algorithm that tokens may use.
+#[derive(Clone, Copy)]
+pub(crate) enum Algorithm {
+    Rsa(&'static RsaParameters),
+    /// The name of the curve, and its verifier.
+    Curve(&'static str, &'static dyn signature::VerificationAlgorithm),
+}
+
+impl Algorithm {
+    pub(crate) fn named(name: &str) -> Option<Algorithm> {
+        Some(match name {
+            "RS256" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => Self::Rsa(&signature::RSA_PSS_2048_8192_SHA256),
+            "PS384" => Self::Rsa(&signature::RSA_PSS_2048_8192_SHA384),
+            "PS512" => Self::Rsa(&signature::RSA_PSS_2048_8192_SHA512),
+            "ES256" => Self::Curve("P-256", &signature::ECDSA_P256_SHA256_FIXED),
+            "ES384" => Self::Curve("P-384", &signature::ECDSA_P384_SHA384_FIXED),
+            "EdDSA" | "Ed25519" => Self::Curve("Ed25519", &signature::ED25519),
+            _ => return None,
+        })
+    }
+}
+
+/// The fields of a JSON Web Key that verification needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Key {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kid: Option<String>,
+    /// The only algorithm that the key may be used with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alg: Option<String>,
+    #[serde(flatten)]
+    material: Material,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kty")]
+enum Material {
+    #[serde(rename = "RSA")]
+    Rsa { n: String, e: String },
+    #[serde(rename = "EC")]
+    Point { crv: String, x: String, y: String },
+    #[serde(rename = "OKP")]
+    Edwards { crv: String, x: String },
+}
+
+impl Key {
+    /// Returns `None` for a key that cannot verify tokens. Issuers publish those too.
+    fn from_json(json: &Value) -> Option<Key> {
+        let key = Key::deserialize(json).ok()?;
+        let is_supported = match &key.material {
+            Material::Rsa { .. } => true,
+            Material::Point { crv, .. } => crv == "P-256" || crv == "P-384",
+            Material::Edwards { crv, .. } => crv == "Ed25519",
+        };
+        let is_for_signing = json.get("use").is_none_or(|usage| usage == "sig");
+        let is_small = serde_json::to_vec(&key).ok()?.len() <= KEY_LEN_MAX;
+        (is_supported && is_for_signing && is_small).then_some(key)
+    }
+
+    pub(crate) fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+        let verified = match (&self.material, algorithm) {
+            (Material::Rsa { n, e }, Algorithm::Rsa(parameters)) => {
+                let key = RsaPublicKeyComponents {
+                    n: integer(n),
+                    e: integer(e),
+                };
+                key.verify(parameters, message, signature)
+            }
+            (Material::Point { crv, x, y }, Algorithm::Curve(curve, verifier)) if crv == curve => {
+                // The prefix 4 marks an uncompressed point (SEC 1).
+                let point = [vec![4], bytes(x), bytes(y)].concat();
+                UnparsedPublicKey::new(verifier, point).verify(message, signature)
+            }
+            (Material::Edwards { crv, x }, Algorithm::Curve(curve, verifier)) if crv == curve => {
+                UnparsedPublicKey::new(verifier, bytes(x)).verify(message, signature)
+            }
+            _ => return false,
+        };
+        verified.is_ok()
+    }
+}
+
+/// Decodes a part of a key. An invalid one becomes empty, and then verifies nothing.
+fn bytes(text: &str) -> Vec<u8> {
+    BASE64
+        .decode(text.trim_end_matches('='))
+        .unwrap_or_default()
+}
+
+/// Like [`bytes`], without the leading zero that some Java libraries add to an integer.
+fn integer(text: &str) -> Vec<u8> {
+    let digits = bytes(text).into_iter();
+    digits.skip_while(|byte| *byte == 0).collect()
+}
+
+/// The signing keys of one issuer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeySet {
+    pub(crate) keys: Vec<Key>,
+}
+
+impl KeySet {
+    /// Reads a set as an issuer publishes it.
+    pub fn from_json(json: &Value) -> Result<KeySet, InvalidKeys> {
+        let listed = json["keys"].as_array().ok_or(InvalidKeys::Syntax)?;
+        let is_secret = |key: &Value| key.get("d").is_some() || key.get("k").is_some();
+        if listed.iter().any(is_secret) {
+            return Err(InvalidKeys::Secret);
+        }
+
+        // Some issuers list their keys in a random order, which must not count as a change.
+        let mut keys: Vec<Key> = listed.iter().filter_map(Key::from_json).collect();
+        keys.sort_by(|a, b| a.kid.cmp(&b.kid));
+        match keys.len() {
+            0 => Err(InvalidKeys::Empty),
+            1..=KEYS_MAX => Ok(KeySet { keys }),
+            _ => Err(InvalidKeys::TooMany),
+        }
+    }
+}
