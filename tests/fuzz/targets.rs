@@ -32,6 +32,7 @@ pub(crate) const ALL: &[(&str, Target)] = &[
     ("acl_rules", acl_rules),
     ("mutation", mutation),
     ("log_record", log_record),
+    ("disk_key", pontoon_disk_key::fuzz::formats),
     ("lua", lua),
     ("json_text", pontoon_json::fuzz::text),
     ("json_path", pontoon_json::fuzz::path),

@@ -14,7 +14,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use pontoon_common::fs;
 
-use crate::keys::{ID_LEN, KEY_LEN};
+use crate::keys::{ID_LEN, KEY_LEN, derive};
 use crate::{Error, Keys, MasterKey};
 
 /// The file that makes a data directory an encrypted one.
@@ -31,6 +31,28 @@ impl DataKey {
     pub fn random() -> DataKey {
         DataKey(rand::random())
     }
+
+    /// A number by which a file records its data key. It is not secret.
+    pub fn check_value(&self) -> u64 {
+        let derived = derive(&self.0, "check value", &[]);
+        u64::from_le_bytes(*derived.first_chunk().expect("a key has 32 bytes"))
+    }
+}
+
+/// Checks that a file with the check value `found`, or none if it is unencrypted, fits `key`.
+///
+/// # Errors
+/// Fails if the file and its directory's data key do not belong together.
+pub fn check_key(key: Option<&DataKey>, found: Option<u64>) -> io::Result<()> {
+    let problem = match (key.map(DataKey::check_value), found) {
+        (expected, found) if expected == found => return Ok(()),
+        (None, _) => "it is encrypted, but the data directory has lost its file data-key",
+        (_, None) => "it is not encrypted, but the data directory has a file data-key",
+        _ => "it is encrypted, but the file data-key belongs to another data directory",
+    };
+    Err(io::Error::other(format!(
+        "{problem}; undo that change, or replace the node"
+    )))
 }
 
 impl std::fmt::Debug for DataKey {
@@ -69,7 +91,7 @@ impl Wrapped {
         }
     }
 
-    fn parse(text: &str) -> Option<Wrapped> {
+    pub(crate) fn parse(text: &str) -> Option<Wrapped> {
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [FORMAT, key_id, wrapped] = fields[..] else {
             return None;

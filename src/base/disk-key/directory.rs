@@ -5,6 +5,7 @@
 //!
 //! Invariant: a directory gets its data key before it gets any data, and never afterwards.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use pontoon_common::{data_dir, fs};
 
 use crate::data_key::{Wrapped, io_error, lock};
-use crate::{DataKey, Error, Keys, Source};
+use crate::{DataKey, Error, Keys, Source, core_dumps};
 
 /// A directory with any of these entries holds data.
 const DATA_ENTRIES: [&str; 2] = ["log", "store"];
@@ -36,6 +37,9 @@ pub struct Unlocked(Arc<Directory>);
 
 impl Unlocked {
     fn new(dir: &Path, key: Option<DataKey>, key_id: String) -> Unlocked {
+        if key.is_some() {
+            core_dumps::disable();
+        }
         let directory = Arc::new(Directory {
             path: absolute(dir),
             key,
@@ -112,6 +116,19 @@ pub fn unlock(dir: &Path, source: Option<&Source>) -> Result<Unlocked, Error> {
     Ok(unlocked)
 }
 
+/// Checks that [`unlock`] would succeed, and writes nothing. Blocks.
+///
+/// # Errors
+/// Fails as [`unlock`] does.
+pub fn check(dir: &Path, source: Option<&Source>) -> Result<(), Error> {
+    let is_encrypted = unlock_existing(dir, source)?.is_encrypted();
+    match source {
+        Some(_) if !is_encrypted && has_data(dir) => Err(Error::Unencrypted { dir: dir.into() }),
+        Some(source) if !is_encrypted => source.read().map(drop),
+        _ => Ok(()),
+    }
+}
+
 fn read_or_create(dir: &Path, keys: &Keys) -> Result<Wrapped, Error> {
     let _lock = lock(dir)?;
     if let Some(wrapped) = Wrapped::read(dir)? {
@@ -166,8 +183,22 @@ pub fn unlock_scratch(dir: &Path, is_encrypted: bool) -> Unlocked {
 
 /// Returns the key of the innermost unlocked directory that contains `path`, or `None` if files
 /// there are not encrypted.
-pub fn key_for(path: &Path) -> Option<DataKey> {
-    containing(path)?.key.clone()
+///
+/// # Errors
+/// Fails if `path` is in an encrypted directory that is locked, so that nothing is written there
+/// unencrypted.
+pub fn key_for(path: &Path) -> io::Result<Option<DataKey>> {
+    if let Some(directory) = containing(path) {
+        return Ok(directory.key.clone());
+    }
+
+    for dir in absolute(path).ancestors() {
+        if let Ok(Some(Wrapped { key_id, .. })) = Wrapped::read(dir) {
+            let dir = dir.into();
+            return Err(io::Error::other(Error::Missing { dir, key_id }));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the fingerprint of the master key for `path`, or `None` if files there are not

@@ -1,4 +1,4 @@
-//! The keys of encrypted disks.
+//! The keys of encrypted disks, and the ciphers of log records ([`record`]) and files ([`file`]).
 //!
 //! The administrator's *master keys* ([`Keys`]) come from a file or a command ([`Source`]). Each
 //! data directory has a random *data key*, which its file [`DATA_KEY_FILE`] holds wrapped by one
@@ -28,18 +28,27 @@
 //!
 //! Invariants: no failure in this crate changes or deletes data, and no key is ever printed.
 
+mod core_dumps;
 mod data_key;
 mod directory;
 mod error;
+pub mod file;
+#[doc(hidden)]
+pub mod fuzz;
 mod keys;
+pub mod record;
 mod source;
+mod temp_file;
 mod watch;
 
-pub use data_key::{DATA_KEY_FILE, DataKey, key_id_of, rewrap};
-pub use directory::{Unlocked, key_for, key_id_for, unlock, unlock_existing, unlock_scratch};
+pub use data_key::{DATA_KEY_FILE, DataKey, check_key, key_id_of, rewrap};
+pub use directory::{
+    Unlocked, check, key_for, key_id_for, unlock, unlock_existing, unlock_scratch,
+};
 pub use error::{EXIT_CODE, Error, ParseError, is_key_error};
 pub use keys::{Keys, MasterKey};
 pub use source::Source;
+pub use temp_file::TempFile;
 pub use watch::Watcher;
 
 #[cfg(test)]

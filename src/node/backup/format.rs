@@ -10,6 +10,7 @@ use std::path::Path;
 
 use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_common::limits;
+use pontoon_disk_key::file::Writer;
 use pontoon_wal::{Entry, Id};
 
 /// The size of the writes to a file that is being unpacked.
@@ -78,10 +79,10 @@ pub fn unpack(input: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
     std::fs::create_dir(dir)?;
     each_file(input, |name, len, content| {
         super::scratch::check_room(dir, len)?;
-        let file = File::create_new(dir.join(name))?;
-        let mut file = BulkWriter::new(file);
+        let path = dir.join(name);
+        let mut file = Writer::new(&path, File::create_new(&path)?, BulkWriter::new)?;
         io::copy(&mut BufReader::with_capacity(WRITE_LEN, content), &mut file)?;
-        file.sync_all()
+        file.get_ref().sync_all()
     })?;
     File::open(dir)?.sync_all()
 }

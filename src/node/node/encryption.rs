@@ -33,6 +33,9 @@ pub(crate) async fn unlock(data_dir: &Path, extras: &config::Extras) -> anyhow::
     };
     let watcher = Watcher::start(directory.clone(), source).context("cannot start a thread")?;
 
+    // Blocking tasks may still read and write the directory after the node has stopped.
+    std::mem::forget(directory.clone());
+
     let key_id = disk_key::key_id_for(data_dir);
     tracing::info!(key_id, "the data directory is encrypted");
     Ok(Encryption {

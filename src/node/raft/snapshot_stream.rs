@@ -1,7 +1,7 @@
 //! Streams a snapshot directory file by file.
 //!
 //! The sender reads a checkpoint, which is a flat directory of immutable regular files. The
-//! receiver writes a new directory.
+//! receiver writes a new directory. Each side decrypts or encrypts with its own disk key, if any.
 //!
 //! Invariants:
 //!
@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,6 +26,7 @@ use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_common::fs::sync_dir;
 use pontoon_common::transfer::Meter;
 use pontoon_common::{background, delete_scheduler};
+use pontoon_disk_key::file::{Reader, Writer, content_len};
 use pontoon_proto::{FileEnd, FileStart, SnapshotChunk, SnapshotEnd, snapshot_chunk::Part};
 
 use super::throttle::Throttle;
@@ -239,7 +240,7 @@ fn is_valid_name(name: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'))
 }
 
-/// The names and lengths of a snapshot's files, sorted by name.
+/// The names and unencrypted lengths of a snapshot's files, sorted by name.
 pub fn list(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(io_error(dir))? {
@@ -252,7 +253,9 @@ pub fn list(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
         if files.len() == limits::SNAPSHOT_FILES_MAX {
             return Err(Error::TooMany);
         }
-        files.push((name, meta.len()));
+
+        let length = content_len(dir, meta.len()).map_err(io_error(dir))?;
+        files.push((name, length));
     }
 
     files.sort_unstable();
@@ -274,7 +277,7 @@ pub struct Sender {
 struct OutgoingFile {
     name: String,
     path: PathBuf,
-    file: File,
+    file: Reader,
     length: u64,
     left: u64,
     hasher: Xxh3Default,
@@ -329,7 +332,7 @@ impl Sender {
             (None, None) => match self.files.pop_front() {
                 Some((name, length)) => {
                     let path = self.dir.path().join(&name);
-                    let file = File::open(&path).map_err(io_error(&path))?;
+                    let file = Reader::open(&path).map_err(io_error(&path))?;
                     self.current = Some(OutgoingFile {
                         name: name.clone(),
                         path,
@@ -349,11 +352,9 @@ impl Sender {
 
 impl OutgoingFile {
     fn read(&mut self, progress: &Progress) -> Result<Bytes, Error> {
-        // Unlike `read`, `read_to_end` needs no zeroed buffer.
         let len = self.left.min(limits::SNAPSHOT_CHUNK_LEN as u64);
-        let mut chunk = Vec::with_capacity(len as usize);
-        let got = (&self.file).take(len).read_to_end(&mut chunk);
-        let got = got.map_err(io_error(&self.path))?;
+        let chunk = self.file.read_chunk(len).map_err(io_error(&self.path))?;
+        let got = chunk.len();
         if got == 0 {
             return Err(Error::Length {
                 name: self.name.clone(),
@@ -419,7 +420,7 @@ pub async fn send(
 struct IncomingFile {
     name: String,
     path: PathBuf,
-    file: BulkWriter,
+    file: Writer<BulkWriter>,
     length: u64,
     written: u64,
     hasher: Xxh3Default,
@@ -483,6 +484,8 @@ impl Receiver {
             .write(true)
             .create_new(true)
             .open(&path)
+            // One large sync at the end would delay the log's syncs on the same disk.
+            .and_then(|file| Writer::new(&path, file, BulkWriter::new))
             .map_err(io_error(&path))?;
 
         self.progress
@@ -491,8 +494,7 @@ impl Receiver {
         self.current = Some(IncomingFile {
             name: start.name,
             path,
-            // One large sync at the end would delay the log's syncs on the same disk.
-            file: BulkWriter::new(file),
+            file,
             length: start.length,
             written: 0,
             hasher: Xxh3Default::new(),
@@ -545,7 +547,10 @@ impl Receiver {
             });
         }
 
-        file.file.sync_all().map_err(io_error(&file.path))?;
+        file.file
+            .get_ref()
+            .sync_all()
+            .map_err(io_error(&file.path))?;
         self.files += 1;
         self.bytes += file.length;
         Ok(())

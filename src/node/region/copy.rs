@@ -3,6 +3,8 @@
 //! Invariant: the checkpoint includes the source's promise to keep its log from there on, so the
 //! standby can follow as soon as it starts.
 
+use std::fs::File;
+use std::io::{self, BufReader};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,8 +14,10 @@ use anyhow::Context;
 use prost::Message;
 
 use pontoon_common::background;
+use pontoon_common::bulk_writer::BulkWriter;
 use pontoon_common::transfer::Meter;
 use pontoon_common::write_batch::WriteBatch;
+use pontoon_disk_key::{file, key_for};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::region::{Following, Hold, NAME, Position, Stage};
 use pontoon_keyspace::system::Table;
@@ -32,6 +36,8 @@ use crate::wire::{self, Body, Reader};
 
 /// How long the source may take to create a checkpoint, or to finish verifying it.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The bytes that are encrypted at a time when a file is copied.
+const COPY_LEN: usize = 256 * 1024;
 
 /// A copy that the source has started to send.
 pub struct Download {
@@ -170,7 +176,7 @@ impl Checkpoint {
         let copies = std::thread::scope(|scope| {
             let copying = data_nodes.iter().skip(1).map(|(_, disk)| {
                 let to = disk.data_dir.join("copy");
-                scope.spawn(|| copy_files(self.dir.path(), to))
+                scope.spawn(|| copy_files(self.dir.path(), to, Originals::Keep))
             });
             let threads: Vec<_> = copying.collect();
             let copied = threads.into_iter().map(|thread| thread.join());
@@ -178,10 +184,21 @@ impl Checkpoint {
             copied.collect::<anyhow::Result<Vec<_>>>()
         })?;
 
+        // The first node takes the downloaded files, unless it needs them under another key.
+        let downloaded = self.dir.path();
+        let converted = match data_nodes.first() {
+            Some((_, disk)) if key_for(disk.data_dir)? != key_for(downloaded)? => {
+                let to = disk.data_dir.join("copy");
+                Some(copy_files(downloaded, to, Originals::Delete)?)
+            }
+            _ => None,
+        };
+        let first = converted.as_ref().unwrap_or(&self.dir);
+
         let mut position = None;
         for ((_, disk), files) in data_nodes
             .into_iter()
-            .zip([&self.dir].into_iter().chain(&copies))
+            .zip([first].into_iter().chain(&copies))
         {
             let rows = |at: &_| self.following_row(at);
             position = Some(cluster.seed_data_node(disk, files.path(), rows)?);
@@ -226,18 +243,38 @@ impl Checkpoint {
     }
 }
 
+/// What becomes of each file once it is copied. Deleting it saves the space of a whole checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Originals {
+    Keep,
+    Delete,
+}
+
 /// Copies a checkpoint durably to the new directory `to`.
-fn copy_files(from: &Path, to: PathBuf) -> anyhow::Result<SnapshotDir> {
+fn copy_files(from: &Path, to: PathBuf, originals: Originals) -> anyhow::Result<SnapshotDir> {
     let context = || to.display().to_string();
     std::fs::create_dir_all(&to).with_context(context)?;
     let copy = SnapshotDir::temporary(to.clone());
 
     for (name, _) in snapshot_stream::list(from)? {
-        std::fs::copy(from.join(&name), to.join(&name)).with_context(context)?;
-        let file = std::fs::File::open(to.join(&name));
-        file.and_then(|file| file.sync_all())
-            .with_context(context)?;
+        copy_file(&from.join(&name), &to.join(&name)).with_context(context)?;
+        if originals == Originals::Delete {
+            std::fs::remove_file(from.join(&name))?;
+        }
     }
     pontoon_common::fs::sync_dir(&to).with_context(context)?;
     Ok(copy)
+}
+
+/// Copies a file durably, and encrypts it with the key of its new directory.
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    if key_for(from)? == key_for(to)? {
+        std::fs::copy(from, to)?;
+        return File::open(to)?.sync_all();
+    }
+
+    let mut reader = BufReader::with_capacity(COPY_LEN, file::Reader::open(from)?);
+    let mut writer = file::Writer::new(to, File::create(to)?, BulkWriter::new)?;
+    io::copy(&mut reader, &mut writer)?;
+    writer.get_ref().sync_all()
 }

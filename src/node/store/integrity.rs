@@ -2,11 +2,11 @@
 //!
 //! Invariant: a checkpoint shares its files with the store, so its corruption is the store's.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+
+use pontoon_disk_key::file::{Reader, content_len};
 
 use crate::{Backend, Error, Position, Store, sst};
 
@@ -37,7 +37,8 @@ pub(crate) struct Directory<'a>(pub &'a Path);
 
 impl sst::Files for Directory<'_> {
     fn size(&self, name: &str) -> Option<u64> {
-        Some(self.0.join(name).metadata().ok()?.len())
+        let path = self.0.join(name);
+        content_len(&path, path.metadata().ok()?.len()).ok()
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> Box<dyn Read + '_> {
@@ -59,7 +60,7 @@ struct FileReader {
 
 impl Read for FileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = File::open(&self.path)?.read_at(buffer, self.offset)?;
+        let len = Reader::open(&self.path)?.read_at(buffer, self.offset)?;
         self.offset += len as u64;
         Ok(len)
     }

@@ -5,6 +5,7 @@
 //! data as of one log position, and that data is on disk when `write` returns. Ingestion needs a
 //! third of the CPU time of RocksDB's usual write batches and flushes, and no memory for memtables.
 
+mod encryption;
 mod options;
 
 use std::collections::HashMap;
@@ -25,6 +26,7 @@ use zstd as _;
 
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
+use pontoon_disk_key::file::content_len;
 
 use self::options::{AMPLIFICATION_PERCENT, COMPACTION_TRIGGER, Context, FILE_BYTES, options};
 use super::backend::{Backend, Directory, OnRow};
@@ -79,6 +81,8 @@ impl Db {
         let mut options = options(Context::new(None));
         options.create_if_missing(true);
         options.set_error_if_exists(true);
+        encryption::configure(&mut options, dir)?;
+
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
@@ -94,8 +98,9 @@ impl Db {
 
     fn open_tuned(dir: &Path, tuning: Option<Tuning>) -> Result<(Self, Option<Position>), Error> {
         let context = Context::new(tuning);
-        let options = options(Arc::clone(&context));
+        let mut options = options(Arc::clone(&context));
         check_present(dir)?;
+        encryption::configure(&mut options, dir)?;
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
         Self::from_opened(db, dir, options, context)
     }
@@ -111,6 +116,7 @@ impl Db {
         let mut options = options(Arc::clone(&context));
         options.set_disable_auto_compactions(true);
         check_present(dir)?;
+        encryption::configure(&mut options, dir)?;
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
 
         let (db, position) = Self::from_opened(db, dir, options, context)?;
@@ -126,8 +132,12 @@ impl Db {
 
         for file in db.live_files().map_err(|e| Error::rocks(dir, &e))? {
             let name = file.name.trim_start_matches('/');
-            match std::fs::metadata(dir.join(name)) {
-                Ok(found) if found.len() == file.size as u64 => {}
+            let path = dir.join(name);
+            match path
+                .metadata()
+                .and_then(|found| content_len(&path, found.len()))
+            {
+                Ok(len) if len == file.size as u64 => {}
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     return Err(Error::io(dir, &format!("read {name}"), &e));
                 }
@@ -657,6 +667,7 @@ pub(super) fn open_checkpoint(dir: &Path) -> Result<DB, Error> {
     options.set_max_open_files(limits::READER_OPEN_FILES_MAX);
     options.set_max_file_opening_threads(1);
     check_present(dir)?;
+    encryption::configure(&mut options, dir)?;
     DB::open_for_read_only(&options, dir, false).map_err(|e| Error::rocks(dir, &e))
 }
 

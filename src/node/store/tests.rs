@@ -1,5 +1,6 @@
 //! Tests of the whole store on real directories: crashes, checkpoints, replacement and corruption.
 
+mod encrypted;
 mod exact;
 mod full;
 mod growth;

@@ -14,6 +14,8 @@
 //!   the log only if its missing sectors are still zeros, which indicates a torn write.
 //! - Only the last segment is written, by the thread that holds the writer's lock: the writer
 //!   thread, or a caller of [`Log::write_queued`].
+//! - In an encrypted directory, the bodies of entries are encrypted before their checksums are
+//!   computed, so recovery and scrubbing decrypt nothing.
 //!
 //! See [`record`] for the format, `recover` for recovery at startup, and `writer` for the write
 //! loop.
@@ -60,6 +62,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use pontoon_common::background::SimulatedLatency;
+use pontoon_disk_key::DataKey;
 
 use disk::{Disk, FreeEstimate};
 
@@ -189,6 +192,8 @@ impl Inner {
 
 struct Shared {
     dir: PathBuf,
+    /// The key of the entries' bodies, if the directory is encrypted.
+    key: Option<DataKey>,
     options: Options,
     inner: Mutex<Inner>,
     /// Wakes the writer thread.
@@ -270,16 +275,18 @@ impl Log {
             )));
         }
 
+        let key = pontoon_disk_key::key_for(&dir).map_err(|e| Error::io("open", &dir, e))?;
         std::fs::create_dir_all(&dir).map_err(|e| Error::io("create", &dir, e))?;
         let lock = lock_dir(&dir)?;
         let disk = options.disk.clone();
-        let recovered = recover::recover(&*disk, &dir, len)?;
+        let recovered = recover::recover(&*disk, &dir, key.as_ref(), len)?;
         let recovered = match recovered {
             Some(recovered) => recovered,
             None => {
                 let first_len = len.min(limits::LOG_FIRST_SEGMENT_LEN);
-                let (file, header) = segment::create(&*disk, &dir, 1, first_len, true, || false)
-                    .map_err(|e| Error::io("create", &segment::path(&dir, 1), e))?;
+                let (file, header) =
+                    segment::create(&*disk, &dir, key.as_ref(), 1, first_len, true, || false)
+                        .map_err(|e| Error::io("create", &segment::path(&dir, 1), e))?;
                 recover::Recovered::new(file, header)
             }
         };
@@ -309,6 +316,7 @@ impl Log {
         };
         let shared = Arc::new(Shared {
             dir,
+            key,
             options,
             inner: Mutex::new(inner),
             wake_thread: Condvar::new(),
@@ -420,7 +428,8 @@ impl Log {
         }
     }
 
-    /// The maximum size of an entry's body, in bytes.
+    /// The maximum size of an entry's body, in bytes. It is the same with encryption, so that every
+    /// node can store the leader's entries.
     pub fn entry_len(&self) -> usize {
         record::body_max(self.shared.options.segment_len) as usize
     }

@@ -9,7 +9,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
+
+use pontoon_disk_key::record::Opener;
 
 use super::error::Error;
 use super::extents::Extent;
@@ -61,6 +63,7 @@ pub(super) fn read_memory(shared: &Shared, range: Range<u64>, max: usize) -> Opt
 
 /// See [`super::Log::read`].
 pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec<Entry>, Error> {
+    let mut opener = shared.key.as_ref().map(Opener::new);
     'select: loop {
         let (on_disk, in_memory) = select(shared, range.clone(), max);
         let mut collector = Collector::new(max);
@@ -80,7 +83,7 @@ pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec
                 // A purge deleted the segment after the entries were selected, so select again.
                 continue 'select;
             };
-            if !collector.extend(read.decode(&path, &bytes)?) {
+            if !collector.extend(read.decode(&path, bytes, opener.as_mut())?) {
                 return Ok(collector.entries);
             }
         }
@@ -109,12 +112,12 @@ fn select(shared: &Shared, range: Range<u64>, max: usize) -> (Vec<DiskRead>, Vec
 
 impl DiskRead {
     /// The bytes of the extent, or `None` if the file is missing or too short.
-    fn load(&self, path: &Path) -> Result<Option<Bytes>, Error> {
+    fn load(&self, path: &Path) -> Result<Option<BytesMut>, Error> {
         let Extent { start, end, .. } = self.extent;
         let mut bytes = BytesMut::zeroed((end - start) as usize);
 
         match File::open(path).and_then(|file| file.read_exact_at(&mut bytes, start.into())) {
-            Ok(()) => Ok(Some(bytes.freeze())),
+            Ok(()) => Ok(Some(bytes)),
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
                 Ok(None)
             }
@@ -148,8 +151,13 @@ impl DiskRead {
         Ok(found)
     }
 
-    fn decode(&self, path: &Path, bytes: &Bytes) -> Result<Vec<Entry>, Error> {
-        let mut records = self.locate(path, bytes)?.into_iter();
+    fn decode(
+        &self,
+        path: &Path,
+        mut bytes: BytesMut,
+        mut opener: Option<&mut Opener<'_>>,
+    ) -> Result<Vec<Entry>, Error> {
+        let mut records = self.locate(path, &bytes)?.into_iter();
         let mut entries = Vec::with_capacity(records.len());
 
         for index in self.indexes.clone() {
@@ -160,24 +168,30 @@ impl DiskRead {
                 return Err(Error::damage(path, self.extent.start, what));
             };
 
-            let at = offset - self.extent.start;
-            let mut body =
-                bytes.slice((at + HEAD) as usize..(at + record::stored_len(head.len)) as usize);
+            // `bytes` is the rest of the extent, and the records are in ascending order.
+            let rest_start = self.extent.end as usize - bytes.len();
+            bytes.advance((offset + HEAD) as usize - rest_start);
+            let mut body = bytes.split_to((record::stored_len(head.len) - HEAD) as usize);
             if !record::has_valid_checksum(&head, &body) {
                 let what = format!("entry {index} has a wrong checksum");
                 return Err(Error::damage(path, offset, what));
             }
 
-            if head.mask != 0 {
-                let mut unmasked = body.to_vec();
-                record::apply_mask(&mut unmasked, head.mask);
-                body = unmasked.into();
-            }
+            record::apply_mask(&mut body, head.mask);
             body.truncate(head.len as usize);
+            if let Some(opener) = &mut opener {
+                // The key was checked when the log was opened, so the record has been altered.
+                let Some(len) = opener.open(&record::sealing_context(&head), &mut body) else {
+                    let what = format!("entry {index} cannot be decrypted");
+                    return Err(Error::damage(path, offset, what));
+                };
+                body.truncate(len);
+            }
+
             entries.push(Entry {
                 id: Id { term, index },
                 kind: head.sub,
-                body,
+                body: body.freeze(),
             });
         }
         Ok(entries)

@@ -16,6 +16,8 @@
 //! - Header checksums are salted with the segment's random number and the header's offset, so
 //!   client data, even a copy of a log, is never mistaken for a header.
 
+use pontoon_disk_key::record::Sealer;
+
 use crate::limits;
 
 /// The number of bytes that a disk is assumed to write atomically. The assumption also holds for
@@ -146,13 +148,28 @@ pub fn decode_head(bytes: &[u8], salt: u64, at: u32) -> Found {
 
 /// Appends a record to `buf`, whose next byte goes to offset `at` of the segment. `head.len`,
 /// `crc` and `mask` are set here.
-pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, mut head: Head, body: &[u8]) {
+pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, head: Head, body: &[u8]) {
+    encode_with(buf, salt, at, head, body, None);
+}
+
+/// Like [`encode`], but `sealer` first encrypts and lengthens the body.
+pub(crate) fn encode_with(
+    buf: &mut Vec<u8>,
+    salt: u64,
+    at: u32,
+    mut head: Head,
+    body: &[u8],
+    sealer: Option<&mut Sealer>,
+) {
     debug_assert_eq!(header_offset(at), at);
     let start = buf.len();
     let body_start = start + HEAD as usize;
     buf.resize(body_start, 0);
     buf.extend_from_slice(body);
-    head.len = body.len() as u32;
+    if let Some(sealer) = sealer {
+        sealer.seal(&sealing_context(&head), buf, body_start);
+    }
+    head.len = (buf.len() - body_start) as u32;
     buf.resize(start + stored_len(head.len) as usize, 0);
 
     let stored = &mut buf[body_start..];
@@ -171,6 +188,14 @@ pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, mut head: Head, body: &[u8]
     bytes[36..40].copy_from_slice(&head.mask.to_le_bytes());
     let crc = head_crc(salt, at, bytes);
     bytes[..4].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// The fields of a header that are authenticated with an encrypted body.
+pub(crate) fn sealing_context(head: &Head) -> [u8; 17] {
+    let mut context = [head.sub; 17];
+    context[..8].copy_from_slice(&head.term.to_le_bytes());
+    context[8..16].copy_from_slice(&head.index.to_le_bytes());
+    context
 }
 
 /// Splits the body of the record at offset `at` by sector, omitting the part in the header's
@@ -236,7 +261,7 @@ pub fn has_valid_checksum(head: &Head, stored: &[u8]) -> bool {
 }
 
 /// Returns the maximum length of a record body in a segment of `segment_len` bytes, leaving room
-/// for the segment header and the initial state record.
+/// for the segment header, the initial state record and the overhead of encryption.
 pub fn body_max(segment_len: u32) -> u32 {
     let state = stored_len(super::state::State::LEN_MAX as u32);
     let rest = segment_len.saturating_sub(super::segment::FIRST_RECORD + state + 2 * SECTOR);

@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use pontoon_common::delete_scheduler;
+use pontoon_disk_key::{DataKey, check_key};
 
 use super::disk::Disk;
 use super::error::Error;
@@ -81,6 +82,7 @@ impl Recovered {
 pub(super) fn recover(
     disk: &dyn Disk,
     dir: &Path,
+    key: Option<&DataKey>,
     spare_len: u32,
 ) -> Result<Option<Recovered>, Error> {
     let seqs = segment::list(dir).map_err(|e| Error::io("read", dir, e))?;
@@ -100,6 +102,8 @@ pub(super) fn recover(
     let mut data = Vec::new();
     for seq in seqs.iter().rev() {
         let (file, header) = segment::load_into(dir, *seq, &mut data)?;
+        check_key(key, header.key_check).map_err(|e| Error::io("open", dir, e))?;
+
         // A spare segment has zeros in place of its state record. A segment with a corrupt state
         // record counts as used, so that the replay below reports the corruption.
         let is_used =

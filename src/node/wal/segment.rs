@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use pontoon_common::fs::sync_dir;
+use pontoon_disk_key::DataKey;
 
 use super::disk::Disk;
 use super::error::Error;
@@ -20,8 +21,10 @@ pub(crate) const LEN_MIN: u32 = 64 * 1024;
 pub(crate) const LEN_MAX: u32 = 1 << 30;
 
 const MAGIC: &[u8; 8] = b"PONTLOG\n";
-/// The version of the format that this code writes, and the only one so far that it reads.
+/// The version of the format of an unencrypted segment.
 const VERSION: u32 = 1;
+/// The version of a segment whose entries are encrypted, which older releases must refuse.
+const ENCRYPTED_VERSION: u32 = 2;
 const ZEROS: &[u8] = &[0; 256 * 1024];
 /// The number of bytes of zeros written to a new segment between two syncs. Small steps keep
 /// preallocation from delaying the log writer's syncs for long.
@@ -36,16 +39,20 @@ pub(super) struct Header {
     pub len: u32,
     /// A random number that is included in the checksum of each record header.
     pub salt: u64,
+    /// The check value of the data key, if the entries are encrypted.
+    pub key_check: Option<u64>,
 }
 
 impl Header {
     fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; FIRST_RECORD as usize];
         page[..8].copy_from_slice(MAGIC);
-        page[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        let version = self.key_check.map_or(VERSION, |_| ENCRYPTED_VERSION);
+        page[8..12].copy_from_slice(&version.to_le_bytes());
         page[16..20].copy_from_slice(&self.seq.to_le_bytes());
         page[20..24].copy_from_slice(&self.len.to_le_bytes());
         page[24..32].copy_from_slice(&self.salt.to_le_bytes());
+        page[32..40].copy_from_slice(&self.key_check.unwrap_or(0).to_le_bytes());
         let crc = crc32fast::hash(&page);
         page[12..16].copy_from_slice(&crc.to_le_bytes());
         page
@@ -65,7 +72,7 @@ impl Header {
         zeroed[12..16].fill(0);
         let checksum_matches = u32_at(12) == crc32fast::hash(&zeroed);
         // With a wrong checksum, an unknown version is more likely corruption than a newer format.
-        if u32_at(8) != VERSION && checksum_matches {
+        if ![VERSION, ENCRYPTED_VERSION].contains(&u32_at(8)) && checksum_matches {
             return Err(Error::Version {
                 file: path.into(),
                 found: u32_at(8),
@@ -76,11 +83,12 @@ impl Header {
             return damage(0u64, "the header's checksum is wrong");
         }
 
-        let salt = u64::from_le_bytes(page[24..32].try_into().expect("8 bytes"));
+        let u64_at = |at: usize| u64::from_le_bytes(page[at..at + 8].try_into().expect("8 bytes"));
         Ok(Header {
             seq: u32_at(16),
             len: u32_at(20),
-            salt,
+            salt: u64_at(24),
+            key_check: (u32_at(8) == ENCRYPTED_VERSION).then(|| u64_at(32)),
         })
     }
 }
@@ -114,6 +122,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u32>> {
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
+    key: Option<&DataKey>,
     seq: u32,
     len: u32,
     writes_zeros: bool,
@@ -123,6 +132,7 @@ pub(super) fn create(
         seq,
         len,
         salt: rand::random(),
+        key_check: key.map(DataKey::check_value),
     };
     let path = path(dir, seq);
     let temp_path = path.with_extension("log.new");
@@ -227,6 +237,7 @@ mod tests {
         let (_, header) = create(
             &super::super::disk::Os,
             dir.path(),
+            None,
             3,
             LEN_MIN,
             true,
@@ -253,6 +264,7 @@ mod tests {
             seq: 1,
             len: LEN_MIN,
             salt: 0,
+            key_check: None,
         }
         .encode();
         page[8] = 9;
@@ -285,6 +297,7 @@ mod tests {
         create(
             &super::super::disk::Os,
             dir.path(),
+            None,
             3,
             4 * SYNC_STEP,
             true,

@@ -290,26 +290,34 @@ fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<(
         }
 
         let mut checked_at = Instant::now();
-        segment::create(disk, &shared.dir, seq, len, writes_zeros, || {
-            if shared.options.pace.is_some() {
-                return false;
-            }
-            // Skip the pause if the writer has sped up, or if space is low: obsolete segments
-            // cannot be deleted until this thread is free.
-            let hurry = shared.counters.half_used.load(Ordering::Relaxed)
-                || shared.options.space.get() != Space::Ok;
-            let is_awaited = shared
-                .segment_manager
-                .pause(len / segment::SYNC_STEP, hurry);
-            if checked_at.elapsed() >= SPACE_POLL_INTERVAL {
-                checked_at = Instant::now();
-                space::measure(shared);
-                // Preallocation takes seconds, so create a new node's ballast file now instead of
-                // afterwards.
-                space::create_ballast(shared);
-            }
-            is_awaited
-        })
+        segment::create(
+            disk,
+            &shared.dir,
+            shared.key.as_ref(),
+            seq,
+            len,
+            writes_zeros,
+            || {
+                if shared.options.pace.is_some() {
+                    return false;
+                }
+                // Skip the pause if the writer has sped up, or if space is low: obsolete segments
+                // cannot be deleted until this thread is free.
+                let hurry = shared.counters.half_used.load(Ordering::Relaxed)
+                    || shared.options.space.get() != Space::Ok;
+                let is_awaited = shared
+                    .segment_manager
+                    .pause(len / segment::SYNC_STEP, hurry);
+                if checked_at.elapsed() >= SPACE_POLL_INTERVAL {
+                    checked_at = Instant::now();
+                    space::measure(shared);
+                    // Preallocation takes seconds, so create a new node's ballast file now instead of
+                    // afterwards.
+                    space::create_ballast(shared);
+                }
+                is_awaited
+            },
+        )
     };
 
     let mut created = create();

@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod encryption;
 mod limits;
 mod writes;
 

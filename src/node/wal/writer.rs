@@ -12,6 +12,7 @@ use super::{Done, Id, Inner, Op, Segment, Shared, fault_injection, space};
 use crate::limits;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pontoon_disk_key::record::{OVERHEAD, Sealer};
 use std::fs::File;
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -39,6 +40,7 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     pages: PageWriter,
     zeroing: Zeroing,
+    sealer: Option<Sealer>,
     path: PathBuf,
     header: Header,
     /// The highest index of any entry in the active segment.
@@ -97,6 +99,7 @@ impl Writer {
         let tries_direct = shared.options.pace.is_none();
 
         Writer {
+            sealer: shared.key.clone().map(Sealer::new),
             shared,
             pages: PageWriter::new(file, tries_direct),
             zeroing: Zeroing::default(),
@@ -211,7 +214,7 @@ impl Writer {
                     for (entry, ticket) in entries.iter().zip(*ticket..) {
                         let offset =
                             self.append_record(Kind::Entry, entry.kind, entry.id, &entry.body)?;
-                        let len = entry.body.len() as u32;
+                        let len = self.sealed_len(Kind::Entry, &entry.body);
                         let slot = Slot {
                             segment: self.header.seq,
                             offset,
@@ -267,7 +270,7 @@ impl Writer {
     /// Encodes a record and returns its offset. Switches to the next segment if the record does not
     /// fit.
     fn append_record(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> io::Result<u32> {
-        if !self.has_room_for(body) {
+        if !self.has_room_for(self.sealed_len(kind, body)) {
             // Sync this segment before starting the next, so that only the last segment can be
             // torn.
             self.write()?;
@@ -286,15 +289,20 @@ impl Writer {
         Ok(at)
     }
 
-    /// Whether a record with this body fits in the active segment, after the state record with
-    /// which an empty segment must start.
-    fn has_room_for(&self, body: &[u8]) -> bool {
+    /// The length of `body` in its record. Only entries hold clients' data, and are encrypted.
+    fn sealed_len(&self, kind: Kind, body: &[u8]) -> u32 {
+        let is_sealed = kind == Kind::Entry && self.sealer.is_some();
+        (body.len() + if is_sealed { OVERHEAD } else { 0 }) as u32
+    }
+
+    /// Whether a record with a body of `len` bytes fits in the active segment, after the state
+    /// record with which an empty segment must start.
+    fn has_room_for(&self, len: u32) -> bool {
         let mut pos = self.pos;
         if pos == FIRST_RECORD {
             pos += record::stored_len(self.state.encode().len() as u32);
         }
-        let end = u64::from(record::header_offset(pos))
-            + u64::from(record::stored_len(body.len() as u32));
+        let end = u64::from(record::header_offset(pos)) + u64::from(record::stored_len(len));
         end <= u64::from(self.header.len)
     }
 
@@ -313,7 +321,8 @@ impl Writer {
             batch,
             mask: 0,
         };
-        record::encode(&mut self.buf, self.header.salt, at, head, body);
+        let sealer = self.sealer.as_mut().filter(|_| kind == Kind::Entry);
+        record::encode_with(&mut self.buf, self.header.salt, at, head, body, sealer);
         self.pos = self.buf_offset + self.buf.len() as u32;
         at
     }

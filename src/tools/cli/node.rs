@@ -8,6 +8,7 @@ use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
 use pontoon_common::{preflight, telemetry};
 use pontoon_config as config;
+use pontoon_disk_key as disk_key;
 use pontoon_node as node;
 use pontoon_node::env::SystemEnv;
 use pontoon_node::preflight::{Purpose, inspect};
@@ -137,6 +138,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
             eprintln!("warning: {}", source.locate(warning));
         }
         ensure!(findings.errors.is_empty(), source.error(findings.errors));
+
+        let disk_key = disk_key::Source::from_settings(&extras.disk_key, &extras.disk_key_command);
+        disk_key::check(&config.data_dir, disk_key.as_ref())?;
         eprintln!("the configuration of node {} is valid", config.node_id);
         return Ok(ExitStatus::Yes);
     }

@@ -2,12 +2,11 @@
 //!
 //! Invariant: entries are added only from a log that contains the archive's last entry.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::Context;
 
+use pontoon_disk_key::file::{Reader, content_len};
 use pontoon_wal::{Id, Log};
 
 use super::{PartWriter, archive_ends, end_time};
@@ -42,7 +41,8 @@ pub async fn base(
     let mut files = Vec::new();
     for entry in checkpoint.dir.read_dir()? {
         let entry = entry?;
-        files.push((entry.file_name(), entry.metadata()?.len()));
+        let len = content_len(checkpoint.dir, entry.metadata()?.len())?;
+        files.push((entry.file_name(), len));
     }
     let total = files.iter().map(|(_, len)| len).sum();
     repository.check_space(total)?;
@@ -51,13 +51,13 @@ pub async fn base(
     let mut writer =
         PartWriter::start(repository, last.index, "base", sealed_len_max(total)).await?;
     for (name, len) in files {
-        let file = File::open(checkpoint.dir.join(&name))?;
+        let mut file = Reader::open(&checkpoint.dir.join(&name))?;
         let mut buffer = Vec::new();
         format::file_head(&name.to_string_lossy(), len, &mut buffer)?;
 
         while !buffer.is_empty() {
-            writer.send(std::mem::take(&mut buffer)).await?;
-            (&file).take(READ_LEN as u64).read_to_end(&mut buffer)?;
+            writer.send(buffer).await?;
+            buffer = file.read_chunk(READ_LEN as u64)?;
         }
     }
 

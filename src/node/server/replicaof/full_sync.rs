@@ -6,13 +6,13 @@
 //! the data is marked as partial. The last batch clears that mark and records the replication
 //! offset. If this node fails before then, the next primary starts the sync again.
 
-use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use anyhow::{Context, anyhow, ensure};
 
+use pontoon_disk_key::{TempFile, key_for};
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::generic;
@@ -45,10 +45,15 @@ impl Follower {
         });
 
         // An unnamed file leaves nothing behind if the process crashes.
-        let mut file = tempfile::tempfile_in(&self.dir)
+        let file = tempfile::tempfile_in(&self.dir)
             .with_context(|| format!("cannot create a temporary file in {}", self.dir.display()))?;
+        let file = match key_for(&self.dir)? {
+            Some(_) => TempFile::encrypted(file),
+            None => TempFile::unencrypted(file),
+        };
+
         let db = receive(&self.access, source, &file).context("full sync failed")?;
-        file.rewind()?;
+        (&file).rewind()?;
         source.copy_ends(&copy, db)?;
 
         if let Err(error) = self.load(source, &file) {
@@ -61,7 +66,7 @@ impl Follower {
         source.applied()
     }
 
-    fn load(&mut self, source: &mut Source, file: &File) -> anyhow::Result<()> {
+    fn load(&mut self, source: &mut Source, file: &TempFile) -> anyhow::Result<()> {
         let access = self.access.clone();
         let limits = {
             let mut core = access.engine()?;
@@ -138,7 +143,7 @@ fn parse_definition(field: &[u8]) -> anyhow::Result<Change> {
 
 /// Writes the source's RDB data to `file` while validating it. Returns the database that is
 /// selected at the start of the replication stream that follows.
-fn receive(access: &EngineAccess, source: &mut Source, file: &File) -> anyhow::Result<u32> {
+fn receive(access: &EngineAccess, source: &mut Source, file: &TempFile) -> anyhow::Result<u32> {
     let databases = access.engine()?.ks.selectable();
     let mut tee = Tee {
         access,
@@ -198,7 +203,7 @@ fn receive(access: &EngineAccess, source: &mut Source, file: &File) -> anyhow::R
 struct Tee<'a> {
     access: &'a EngineAccess,
     source: &'a mut Source,
-    file: BufWriter<&'a File>,
+    file: BufWriter<&'a TempFile>,
     len: u64,
     reported_len: u64,
 }

@@ -1,10 +1,9 @@
 //! The temporary file for the keys that a full copy cannot sort in memory.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
+use pontoon_disk_key::file::Reader;
 use pontoon_keyspace::owners::Spill;
 
 use super::scratch::Scratch;
@@ -12,7 +11,7 @@ use super::scratch::Scratch;
 pub(crate) struct KeyFile<'a> {
     scratch: &'a Scratch,
     /// `None` until the first sorted run of keys is written.
-    file: Option<File>,
+    file: Option<Reader>,
 }
 
 impl KeyFile<'_> {
@@ -28,7 +27,7 @@ impl Spill for KeyFile<'_> {
     fn append(&mut self, run: &[u8]) -> io::Result<()> {
         let path = self.scratch.append("keys", run)?;
         if self.file.is_none() {
-            self.file = Some(File::open(path)?);
+            self.file = Some(Reader::open(&path)?);
         }
         Ok(())
     }
@@ -43,16 +42,18 @@ impl Spill for KeyFile<'_> {
 
 /// A reader for the unread part of one sorted run of keys in the file.
 struct Run<'a> {
-    file: &'a File,
+    file: &'a Reader,
     range: Range<u64>,
 }
 
 impl Read for Run<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = (self.range.end - self.range.start).min(buffer.len() as u64) as usize;
-        self.file
-            .read_exact_at(&mut buffer[..len], self.range.start)?;
-        self.range.start += len as u64;
-        Ok(len)
+        let read = self.file.read_at(&mut buffer[..len], self.range.start)?;
+        if read == 0 && len > 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.range.start += read as u64;
+        Ok(read)
     }
 }

@@ -6,7 +6,6 @@
 //! disk. The stream is sent in commit order: first the part on disk, then the part in memory.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use pontoon_common::delete_scheduler;
+use pontoon_disk_key::file::Reader;
 
 use super::dump::Output;
 use super::replica::Replica;
@@ -211,7 +211,7 @@ impl<'a> Link<'a> {
     pub(super) fn catch_up(&mut self) -> io::Result<()> {
         let mut backlog_max = self.replica.spilled.load(Relaxed) + REPLICA_HELD_MAX as u64;
         while let Some((path, len)) = self.files.pop_front() {
-            let mut file = File::open(&path)?;
+            let mut file = Reader::open(&path)?;
             for from in (0..len).step_by(CHUNK) {
                 let mut chunk = vec![0; (len - from).min(CHUNK as u64) as usize];
                 file.read_exact(&mut chunk)?;

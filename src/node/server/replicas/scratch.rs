@@ -11,6 +11,7 @@ use std::sync::Arc;
 use pontoon_common::delete_scheduler;
 use pontoon_common::disk_space::{DiskSpace, Space};
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
+use pontoon_disk_key::file::Writer;
 
 /// Number of bytes written to a temporary file between two fsyncs. If the kernel flushed the whole
 /// file at once later, the log's fsyncs would have to wait for it.
@@ -62,14 +63,19 @@ impl Scratch {
     }
 
     /// Appends to the temporary file `name`, which is created if necessary, and returns its path.
+    /// The file may be encrypted, so read it with [`pontoon_disk_key::file::Reader`].
     pub(crate) fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
         if self.space_at_start == Space::Ok && self.disk.room() < bytes.len() as u64 + MARGIN {
             return Err(nearly_full());
         }
         let path = self.dir.join(name);
         let write = || {
-            let file = File::options().create(true).append(true).open(&path)?;
-            let mut file = IncrementalSyncWriter::new(file, SYNC_BYTES);
+            let file = File::options()
+                .create(true)
+                .read(true)
+                .append(true)
+                .open(&path)?;
+            let mut file = Writer::new(&path, file, |f| IncrementalSyncWriter::new(f, SYNC_BYTES))?;
             let mut parts = bytes.chunks(SYNC_BYTES as usize);
             parts.try_for_each(|part| file.write_all(part))
         };

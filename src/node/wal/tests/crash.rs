@@ -246,6 +246,7 @@ fn run_until_power_failure(
 fn check_history(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let root = tempfile::tempdir().unwrap();
+    let _unlocked = pontoon_disk_key::unlock_scratch(root.path(), seed % 2 == 1);
     let mut dir = root.path().join("0");
     std::fs::create_dir(&dir).unwrap();
     let mut model = Model::default();

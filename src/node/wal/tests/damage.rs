@@ -68,7 +68,7 @@ impl Fixture {
         self.file.set_len(data.len() as u64).unwrap();
         self.file.write_all_at(&data, 0).unwrap();
         let disk = TestDisk::default();
-        let found = recover::recover(&disk, self.dir.path(), segment::LEN_MIN);
+        let found = recover::recover(&disk, self.dir.path(), None, segment::LEN_MIN);
         self.file.set_len(self.data.len() as u64).unwrap();
         self.file.write_all_at(&self.data, 0).unwrap();
         found.map(|found| found.expect("there is a segment"))
@@ -181,7 +181,12 @@ fn a_torn_tail_is_zeroed() {
     data[at as usize..at as usize + 40].fill(0);
     fixture.file.write_all_at(&data, 0).unwrap();
 
-    let found = recover::recover(&TestDisk::default(), fixture.dir.path(), segment::LEN_MIN);
+    let found = recover::recover(
+        &TestDisk::default(),
+        fixture.dir.path(),
+        None,
+        segment::LEN_MIN,
+    );
     let found = found.unwrap().unwrap();
     assert_eq!((found.pos, found.index.last().unwrap().index), (at, 1));
     assert!(found.truncated_bytes > u64::from(end - at) - 16);

@@ -75,7 +75,10 @@ fn a_reader_sees_each_entry_between_direct_and_cached_writes() {
 #[test]
 fn a_segment_without_written_zeros_survives_a_power_cut() {
     let (dir, disk) = setup();
-    segment::create(&*disk, dir.path(), 1, segment::LEN_MIN, false, || false).unwrap();
+    segment::create(&*disk, dir.path(), None, 1, segment::LEN_MIN, false, || {
+        false
+    })
+    .unwrap();
     let written = disk.bytes_written.load(Ordering::SeqCst);
     assert_eq!(written, u64::from(segment::FIRST_RECORD));
 

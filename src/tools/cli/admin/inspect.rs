@@ -9,12 +9,12 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use pontoon_control::colocation::sharing;
-use pontoon_proto::{DigestRequest, Empty, Member, StatusReply};
+use pontoon_proto::{DigestRequest, Empty, Member};
 use pontoon_term::table;
 use pontoon_term::{ExitStatus, Output, print};
 
 use super::modes::Modes;
-use super::target::{Cluster, Node};
+use super::target::{Cluster, ClusterStatus, Node};
 
 /// Selects a node; each command has its own default.
 #[derive(Debug, clap::Args)]
@@ -45,15 +45,28 @@ fn id_or_dash(id: u64) -> String {
 }
 
 /// Converts a node's status to JSON.
-fn status_json(s: &StatusReply, addr: &str) -> Value {
+fn status_json(node: &Node) -> Value {
+    let s = &node.status;
     json!({
-        "id": s.id, "addr": addr, "cluster_id": s.cluster_id, "role": s.role, "state": s.state, "term": s.term,
+        "disk_key_id": node.disk_key_id,
+        "id": s.id, "addr": node.addr, "cluster_id": s.cluster_id, "role": s.role, "state": s.state, "term": s.term,
         "leader": s.leader, "serving": s.serving, "epoch": s.epoch, "last_log": s.last_log, "committed": s.committed,
         "applied": s.applied, "durable": s.durable, "snapshot": s.snapshot, "purged": s.purged,
         "log_bytes": s.log_bytes, "keys": s.keys, "used_memory": s.used_memory, "uptime_s": s.uptime_s, "expired_before": s.expired_before,
         "wall_ms": s.wall_ms, "sync_worst_us": s.sync_worst_us, "refuses_at": s.refuses_at,
         "version": s.version, "vocabulary_known": s.vocabulary_known.max(1), "members": s.members.iter().map(member_json).collect::<Vec<_>>(),
     })
+}
+
+/// Lists the disk key of each node, unless none is encrypted.
+fn disk_keys(statuses: &ClusterStatus) -> Option<String> {
+    let nodes = statuses.nodes.values();
+    let keys = nodes.clone().map(|node| match node.disk_key_id.as_str() {
+        "" => format!("node {} is not encrypted", node.status.id),
+        key_id => format!("node {} has {key_id}", node.status.id),
+    });
+    let has_key = nodes.clone().any(|node| !node.disk_key_id.is_empty());
+    has_key.then(|| keys.collect::<Vec<_>>().join(", "))
 }
 
 fn member_json(m: &Member) -> Value {
@@ -148,6 +161,9 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
             if let Some(durability) = &durability {
                 text.push_str(&format!("\ndurability: {durability}"));
             }
+            if let Some(keys) = disk_keys(&statuses) {
+                text.push_str(&format!("\ndisk keys: {keys}"));
+            }
 
             let leader = statuses.nodes.values().find(|node| node.status.serving);
             for warning in
@@ -174,7 +190,7 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
                 "durability": durability,
                 "clock": modes.as_ref().ok().and_then(Modes::clock),
                 "vocabulary": cluster_version,
-                "nodes": statuses.nodes.values().map(|node| status_json(&node.status, &node.addr)).collect::<Vec<_>>(),
+                "nodes": statuses.nodes.values().map(status_json).collect::<Vec<_>>(),
                 "silent": statuses.unreachable.iter().map(|(a, reason)| json!({ "addr": a, "reason": reason })).collect::<Vec<_>>(),
             })
         },

@@ -149,6 +149,8 @@ pub(crate) struct Cluster {
 pub(crate) struct Node {
     pub client: Client,
     pub status: StatusReply,
+    /// The fingerprint of the node's disk key. Empty if its disk is not encrypted.
+    pub disk_key_id: String,
     /// The peer address at which the node was reached.
     pub addr: String,
 }
@@ -167,13 +169,16 @@ impl Cluster {
         let mut client = grpc::connect(&self.credentials, addr, None, self.timeout)
             .await
             .map_err(|e| e.reason)?;
-        let status = self
-            .call(client.status(Empty {}))
-            .await
-            .map_err(|e| format!("{e:#}"))?;
+        let request = async {
+            let reply = client.status(Empty {}).await?;
+            let key_id = pontoon_proto::disk_key_id(&reply).to_owned();
+            Ok(reply.map(|status| (status, key_id)))
+        };
+        let (status, disk_key_id) = self.call(request).await.map_err(|e| format!("{e:#}"))?;
         Ok(Node {
             client,
             status,
+            disk_key_id,
             addr: addr.to_string(),
         })
     }

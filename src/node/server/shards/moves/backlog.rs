@@ -3,6 +3,7 @@
 //! Invariant: the queue keeps a few megabytes in memory, and the rest in temporary files.
 
 use std::collections::{HashSet, VecDeque};
+use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 
 use pontoon_common::background;
+use pontoon_disk_key::file;
 use pontoon_engine::EngineState;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::{Reader, Writer, get_bytes, put_bytes};
@@ -284,7 +286,9 @@ impl Backlog {
 
 /// Reads and deletes a file of chunks. Blocks.
 fn read_file(path: PathBuf) -> anyhow::Result<VecDeque<Chunk>> {
-    let bytes = std::fs::read(&path).with_context(|| path.display().to_string())?;
+    let mut bytes = Vec::new();
+    let read = file::Reader::open(&path).and_then(|mut file| file.read_to_end(&mut bytes));
+    read.with_context(|| path.display().to_string())?;
     std::fs::remove_file(&path)?;
 
     let corrupt = || format!("{} is corrupt", path.display());

@@ -7,13 +7,13 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use flate2::read::MultiGzDecoder;
 
 use pontoon_common::input::decode;
+use pontoon_disk_key::TempFile;
 use pontoon_keyspace::rdb::{self, kind};
 
 use super::manifest;
@@ -52,7 +52,7 @@ const DECOMPRESS_ADVICE: &str = "decompress it, for example into `pontoon import
 /// One file of a source.
 pub(crate) struct Part {
     pub name: String,
-    file: File,
+    file: TempFile,
     /// The first bytes, which have been read from `file`.
     raw_head: Vec<u8>,
     /// The first bytes after decompression.
@@ -77,7 +77,7 @@ impl Part {
         Ok(Part {
             rest_at: is_file.then(|| file.stream_position()).transpose()?,
             name,
-            file,
+            file: TempFile::unencrypted(file),
             raw_head,
             head,
         })

@@ -12,12 +12,12 @@
 //!
 //! **Invariant**: the commands that affect a key are applied to it in file order.
 
-use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
 
 use anyhow::{Context, bail};
 use xxhash_rust::xxh3::xxh3_64;
 
+use pontoon_disk_key::TempFile;
 use pontoon_engine::command::Args;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Flags, Keys};
@@ -171,7 +171,7 @@ pub(crate) struct Replay<'a> {
     /// A temporary file for each partition after the first. Each record is a RESP array that starts
     /// with the database number. The rest is either a command or, for a key of the RDB data, an
     /// empty string, the key's name, its expiry time and its DUMP payload.
-    others: Vec<BufWriter<File>>,
+    others: Vec<BufWriter<TempFile>>,
     record: Vec<u8>,
     libraries: Libraries,
     visit: Visit<'a>,
@@ -289,13 +289,13 @@ impl<'a> Replay<'a> {
         let mut scratch = self.first;
         loop {
             scratch.keys().try_for_each(|key| visit(Item::Key(key)))?;
-            let Some(mut file) = files.pop() else {
+            let Some(file) = files.pop() else {
                 return Ok(());
             };
 
             scratch = Scratch::new(self.now)?;
-            file.rewind()?;
-            let mut records = Commands::new(BufReader::new(file), usize::MAX);
+            (&file).rewind()?;
+            let mut records = Commands::new(BufReader::new(&file), usize::MAX);
             while records.read(&mut words)? == Step::Command {
                 replay_record(&mut scratch, &borrowed(&words), visit)?;
             }

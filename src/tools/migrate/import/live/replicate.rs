@@ -4,7 +4,6 @@
 //! --flush, existing data is deleted only after every snapshot has been received and read.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 
 use pontoon_common::secret::without_arguments;
+use pontoon_disk_key::TempFile;
 use pontoon_keyspace::rdb::{Item, Reader};
 use pontoon_keyspace::types::Limits;
 use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, Source, SyncReply};
@@ -36,7 +36,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 
 /// A snapshot that has been received, read and saved in a temporary file.
 struct Spooled {
-    file: File,
+    file: TempFile,
     databases: BTreeSet<u32>,
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn copy(
 
 fn spool_snapshot(source: &mut Source) -> anyhow::Result<Spooled> {
     let data = source.copy_begins()?;
-    let mut file = spool()?;
+    let file = spool()?;
     let mut tee = Tee(&mut *source, BufWriter::new(&file));
     let mut reader = Reader::new(&mut tee, Limits::default()).context(UNREADABLE)?;
     let databases = read_through(&mut reader).context(UNREADABLE)?;
@@ -145,7 +145,7 @@ fn spool_snapshot(source: &mut Source) -> anyhow::Result<Spooled> {
     drop(tee);
 
     source.copy_ends(&data, db)?;
-    file.rewind()?;
+    (&file).rewind()?;
     Ok(Spooled { file, databases })
 }
 
@@ -261,7 +261,7 @@ fn wait_for_clock(source: &mut Conn, target: &mut Target) {
 }
 
 /// Reads the source's snapshot and writes it to a file.
-struct Tee<'a>(&'a mut Source, BufWriter<&'a File>);
+struct Tee<'a>(&'a mut Source, BufWriter<&'a TempFile>);
 
 impl Read for Tee<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
@@ -273,13 +273,13 @@ impl Read for Tee<'_> {
 }
 
 /// Reads the spooled snapshot and sends keepalives to the source meanwhile.
-struct KeepAlive<'a>(&'a mut Source, File);
+struct KeepAlive<'a>(&'a mut Source, TempFile);
 
 impl Read for KeepAlive<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         // Ignore a failed keepalive: --flush has already deleted the service's data, so finish
         // loading the snapshot even if the connection to the source is lost.
         let _ = self.0.alive();
-        self.1.read(out)
+        (&self.1).read(out)
     }
 }
