@@ -221,6 +221,15 @@ fn restrict_nodes(schema: &mut Schema) {
     schema.quantity("spec.disk", ("1Gi", "1Pi"), "16Gi");
     schema.name("spec.storageClassName", "the name of a StorageClass");
 
+    schema.name("spec.diskEncryption.secretName", "the name of a Secret");
+    let message = "must be a key of a Secret: letters, digits, hyphens, underscores and dots";
+    schema.pattern(
+        "spec.diskEncryption.secretKey",
+        253,
+        "[-._A-Za-z0-9]+",
+        message,
+    );
+
     let digest = "sha256:[0-9a-f]{64}";
     let version = format!("[A-Za-z0-9_][-A-Za-z0-9_.]{{0,127}}(@{digest})?|{digest}");
     let message = "must be an image tag, such as \"0.2.0\", a sha256 digest, or TAG@DIGEST";

@@ -45,6 +45,10 @@ pub mod path {
     pub const SHARDS: &str = "/etc/pontoon/shards";
     /// The name of that file.
     pub const SHARD_DIRECTORY: &str = "directory.json";
+    /// The Secret with the keys of an encrypted volume, as [`DISK_KEY_FILE`].
+    pub const DISK_KEY: &str = "/etc/pontoon/disk-key";
+    /// The name of that file, which is absent while the Secret is.
+    pub const DISK_KEY_FILE: &str = "disk.key";
     /// The credentials of the backup store, one file for each variable.
     pub const STORE_CREDENTIALS: &str = "/etc/pontoon/store";
     /// The Secret with the master key, as `master.key`.
@@ -104,6 +108,10 @@ pub struct NodeLaunch {
     /// [`HOLD`](crate::names::slice::HOLD). Release 0.4.0 ignores this.
     #[serde(default)]
     pub is_held: bool,
+    /// Whether the volume is encrypted. The pod then also gets the flag `--encrypted`, which an
+    /// earlier release refuses instead of writing unencrypted data.
+    #[serde(default)]
+    pub is_encrypted: bool,
 }
 
 /// A member of a cluster. Its DNS name is derived from its node ID.

@@ -137,6 +137,8 @@ pub mod reason {
     pub const PASSWORD: &str = "PasswordChanged";
     /// Certificates were renewed or replaced.
     pub const CERTIFICATES: &str = "CertificatesChanged";
+    /// All encrypted volumes have the same, new disk key.
+    pub const DISK_KEY: &str = "DiskKeyChanged";
     /// A full backup was taken, or expired backups were deleted.
     pub const BACKUP: &str = "Backup";
     /// A full backup was verified.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_control::plan::Plan;
 
-use crate::launch::Target;
+use crate::launch::{Target, path};
 use crate::quantity::Quantity;
 use crate::region::RegionOptions;
 use crate::settings::{ALLOW_LIST, Settings};
@@ -68,6 +68,9 @@ pub struct CacheSpec {
     /// The storage class of the volumes. A change replaces the nodes one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
+    /// Encrypts the data on the volumes. Adding or removing this replaces the nodes one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_encryption: Option<DiskEncryption>,
     /// The tag of the Pontoon image that the nodes run, a digest (sha256:...), or TAG@DIGEST. The
     /// default is the operator's own image.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -199,6 +202,25 @@ impl CacheSpec {
     /// Whether the spec turns data tiering on.
     pub fn is_tiered(&self) -> bool {
         self.config().get("tiered").is_some_and(|on| on == "yes")
+    }
+}
+
+/// Where the keys of encrypted volumes are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskEncryption {
+    /// A Secret with a key of 64 hexadecimal digits. To change the key, add the new one as the
+    /// first line, and keep the previous one until it leaves status.diskKeyIds.
+    pub secret_name: String,
+    /// The entry of that Secret. The default is disk.key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_key: Option<String>,
+}
+
+impl DiskEncryption {
+    /// The entry of the Secret that holds the keys.
+    pub fn key(&self) -> &str {
+        self.secret_key.as_deref().unwrap_or(path::DISK_KEY_FILE)
     }
 }
 

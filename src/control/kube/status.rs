@@ -21,6 +21,8 @@ pub mod condition {
     pub const ARCHIVING: &str = "Archiving";
     /// The standby region is following its source. Only a cache with another region has this.
     pub const REPLICATING: &str = "Replicating";
+    /// Every node's volume is encrypted with the current key. Unencrypted caches lack this.
+    pub const ENCRYPTED: &str = "Encrypted";
 }
 
 /// The observed state of a cache.
@@ -33,8 +35,8 @@ pub struct CacheStatus {
     pub phase: String,
     /// The operation in progress, or the problem that blocks it.
     pub message: String,
-    /// The conditions Ready, Progressing, Degraded and Archiving, and with another region
-    /// Replicating.
+    /// The conditions Ready, Progressing, Degraded and Archiving; with another region Replicating,
+    /// and with disk encryption Encrypted.
     pub conditions: Vec<Condition>,
     /// The ID of the Raft cluster, which is also the timeline of its backups. A restore changes it.
     pub cluster_id: String,
@@ -50,6 +52,9 @@ pub struct CacheStatus {
     pub external_replica_address: Option<String>,
     /// The durability mode and the lag, as a primary last reported them.
     pub durability: Option<DurabilityReport>,
+    /// The fingerprints of the disk keys that the volumes of all shards need, including the volumes
+    /// that a restore has kept.
+    pub disk_key_ids: Vec<String>,
     /// The nodes.
     pub nodes: Vec<NodeReport>,
     /// The backups, if the spec names a store.
@@ -146,6 +151,8 @@ pub struct NodeReport {
     pub version: String,
     /// The memory limit that it runs with, in MiB.
     pub memory_mib: u64,
+    /// The fingerprint of the disk key that it last reported; empty without encryption.
+    pub disk_key_id: String,
     /// Why it is not ready.
     pub message: String,
 }

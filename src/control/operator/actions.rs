@@ -95,7 +95,7 @@ impl Pass<'_> {
             },
             data,
             witnesses,
-            restore: self.restore_request().is_some(),
+            restore: self.restore_request().is_some() && !self.awaits_disk_key(),
         };
 
         if self.is_copy() && !spec.restore && is_off == self.state.stopped {
@@ -113,7 +113,7 @@ impl Pass<'_> {
         }
 
         self.observe_archive();
-        let action = planner::next(&spec, &self.observed.service);
+        let action = planner::next_with_disks(&spec, &self.observed.service, &self.disk_status());
         if let Some(id) = self.node_awaiting_archive(action.as_ref()) {
             self.doing = Some(format!("archiving the log of node {id} before its removal"));
             self.is_busy = true;
@@ -282,7 +282,9 @@ impl Pass<'_> {
             let surplus = others.clone().count() > if witness { data } else { witnesses };
             let standbys = others.filter(|node| Some(node.id) != self.observed.service.primary);
             let leaving = standbys.map(|node| node.id).max().filter(|_| surplus);
-            let outdated = nodes.iter().find(|node| node.outdated && data == 1);
+            let outdated = nodes
+                .iter()
+                .find(|node| data == 1 && (node.outdated || self.has_wrong_encryption(node.id)));
             let leaving = leaving.or(outdated.map(|node| node.id));
 
             let id = self.state.add_node(witness, Origin::Join, &volume, leaving);
@@ -291,9 +293,17 @@ impl Pass<'_> {
                 .await;
         };
 
+        let changes_encryption = old.answers && !old.lost && self.has_wrong_encryption(old.id);
         let history = &mut self.memory.history;
         let objects = &self.observed.objects[&old.id];
-        let cause = if !old.crowded || old.lost {
+        let cause = if changes_encryption {
+            let which = if volume.is_encrypted {
+                "an unencrypted"
+            } else {
+                "an encrypted"
+            };
+            format!("has {which} volume")
+        } else if !old.crowded || old.lost {
             if history
                 .replaced_at
                 .is_some_and(|at| at.elapsed() < REPLACEMENT_COOLDOWN)
@@ -421,6 +431,7 @@ impl Pass<'_> {
             .pod
             .as_ref()
             .filter(|_| objects.needs_restart && !objects.is_terminating())
+            .filter(|_| !self.lacks_disk_key(id))
         else {
             self.is_busy = false;
             return Ok(());

@@ -17,10 +17,11 @@ use pontoon_kube::spec::PASSWORD_OVERLAP_SECONDS;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_net::uri::service_uri;
 use pontoon_resp::Value;
+use pontoon_settings::{Kind, Setting};
 
 use crate::context::{hosts, names, now_s};
 use crate::observe::CONNECT_TIMEOUT;
-use crate::owned::{Data, OwnSecret, data_of};
+use crate::owned::{self, Data, OwnSecret, data_of};
 use crate::passwords::{self, Passwords};
 use crate::reconcile::Pass;
 use crate::state::AppliedSetting;
@@ -192,9 +193,12 @@ impl Pass<'_> {
             .keys()
             .map(String::as_str)
             .chain(wanted.keys().copied());
-        let differs =
-            |name: &&str| is_new || wanted.get(name) != applied.get(*name).map(|s| &s.value);
-        let due: BTreeSet<&str> = all.filter(differs).collect();
+        let differs = |name: &&str| {
+            let value = wanted.get(name).map(|value| recorded(name, value));
+            is_new || value.as_ref() != applied.get(*name).map(|s| &s.value)
+        };
+        let mut due = Vec::from_iter(all.filter(differs).collect::<BTreeSet<&str>>());
+        due.sort_by_key(|name| rank(name, wanted.get(name).is_some_and(|v| !v.is_empty())));
 
         let mut changed = Vec::new();
         if !due.is_empty() {
@@ -204,6 +208,11 @@ impl Pass<'_> {
                     Some(setting) => Some(setting.original.clone()),
                     // The nodes started with the list from the spec.
                     None if name == "allow-list" => Some(String::new()),
+                    // An earlier document may be too large to record, and admit revoked clients.
+                    None if is_document(name) => {
+                        let current = current_value(&mut session, name).await?;
+                        current.map(|_| String::new())
+                    }
                     None => current_value(&mut session, name).await?,
                 };
                 let Some(original) = original else {
@@ -220,11 +229,14 @@ impl Pass<'_> {
                     }
                     Value::Error(text) => {
                         let why = text.split_once("') - ").map_or(&*text, |(_, why)| why);
-                        self.problems
-                            .push(format!("cannot set {name} to {value:?}: {why}"));
+                        self.problems.push(format!(
+                            "cannot set {name} to {}: {why}",
+                            quoted(name, &value)
+                        ));
                     }
                     _ => {
-                        changed.push(format!("{name} = {value:?}"));
+                        changed.push(format!("{name} = {}", quoted(name, &value)));
+                        let value = recorded(name, &value);
                         let setting = AppliedSetting { value, original };
                         self.state.settings.insert(name.into(), setting);
                         if !wanted.contains_key(name) {
@@ -244,6 +256,40 @@ impl Pass<'_> {
             self.observe_durability().await;
         }
         Ok(())
+    }
+}
+
+fn is_document(name: &str) -> bool {
+    Setting::named(name).is_some_and(|setting| matches!(setting.kind, Kind::Document(_)))
+}
+
+/// The order in which settings are applied. A CA is trusted only while its revocation lists are
+/// in place, and certificates are required only while there is a CA.
+fn rank(name: &str, has_value: bool) -> i8 {
+    match (name, has_value) {
+        ("tls-client-crl", true) => -2,
+        ("tls-client-ca", true) => -1,
+        ("tls-client-ca", false) => 1,
+        ("tls-client-crl", false) => 2,
+        _ => 0,
+    }
+}
+
+/// A value as it is stored in the state, which has no room for documents.
+fn recorded(name: &str, value: &str) -> String {
+    if is_document(name) {
+        owned::digest(&value.into())
+    } else {
+        value.into()
+    }
+}
+
+/// Quotes a value for an event. A document is described only by its length.
+fn quoted(name: &str, value: &str) -> String {
+    if is_document(name) && !value.is_empty() {
+        format!("a text of {} bytes", value.len())
+    } else {
+        format!("{value:?}")
     }
 }
 

@@ -8,6 +8,7 @@ use pontoon_kube::launch::Origin;
 use pontoon_kube::names::reason;
 
 use crate::reconcile::Pass;
+use crate::state::NodeRecord;
 
 impl Pass<'_> {
     /// Starts over with new nodes if the creation cannot finish. Returns whether the state changed.
@@ -25,6 +26,8 @@ impl Pass<'_> {
             .nodes
             .iter()
             .find(|n| n.lost || n.away);
+        let is_locked_in_vain =
+            |node: &NodeRecord| self.observed.is_locked(node.id) && !self.encrypts();
         let why = match gone {
             Some(node) => format!(
                 "node {} {}",
@@ -33,6 +36,9 @@ impl Pass<'_> {
             ),
             None if origin == Origin::Bootstrap && self.is_plan_outdated() => {
                 "the plan changed".into()
+            }
+            None if self.state.nodes.iter().any(is_locked_in_vain) => {
+                "spec.diskEncryption was removed".into()
             }
             None => return Ok(false),
         };

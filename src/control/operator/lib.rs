@@ -15,6 +15,7 @@ mod copies;
 mod creation;
 mod deletion;
 mod durability;
+mod encryption;
 mod last_writes;
 mod lease;
 mod limits;

@@ -146,8 +146,10 @@ impl Pass<'_> {
 
             let digest = self.template(&node).digest();
             objects.needs_restart = objects.annotation(DIGEST).is_some_and(|d| *d != digest);
-            objects.needs_move =
-                node.volume != volume && !is_too_small(&node) || objects.claim_is_terminating();
+            // The planner handles a change of encryption separately.
+            let differs = node.volume.disk_mib != volume.disk_mib
+                || node.volume.storage_class != volume.storage_class;
+            objects.needs_move = differs && !is_too_small(&node) || objects.claim_is_terminating();
             self.observed.objects.insert(node.id, objects);
         }
         Ok(())
@@ -301,7 +303,8 @@ impl Pass<'_> {
         let awaits_fix = objects.needs_restart
             && objects.loss.is_none()
             && objects.is_long_unready()
-            && is_useless;
+            && is_useless
+            && !self.lacks_disk_key(node.id);
         if is_stuck || is_foreign || awaits_fix || !self.should_run() {
             return ctx.delete(cache, Kind::Pod, &pod.metadata, false).await;
         }
@@ -311,6 +314,7 @@ impl Pass<'_> {
             let patch = json!({ "metadata": { "labels": { label::ROLE: role } } });
             ctx.patch(cache, Kind::Pod, &pod.name_any(), patch).await?;
         }
+        self.refresh_disk_keys(node, pod).await?;
         self.refresh_link(pod).await
     }
 

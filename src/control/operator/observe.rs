@@ -2,7 +2,8 @@
 //!
 //! Invariant: a node's data does not count as lost merely because the node is unreachable. A volume
 //! counts as lost only if its PersistentVolumeClaim is gone, the machine that it is tied to was
-//! deleted, or the node itself found it empty or corrupt.
+//! deleted, or the node itself found it empty or corrupt. A node that lacks its disk key does not
+//! count as failed, however long that lasts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -215,6 +216,12 @@ impl NodeObjects {
         }
     }
 
+    /// Whether the node could not start because its disk key is missing or wrong.
+    fn is_locked(&self) -> bool {
+        let code = self.exit().map(|exit| exit.exit_code);
+        code == Some(pontoon_disk_key::EXIT_CODE.into()) && !self.machine_is_down
+    }
+
     /// Why the node is unreachable according to Kubernetes, to complete the sentence "node N ...".
     pub(crate) fn unavailable_reason(&self) -> String {
         if let Some(loss) = &self.loss {
@@ -268,6 +275,8 @@ pub(crate) struct Observed {
     /// The pod and PersistentVolumeClaim of each node in `State::nodes`, by node ID.
     pub objects: BTreeMap<u64, NodeObjects>,
     pub cluster: Option<Cluster>,
+    /// The fingerprints of the disk keys that the encrypted nodes have reported, by node ID.
+    pub disk_key_ids: BTreeMap<u64, String>,
     /// The primary's durability mode, if it reported that in time.
     pub durability: Option<DurabilityStatus>,
     /// The observed state in the form that the planner takes as input.
@@ -316,8 +325,7 @@ impl Observed {
             let asked = async {
                 let connected =
                     grpc::connect(&credentials, &address.peer, Some(id), CONNECT_TIMEOUT);
-                let reply = connected.await.ok()?.status(Empty {}).await;
-                reply.ok().map(tonic::Response::into_inner)
+                connected.await.ok()?.status(Empty {}).await.ok()
             };
             let status = tokio::time::timeout(CONNECT_TIMEOUT, asked)
                 .await
@@ -334,7 +342,13 @@ impl Observed {
 
         let mut topology = Topology::default();
         let now = Instant::now();
-        for (id, address, status) in replies {
+        for (id, address, reply) in replies {
+            let key_id = reply.as_ref().map_or("", pontoon_proto::disk_key_id);
+            if !key_id.is_empty() {
+                self.disk_key_ids.insert(id, key_id.into());
+            }
+
+            let status = reply.map(tonic::Response::into_inner);
             let node = ObservedNode {
                 address,
                 connected: status.is_some(),
@@ -374,6 +388,11 @@ impl Observed {
             .get(&id)?
             .status
             .as_ref()
+    }
+
+    /// Whether a node is down because its disk key is missing or wrong.
+    pub(crate) fn is_locked(&self, id: u64) -> bool {
+        self.node_status(id).is_none() && self.objects.get(&id).is_some_and(NodeObjects::is_locked)
     }
 
     /// The status of the node that serves as the primary.
@@ -426,7 +445,8 @@ impl Observed {
 
             let node_status = self.node_status(id).filter(|_| !objects.is_terminating());
             let is_reached = self.primary().is_some() && member.is_some_and(|m| m.reachable);
-            let is_unreachable = node_status.is_none() && !is_reached;
+            // The timers must not run for a locked node, whose next pod has no exit code at first.
+            let is_unreachable = node_status.is_none() && !is_reached && !self.is_locked(id);
             // A container that runs on a healthy machine does not count as down. Either it is
             // loading its data, or it will fail its liveness probe and be restarted.
             let may_load =
@@ -581,6 +601,26 @@ mod tests {
             None,
             "it is new"
         );
+    }
+
+    #[test]
+    fn a_node_without_its_disk_key_is_neither_lost_nor_timed() {
+        let is_timed = |code: i32| {
+            let mut state = State::default();
+            state.bootstrap(Plan::Startup, &VOLUME_OF_1_GIB);
+            let container = json!({ "state": { "terminated": { "exitCode": code } } });
+            let objects = objects("m", container, Some(json!({})));
+            assert_eq!(objects.evident_loss(true), None);
+
+            let mut observed = Observed::default();
+            observed.objects.insert(1, objects);
+            let mut timers = Timers::default();
+            observed.summarize(&state, &mut timers, Duration::ZERO);
+            timers.down_since.contains_key(&1) || timers.unreachable_since.contains_key(&1)
+        };
+
+        assert!(is_timed(1));
+        assert!(!is_timed(pontoon_disk_key::EXIT_CODE.into()));
     }
 
     #[test]

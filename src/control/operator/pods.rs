@@ -14,7 +14,7 @@ use pontoon_kube::Cache;
 use pontoon_kube::image;
 use pontoon_kube::launch::{ArchiveSource, NodeLaunch, Origin, VolumeLaunch, env, path};
 use pontoon_kube::names::{self, label, slice};
-use pontoon_kube::spec::Size;
+use pontoon_kube::spec::{DiskEncryption, Size};
 
 use crate::context::names;
 use crate::machines::{HOSTNAME, ZONE};
@@ -122,6 +122,14 @@ fn optional_secret(name: &str, key: Option<&str>) -> Value {
     volume
 }
 
+/// Mounts the keys of an encrypted volume. The Secret is optional, so that a node without it
+/// starts, and reports with its exit code that its data is intact.
+fn mount_disk_key(pod: &mut Value, keys: &DiskEncryption) {
+    let mut volume = optional_secret(&keys.secret_name, None);
+    volume["secret"]["items"] = json!([{ "key": keys.key(), "path": path::DISK_KEY_FILE }]);
+    mount(pod, "disk-key", path::DISK_KEY, volume);
+}
+
 fn mount_archive(pod: &mut Value, cache: &Cache, source: &ArchiveSource) {
     let credentials = optional_secret(&source.credentials_secret, None);
     mount(pod, "store", path::STORE_CREDENTIALS, credentials);
@@ -195,6 +203,7 @@ pub(crate) fn archiving(
     cache: &Cache,
     name: &str,
     volume: &VolumeLaunch,
+    disk_key: Option<&DiskEncryption>,
     owner: Option<OwnerReference>,
 ) -> Value {
     let mut spec = common_spec(options, cache, "archive", size(cache).memory_mib);
@@ -206,6 +215,9 @@ pub(crate) fn archiving(
 
     let claim = json!({ "persistentVolumeClaim": { "claimName": names(cache).node(volume.id) } });
     mount(&mut spec, "data", path::VOLUME, claim);
+    if let Some(keys) = disk_key {
+        mount_disk_key(&mut spec, keys);
+    }
     if let Some(source) = &volume.archive {
         mount_archive(&mut spec, cache, source);
     }
@@ -292,6 +304,12 @@ impl Template<'_> {
             mount(&mut pod, "shards", path::SHARDS, secret(&names.shards()));
             push(&mut pod["containers"][0]["command"], json!("--sharded"));
         }
+        if self.node.volume.is_encrypted {
+            push(&mut pod["containers"][0]["command"], json!("--encrypted"));
+            if let Some(keys) = &self.state.encryption.secret {
+                mount_disk_key(&mut pod, keys);
+            }
+        }
 
         let port = |name: &str, port: u16| json!({ "name": name, "containerPort": port });
         let container = &mut pod["containers"][0];
@@ -372,6 +390,7 @@ impl Template<'_> {
             // The joining nodes have no cluster until the first one starts.
             is_held: self.state.is_held()
                 && matches!(self.node.origin, Origin::Restore(_) | Origin::Bootstrap),
+            is_encrypted: self.node.volume.is_encrypted,
         };
         set_launch(&mut spec, json!(launch));
 
@@ -491,6 +510,11 @@ mod tests {
         );
         assert_eq!(
             changed(|c, _| c.spec.tls_secret = Some("tls".into())),
+            (false, false)
+        );
+        // An unencrypted node keeps running as it is, until it is replaced.
+        assert_eq!(
+            changed(|_, s| s.encryption.secret = Some(DiskEncryption::default())),
             (false, false)
         );
         assert_eq!(changed(|_, s| s.memory_mib = 2048), (true, false));

@@ -35,7 +35,7 @@ use crate::owned::{self, Data, Kind, OwnSecret};
 use crate::passwords::Passwords;
 use crate::services::Endpoints;
 use crate::state::{State, Stored, Volume};
-use crate::{limits, nodes, region, shards};
+use crate::{encryption, limits, nodes, region, shards};
 
 /// The time between reconcile passes while a change is in progress. A change to one of the cache's
 /// objects, such as the EndpointSlice update after a failover, always triggers a pass at once.
@@ -88,6 +88,7 @@ pub(crate) struct Pass<'a> {
     pub endpoints: Endpoints,
     pub observed: Observed,
     pub region: region::Observation,
+    pub encryption: encryption::Observation,
     /// The password and the settings have been applied to the current cluster.
     pub is_configured: bool,
     /// A description of the step in progress, for the cache's status.
@@ -121,6 +122,7 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
         endpoints: Endpoints::default(),
         observed: Observed::default(),
         region: region::Observation::default(),
+        encryption: encryption::Observation::default(),
         is_configured: false,
         doing: None,
         is_busy: false,
@@ -229,6 +231,7 @@ impl Pass<'_> {
 
         self.check_cluster_time().await;
         self.note_foreign_peers();
+        self.observe_encryption().await?;
         self.note_nodes();
         self.adopt_memory();
         self.expire_kept_volumes();
@@ -332,11 +335,12 @@ impl Pass<'_> {
         objects.unschedulable().is_some() || objects.pod.is_none() && self.memory.is_refused
     }
 
-    /// The size and storage class for a new node's claim.
+    /// The size, storage class and encryption for a new node's claim.
     pub(crate) fn volume(&self) -> Volume {
         Volume {
             disk_mib: self.cache.spec.size(self.plan).disk_mib,
             storage_class: self.cache.spec.storage_class_name.clone(),
+            is_encrypted: self.encrypts(),
         }
     }
 
@@ -389,6 +393,7 @@ impl Pass<'_> {
             self.state = State::from_claims(claims.iter().map(Arc::as_ref));
             self.state.memory_mib = cache.spec.size(self.plan).memory_mib;
             self.state.stopped = cache.spec.stopped == Some(true);
+            self.state.encryption.secret = cache.spec.disk_encryption.clone();
             self.state.layout = shards::Layout::of_new(cache);
             self.ignore_earlier_requests();
         }

@@ -23,8 +23,8 @@ use pontoon_kube::status::RestoreReport;
 
 use crate::context::{Context, names};
 use crate::owned::{self, Kind};
-use crate::region;
 use crate::shards::{JointRestore, Layout, RestorePart, ShardRestore};
+use crate::{encryption, region};
 
 const VERSION: u32 = 1;
 pub(crate) const KEY: &str = "state.json";
@@ -95,6 +95,9 @@ pub(crate) struct State {
     /// The pair of regions that the cache belongs to.
     #[serde(skip_serializing_if = "region::Record::is_default")]
     pub region: region::Record,
+    /// The keys of the encrypted volumes.
+    #[serde(skip_serializing_if = "encryption::Record::is_default")]
+    pub encryption: encryption::Record,
     /// The cluster that `settings` were applied to.
     pub configured: String,
     pub settings: BTreeMap<String, AppliedSetting>,
@@ -115,12 +118,14 @@ pub(crate) struct NodeRecord {
     pub machine: String,
 }
 
-/// The size and storage class of a node's claim.
+/// The size, storage class and encryption of a node's claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Volume {
     pub disk_mib: u64,
     pub storage_class: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_encrypted: bool,
 }
 
 /// A cluster that a restore in progress is replacing.
@@ -415,6 +420,7 @@ pub(crate) mod testing {
     pub(crate) const VOLUME_OF_1_GIB: Volume = Volume {
         disk_mib: 1024,
         storage_class: None,
+        is_encrypted: false,
     };
 }
 

@@ -249,6 +249,13 @@ impl Pass<'_> {
                 .annotation(MEMORY)
                 .and_then(|m| m.parse().ok())
                 .unwrap_or(0),
+            disk_key_id: self
+                .state
+                .encryption
+                .key_ids
+                .get(&node.id)
+                .cloned()
+                .unwrap_or_default(),
             message: match message.as_str() {
                 "" => message,
                 _ => format!("node {} {message}", node.id),
@@ -277,7 +284,7 @@ impl Pass<'_> {
         let is_outdated = service
             .nodes
             .iter()
-            .any(|node| node.outdated || node.crowded);
+            .any(|node| node.outdated || node.crowded || self.has_wrong_encryption(node.id));
         let witnesses = state.nodes.iter().filter(|node| node.witness).count();
         let has_shape = (state.nodes.len() - witnesses, witnesses) == self.plan.shape();
         let is_complete = ready_nodes as u64 == self.plan.nodes() && has_shape;
@@ -285,7 +292,9 @@ impl Pass<'_> {
         let is_changing =
             self.doing.is_some() || is_outdated || !has_shape || was_changing && !is_complete;
         let has_failed_node = service.nodes.iter().any(|node| {
-            node.lost || node.voter && (node.silent || node.away || !node.answers && !is_changing)
+            node.lost
+                || self.observed.is_locked(node.id) && state.has_served
+                || node.voter && (node.silent || node.away || !node.answers && !is_changing)
         });
         let was_starting = ["", "Starting", "Restoring", "Stopped"].contains(&old.phase.as_str());
         let is_starting =
@@ -355,7 +364,10 @@ impl Pass<'_> {
         let replicating = self
             .replicating()
             .map(|verdict| (condition::REPLICATING, verdict));
-        let verdicts = verdicts.into_iter().chain(replicating);
+        let encrypted = self
+            .encrypted()
+            .map(|verdict| (condition::ENCRYPTED, verdict));
+        let verdicts = verdicts.into_iter().chain(replicating).chain(encrypted);
         CacheStatus {
             observed_generation: self.cache.metadata.generation,
             phase: phase.into(),
@@ -368,6 +380,7 @@ impl Pass<'_> {
             ready_nodes: format!("{ready_nodes}/{}", self.plan.nodes()),
             external_address: self.endpoints.external.clone(),
             external_replica_address: self.endpoints.external_replica.clone(),
+            disk_key_ids: state.disk_key_ids().into_iter().collect(),
             nodes,
             durability: self.durability_report().or(old.durability.clone()),
             down_since: None,

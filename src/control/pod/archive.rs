@@ -10,6 +10,7 @@ use anyhow::{Context as _, anyhow, bail};
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::stall::stalled;
 use pontoon_backup::{Error, MASTER_KEY, Repository, StoreCredentials, WorkloadIdentity};
+use pontoon_disk_key::Source;
 use pontoon_kube::launch::{ArchiveSource, Verified, VolumeLaunch, path};
 use pontoon_node::stopped::StoppedNode;
 
@@ -56,6 +57,8 @@ pub fn archive_volume() -> anyhow::Result<()> {
         if launch.archive.is_none() && !volume::has_data(&dir)? {
             return Ok(None);
         }
+        let keys = Source::File(Path::new(path::DISK_KEY).join(path::DISK_KEY_FILE));
+        let _unlocked = pontoon_disk_key::unlock_existing(&dir, Some(&keys))?;
         let opening = move || StoppedNode::open(&dir, &launch.cluster);
         let node = tokio::task::spawn_blocking(opening).await??;
 

@@ -25,6 +25,8 @@ use crate::restore::Progress;
 
 /// The directory on the volume in which the copy is downloaded, and the node is built.
 const STAGING: &str = "copying";
+/// The directory in [`STAGING`] that receives the download.
+const CHECKPOINT: &str = "checkpoint";
 /// How long an interrupted copy is retried. A source's pods may get a new link only when their
 /// kubelet next updates their Secrets, which takes up to 90 seconds.
 const RETRY_TIME: Duration = Duration::from_secs(120);
@@ -38,6 +40,9 @@ pub(crate) async fn take(
     progress: &Progress,
 ) -> anyhow::Result<()> {
     let staging = pod.file(path::VOLUME, STAGING);
+    let keys = pod.disk_keys();
+    let _scratch = pontoon_disk_key::unlock_scratch(&staging.join(CHECKPOINT), keys.is_some());
+
     let mut give_up_at = None;
     let checkpoint = loop {
         let error = match download(pod, request, &staging, progress).await {
@@ -63,6 +68,7 @@ pub(crate) async fn take(
     let dir = pod.data_dir();
     background::blocking(move || {
         let built = staging.join("node");
+        let _unlocked = pontoon_disk_key::unlock(&built, keys.as_ref())?;
         checkpoint.seed(&cluster, vec![Disk::at(&built)])?;
         fs::put(&built, &dir).with_context(|| format!("cannot create {}", dir.display()))?;
         remove(&staging)
@@ -105,7 +111,7 @@ async fn download(
         }
     };
     tokio::select! {
-        done = download.finish(staging.join("checkpoint"), &meter) => Ok(done?),
+        done = download.finish(staging.join(CHECKPOINT), &meter) => Ok(done?),
         never = report => never,
     }
 }

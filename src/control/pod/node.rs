@@ -140,6 +140,7 @@ async fn prepare_and_serve(
     if preparation == Preparation::Nothing {
         slices.claim_own_address();
     } else {
+        let _unlocked = volume::unlock(pod)?;
         restore::prepare(pod, &config, slices, preparation).await?;
         slices.claim_for_restore("loading the data".into());
     }

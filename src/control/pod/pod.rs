@@ -12,6 +12,7 @@ use serde_json::json;
 
 use pontoon_common::limits::LOG_SPACE_LOW;
 use pontoon_config as config;
+use pontoon_disk_key::Source;
 use pontoon_kube::launch::{NodeLaunch, env, path};
 use pontoon_kube::names::{CLIENT_PORT, METRICS_PORT, Names, PEER_PORT};
 
@@ -86,6 +87,12 @@ impl Pod {
     /// node never adopts another node's log from a reused volume.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.file(path::VOLUME, &format!("node-{}", self.launch.id))
+    }
+
+    /// The keys of the volume, if it is encrypted.
+    pub(crate) fn disk_keys(&self) -> Option<Source> {
+        let file = self.file(path::DISK_KEY, path::DISK_KEY_FILE);
+        self.launch.is_encrypted.then_some(Source::File(file))
     }
 
     /// This node as the first member of a cluster that starts with data.
@@ -165,6 +172,10 @@ impl Pod {
             extras.shard_directory = self.file(path::SHARDS, path::SHARD_DIRECTORY);
         }
 
+        if let Some(Source::File(file)) = self.disk_keys() {
+            extras.disk_key = file;
+        }
+
         // The operator reports an invalid list in the spec, which must not keep the node down.
         if self
             .launch
@@ -207,6 +218,7 @@ pub(crate) mod testing {
                 allow_list: String::new(),
                 is_shard: false,
                 is_held: false,
+                is_encrypted: false,
             },
             ip: [10, 0, 0, 1].into(),
             machine: "m1".into(),

@@ -260,6 +260,9 @@ async fn stage(
         }
         _ => {}
     }
+    let unlocked = pontoon_disk_key::unlock(staging, pod.disk_keys().as_ref());
+    let _unlocked = unlocked
+        .map_err(|error| Error::Io(staging.display().to_string(), std::io::Error::other(error)))?;
 
     let node = NewNode {
         id: pod.launch.id,

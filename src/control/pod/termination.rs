@@ -20,6 +20,9 @@ pub(crate) enum Failure {
 
 /// The exit code for `error`, if the operator distinguishes it from other errors.
 pub fn exit_code(error: &anyhow::Error) -> Option<i32> {
+    if pontoon_disk_key::is_key_error(error.as_ref()) {
+        return Some(pontoon_disk_key::EXIT_CODE.into());
+    }
     error.downcast_ref().map(|failure| match failure {
         Failure::VolumeCorrupt(_) => exit::VOLUME_CORRUPT,
         Failure::VolumeEmpty(_) => exit::VOLUME_EMPTY,

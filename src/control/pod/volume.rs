@@ -16,6 +16,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use pontoon_common::{background, data_dir, fs};
+use pontoon_disk_key::{Source, Unlocked};
 use pontoon_kube::launch::{Origin, RegionCopy, Restore, Restored, path};
 use pontoon_node::corruption;
 
@@ -106,6 +107,14 @@ pub(crate) async fn inspect(
         }
         Origin::Join | Origin::Existing => Preparation::Nothing,
     })
+}
+
+/// Unlocks the data directory as it is. Fails if an encrypted node lacks its keys, so that a
+/// restore or a recovery waits for them instead of failing.
+pub(crate) fn unlock(pod: &Pod) -> Result<Unlocked, pontoon_disk_key::Error> {
+    let keys = pod.disk_keys();
+    keys.as_ref().map(Source::read).transpose()?;
+    pontoon_disk_key::unlock_existing(&pod.data_dir(), keys.as_ref())
 }
 
 pub(crate) fn marked_corrupt(dir: &Path) -> Option<Failure> {
@@ -274,6 +283,29 @@ mod tests {
         fill(&pod);
         std::fs::write(pod.data_dir().join(data_dir::CORRUPT_MARKER), "a bit").unwrap();
         assert_eq!(offline(&pod), Err(Some(exit::VOLUME_CORRUPT)));
+    }
+
+    #[test]
+    fn a_missing_or_wrong_disk_key_has_its_own_exit_code() {
+        let (mut pod, _root) = example(recover());
+        pod.launch.is_encrypted = true;
+        let code = || {
+            unlock(&pod)
+                .err()
+                .map(|e| exit_code(&explain(&pod, e.into())))
+        };
+        let locked = Some(Some(pontoon_disk_key::EXIT_CODE.into()));
+        assert_eq!(code(), locked);
+
+        let file = pod.file(path::DISK_KEY, path::DISK_KEY_FILE);
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(&file, "1".repeat(64)).unwrap();
+        drop(pontoon_disk_key::unlock(&pod.data_dir(), pod.disk_keys().as_ref()).unwrap());
+        fill(&pod);
+        assert_eq!(code(), None);
+
+        std::fs::write(&file, "2".repeat(64)).unwrap();
+        assert_eq!(code(), locked);
     }
 
     #[test]

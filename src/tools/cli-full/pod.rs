@@ -34,12 +34,15 @@ enum Action {
     ///
     /// Serves /readyz and /livez on port 8080, and routes the Cache's Services while the node is
     /// the primary. Exit codes: 65 the volume is corrupt, 66 the volume has lost its data, 67 the
-    /// restore or recovery failed.
+    /// restore or recovery failed, 68 the disk key is missing or wrong.
     #[command(after_help = "Example:\n  pontoon pod node --log-format json")]
     Node {
         /// Run a node of a shard. POD_LAUNCH has the details
         #[arg(long)]
         sharded: bool,
+        /// Run a node with an encrypted volume. POD_LAUNCH has the details
+        #[arg(long)]
+        encrypted: bool,
     },
     /// Verify the newest full backup of the archive that POD_LAUNCH describes
     ///

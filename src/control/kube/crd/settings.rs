@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use pontoon_settings::{Kind, Setting};
+use pontoon_settings::{DOCUMENT_LEN_MAX, Kind, Setting};
 
 use super::{LIST_LEN_MAX, Schema};
 use crate::settings::{ALLOW_LIST, fields};
@@ -73,6 +73,7 @@ fn restrict(schema: &mut Schema, path: &str, setting: &Setting) {
             let message = "must be HARD SOFT SECONDS, such as \"32mb 8mb 60\"";
             schema.pattern(&path, 64, "(?i)([0-9]+([kmg]?b?) +){2}[0-9]+", message);
         }
+        Kind::Document(_) => schema.at(&path)["maxLength"] = json!(DOCUMENT_LEN_MAX),
         Kind::Version => {
             let message = "must be a version such as 7.4.0";
             schema.pattern(&path, 11, r"[0-9]{1,3}(\.[0-9]{1,3}){2}", message);

@@ -29,7 +29,7 @@ use crate::context::{Context, names};
 use crate::nodes::labelled;
 use crate::owned::Kind;
 use crate::pods;
-use crate::state::NAMESPACE;
+use crate::state::{NAMESPACE, State};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a pod may take to mount a volume and report the end of its log.
@@ -270,7 +270,11 @@ impl Archiver<'_> {
         }
 
         let name = format!("{claim}-archive-{}", now_ms());
-        let pod = pods::archiving(&ctx.options, cache, &name, volume, keeper(ctx, cache));
+        // A deletion may have removed the state already.
+        let recorded = State::watched(ctx, cache).and_then(|state| state.encryption.secret);
+        let disk_key = recorded.as_ref().or(cache.spec.disk_encryption.as_ref());
+        let owner = keeper(ctx, cache);
+        let pod = pods::archiving(&ctx.options, cache, &name, volume, disk_key, owner);
         ctx.create(cache, Kind::Pod, pod).await?;
 
         let api = ctx.api::<Pod>(cache);

@@ -188,7 +188,8 @@ fn merge(status: &mut CacheStatus, number: u16, shard: &CacheStatus) {
     }
 
     for own in &mut status.conditions {
-        let is_wanted = [condition::READY, condition::ARCHIVING].contains(&own.type_.as_str());
+        let is_wanted = [condition::READY, condition::ARCHIVING, condition::ENCRYPTED]
+            .contains(&own.type_.as_str());
         let is_bad = |c: &Condition| (c.status == "True") != is_wanted;
         let mut all = shard.conditions.iter();
         if let Some(other) = all.find(|c| c.type_ == own.type_ && is_bad(c) && !is_bad(own)) {
@@ -198,6 +199,20 @@ fn merge(status: &mut CacheStatus, number: u16, shard: &CacheStatus) {
             };
         }
     }
+
+    // Shard 0 has no such condition once its own volumes are unencrypted.
+    if status
+        .conditions
+        .iter()
+        .all(|c| c.type_ != condition::ENCRYPTED)
+    {
+        let mut all = shard.conditions.iter();
+        let unfinished = all.find(|c| c.type_ == condition::ENCRYPTED && c.status != "True");
+        status.conditions.extend(unfinished.cloned());
+    }
+    status.disk_key_ids.extend_from_slice(&shard.disk_key_ids);
+    status.disk_key_ids.sort();
+    status.disk_key_ids.dedup();
 
     if let Some(backup) = &mut status.backup {
         merge_backups(backup, number, &shard.backup.clone().unwrap_or_default());

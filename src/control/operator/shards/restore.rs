@@ -451,6 +451,7 @@ mod tests {
         let volume = Volume {
             disk_mib: 1,
             storage_class: None,
+            is_encrypted: false,
         };
         let mut joint = JointRestore {
             id: 0,

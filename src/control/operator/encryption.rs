@@ -1,0 +1,261 @@
+//! Follows `spec.diskEncryption`: checks its Secret, and records which keys the volumes need.
+//!
+//! The pods mount the user's Secret, and the nodes follow a change of its keys by themselves.
+//!
+//! Invariants:
+//! - A cache that is created with `spec.diskEncryption` never gets an unencrypted volume.
+//! - The pods switch to another Secret only if it opens their volumes.
+//! - While the Secret is unusable, a restart, a restore in place and the encryption of further
+//!   volumes wait, because the nodes could not start.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use pontoon_control::planner::DiskStatus;
+use pontoon_disk_key::Keys;
+use pontoon_kube::names::reason;
+use pontoon_kube::spec::DiskEncryption;
+
+use crate::owned::Kind;
+use crate::reconcile::Pass;
+use crate::state::{NodeRecord, State};
+use crate::status::Verdict;
+
+/// The pod annotation with the fingerprints of the Secret's keys.
+const KEY_IDS: &str = "pontoon.dev/disk-key-ids";
+
+/// The recorded encryption of a cache.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Record {
+    /// The Secret that the pods of encrypted volumes mount. After `spec.diskEncryption` is removed,
+    /// it stays until no such volume is left.
+    pub secret: Option<DiskEncryption>,
+    /// The fingerprint of the key that each node last reported, by node ID.
+    pub key_ids: BTreeMap<u64, String>,
+}
+
+impl Record {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Record::default()
+    }
+}
+
+/// What a pass has found in the Secret of [`Record::secret`].
+#[derive(Default)]
+pub(crate) struct Observation {
+    /// The fingerprints of its keys, starting with the current one; empty if it is unusable.
+    key_ids: Vec<String>,
+    /// Why that Secret, or the one that should replace it, cannot be used.
+    problem: Option<String>,
+}
+
+impl State {
+    /// The nodes of all volumes that are kept.
+    fn volumes(&self) -> impl Iterator<Item = &NodeRecord> {
+        let previous = self.previous.iter().flat_map(|previous| &previous.nodes);
+        let kept = self.kept.iter().map(|kept| &kept.node);
+        self.nodes.iter().chain(previous).chain(kept)
+    }
+
+    /// The fingerprints of the keys that the volumes need.
+    pub(crate) fn disk_key_ids(&self) -> BTreeSet<String> {
+        self.encryption.key_ids.values().cloned().collect()
+    }
+}
+
+impl Pass<'_> {
+    /// Whether a new volume is encrypted.
+    pub(crate) fn encrypts(&self) -> bool {
+        self.cache.spec.disk_encryption.is_some() && self.state.encryption.secret.is_some()
+    }
+
+    /// Whether a node's volume is encrypted and should not be, or the reverse.
+    pub(crate) fn has_wrong_encryption(&self, id: u64) -> bool {
+        let node = self.state.node(id);
+        node.is_some_and(|node| node.volume.is_encrypted != self.encrypts())
+    }
+
+    /// Whether a new node would fail to start, because the Secret is unusable.
+    pub(crate) fn awaits_disk_key(&self) -> bool {
+        self.encrypts() && self.encryption.key_ids.is_empty()
+    }
+
+    /// Whether a node would fail to start, because its Secret is unusable.
+    pub(crate) fn lacks_disk_key(&self, id: u64) -> bool {
+        let node = self.state.node(id);
+        self.encryption.key_ids.is_empty() && node.is_some_and(|node| node.volume.is_encrypted)
+    }
+
+    /// Builds the planner's view of the encryption.
+    pub(crate) fn disk_status(&self) -> DiskStatus {
+        let ids = || self.state.nodes.iter().map(|node| node.id);
+        let is_paused = self.awaits_disk_key();
+        let is_locked = |id: &u64| self.observed.is_locked(*id);
+        DiskStatus {
+            mismatched: ids()
+                .filter(|id| !is_paused && self.has_wrong_encryption(*id))
+                .collect(),
+            locked: ids().filter(is_locked).collect(),
+        }
+    }
+
+    /// Records the keys that the nodes report, and checks the Secret. A problem is reported, and
+    /// does not block repairs.
+    pub(crate) async fn observe_encryption(&mut self) -> anyhow::Result<()> {
+        self.note_disk_keys().await?;
+
+        let wanted = self.cache.spec.disk_encryption.clone();
+        if let Some(wanted) = &wanted
+            && self.state.encryption.secret.as_ref() != Some(wanted)
+            && let Err(error) = self.adopt_disk_secret(wanted).await
+        {
+            self.encryption.problem = Some(format!("{error:#}"));
+        }
+        let is_needed = self.state.volumes().any(|node| node.volume.is_encrypted);
+        if wanted.is_none() && !is_needed {
+            self.state.encryption.secret = None;
+        }
+
+        let is_in_use = self.state.nodes.iter().any(|node| node.volume.is_encrypted);
+        let problem = match self.state.encryption.secret.clone() {
+            Some(_) if wanted.is_none() && !is_in_use => None,
+            Some(secret) => match self.read_disk_keys(&secret).await {
+                Ok(key_ids) => {
+                    self.encryption.key_ids = key_ids;
+                    self.locked_node_problem(&secret)
+                }
+                Err(error) => Some(format!("{error:#}")),
+            },
+            None => is_in_use.then(|| {
+                "the volumes are encrypted; name their Secret in spec.diskEncryption".to_string()
+            }),
+        };
+        self.encryption.problem = self.encryption.problem.take().or(problem);
+        self.problems.extend(self.encryption.problem.clone());
+        Ok(())
+    }
+
+    async fn note_disk_keys(&mut self) -> anyhow::Result<()> {
+        let before = self.state.disk_key_ids();
+        let mut key_ids = self.state.encryption.key_ids.clone();
+        key_ids.extend(self.observed.disk_key_ids.clone());
+        key_ids.retain(|id, _| self.state.keeps_volume(*id));
+        self.state.encryption.key_ids = key_ids;
+
+        let after = self.state.disk_key_ids();
+        if let Some(key_id) = after
+            .first()
+            .filter(|_| after.len() == 1 && after != before)
+        {
+            let text = format!("the encrypted volumes need only the disk key {key_id}");
+            self.commit(reason::DISK_KEY, text).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the fingerprints of the keys in a Secret.
+    async fn read_disk_keys(&mut self, secret: &DiskEncryption) -> anyhow::Result<Vec<String>> {
+        let name = &secret.secret_name;
+        let entry = secret.key();
+        let keys = self.user_secret(name).await.and_then(|data| {
+            let text = data
+                .get(entry)
+                .with_context(|| format!("it has no entry {entry}"))?;
+            Keys::parse(text).with_context(|| format!("its entry {entry} is invalid"))
+        });
+
+        let context = || format!("cannot use the Secret {name} (spec.diskEncryption)");
+        Ok(keys.with_context(context)?.ids())
+    }
+
+    async fn adopt_disk_secret(&mut self, wanted: &DiskEncryption) -> anyhow::Result<()> {
+        let given = self.read_disk_keys(wanted).await?;
+        for node in &self.state.nodes {
+            if let Some(key_id) = self.state.encryption.key_ids.get(&node.id) {
+                ensure!(
+                    given.contains(key_id),
+                    "cannot use the Secret {} (spec.diskEncryption): it lacks the disk key \
+                     {key_id}, which the volumes need; add that key as a further line",
+                    wanted.secret_name
+                );
+            }
+        }
+        self.state.encryption.secret = Some(wanted.clone());
+        Ok(())
+    }
+
+    /// Explains why a node cannot open its volume although the Secret has valid keys.
+    fn locked_node_problem(&self, secret: &DiskEncryption) -> Option<String> {
+        let mut key_ids = self.state.encryption.key_ids.iter();
+        let (id, key_id) = key_ids.find(|(id, key_id)| {
+            self.observed.is_locked(**id) && !self.encryption.key_ids.contains(key_id)
+        })?;
+        Some(format!(
+            "the disk key is wrong: the volume of node {id} is intact, but needs the key {key_id}; \
+             add that key to the Secret {} as a further line",
+            secret.secret_name
+        ))
+    }
+
+    /// Annotates a pod whose keys have changed. Its kubelet then updates the mounted Secret at
+    /// once, instead of within 90 seconds.
+    pub(crate) async fn refresh_disk_keys(
+        &self,
+        node: &NodeRecord,
+        pod: &Pod,
+    ) -> anyhow::Result<()> {
+        let key_ids = self.encryption.key_ids.join(",");
+        let is_current = pod.annotations().get(KEY_IDS) == Some(&key_ids);
+        if !node.volume.is_encrypted || key_ids.is_empty() || is_current {
+            return Ok(());
+        }
+
+        let patch = json!({ "metadata": { "annotations": { KEY_IDS: key_ids } } });
+        let name = pod.name_any();
+        self.ctx.patch(self.cache, Kind::Pod, &name, patch).await
+    }
+
+    /// The condition `Encrypted`, if the cache has or should have encrypted volumes.
+    pub(crate) fn encrypted(&self) -> Option<Verdict> {
+        let nodes = &self.state.nodes;
+        let plain = nodes
+            .iter()
+            .filter(|node| !node.volume.is_encrypted)
+            .count();
+        let is_wanted = self.cache.spec.disk_encryption.is_some();
+        if !is_wanted && plain == nodes.len() {
+            return None;
+        }
+
+        let current = self.encryption.key_ids.first();
+        let key_of = |node: &NodeRecord| self.state.encryption.key_ids.get(&node.id);
+        let locked = nodes.iter().find(|node| self.observed.is_locked(node.id));
+        let (reason, message) = if let Some(problem) = &self.encryption.problem {
+            ("KeyUnavailable", problem.clone())
+        } else if let Some(NodeRecord { id, .. }) = locked {
+            let why = self.observed.objects[id].unavailable_reason();
+            ("KeyUnavailable", format!("node {id} {why}"))
+        } else if !is_wanted {
+            ("Decrypting", "replacing the encrypted volumes".into())
+        } else if plain > 0 {
+            ("Encrypting", "replacing the unencrypted volumes".into())
+        } else if let Some(key_id) = current
+            && !nodes.is_empty()
+            && nodes.iter().all(|node| key_of(node) == current)
+        {
+            return Some((true, "Encrypted", format!("all nodes use the key {key_id}")));
+        } else {
+            (
+                "KeyPending",
+                "waiting for the nodes to use the Secret's first key".into(),
+            )
+        };
+        Some((false, reason, message))
+    }
+}
