@@ -14,6 +14,7 @@ mod create;
 mod data;
 mod idempotency;
 mod imports;
+mod logins;
 mod monitoring;
 pub(crate) mod password_reads;
 mod plan_change;

@@ -9,6 +9,7 @@ pub mod exports;
 pub mod hot_keys;
 pub mod imports;
 pub mod key_deletion;
+pub mod logins;
 pub mod prompt;
 pub mod rules;
 mod session;
@@ -24,6 +25,7 @@ use browser::Browser;
 use exports::Exports;
 use imports::Importer;
 use key_deletion::KeyDeletions;
+use logins::Logins;
 use rules::RulesCopier;
 use settings::Settings;
 use users::Users;
@@ -35,6 +37,7 @@ pub struct ServiceAdmin {
     pub settings: Arc<Settings>,
     pub workloads: Arc<Workloads>,
     pub users: Arc<Users>,
+    pub logins: Logins,
     pub rules: Arc<RulesCopier>,
     pub imports: Arc<Importer>,
     pub exports: Exports,
@@ -48,6 +51,7 @@ impl ServiceAdmin {
         let settings = Arc::new(Settings::new(services.clone(), rules.clone()));
         let workloads = Workloads::new(services, settings.clone());
         let users = Users::new(services.clone(), events.clone(), rules.clone());
+        let logins = Logins::new(services.clone(), settings.clone());
         let imports = Arc::new(Importer::new(
             services.clone(),
             events.clone(),
@@ -60,6 +64,7 @@ impl ServiceAdmin {
             settings,
             workloads: Arc::new(workloads),
             users: Arc::new(users),
+            logins,
             rules,
             imports,
             exports: Exports::default(),

@@ -16,10 +16,11 @@ use pontoon_backup::rules::SavedRules;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::Services;
 use pontoon_control::http;
+use pontoon_resp::Value;
 use pontoon_settings::SETTINGS;
 
 use crate::rules::RulesCopier;
-use crate::session::{CommandError, execute, texts};
+use crate::session::{CommandError, execute};
 use locks::SettingsLocks;
 
 /// A service setting and its current value.
@@ -57,7 +58,12 @@ impl Settings {
         words.extend(SETTINGS.iter().map(|s| s.name));
         let reply = execute(&mut session, &words).await?;
 
-        let pairs = texts(&reply);
+        // The values are not shortened, because a document is edited and written back.
+        let values = reply.as_slice().unwrap_or_default().iter();
+        let text = |value: &Value| {
+            String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+        };
+        let pairs: Vec<String> = values.map(text).collect();
         let settings = SETTINGS.iter().filter_map(|s| {
             let at = pairs.iter().step_by(2).position(|name| name == s.name)?;
             Some(Set {

@@ -339,14 +339,15 @@ impl Users {
         Ok(users.collect())
     }
 
-    /// Creates an ACL user and returns its generated password.
+    /// Creates an ACL user. Without a `password`, only certificates and tokens sign in as it.
     pub async fn add(
         &self,
         id: &str,
         name: &str,
         access: &Access,
         durability: UserDurability,
-    ) -> Result<String, Error> {
+        password: Option<&str>,
+    ) -> Result<(), Error> {
         let users = self.list(id).await?;
         if users.iter().any(|u| u.name == name) {
             return Err(Error::Conflict(format!("user {name:?} already exists")));
@@ -358,8 +359,8 @@ impl Users {
             )));
         }
 
-        let password = secret::make();
-        let mut rules = vec!["reset".into(), "on".into(), format!(">{password}")];
+        let mut rules = vec!["reset".into(), "on".into()];
+        rules.extend(password.map(|password| format!(">{password}")));
         rules.extend(access.rules(None)?);
         // Omit the rule for the default mode, because nodes of earlier releases reject
         // `durability=`.
@@ -367,8 +368,14 @@ impl Users {
             rules.push(durability.rule());
         }
 
-        self.apply_user_rules(id, name, &rules).await?;
-        Ok(password)
+        self.apply_user_rules(id, name, &rules).await
+    }
+
+    /// Removes all passwords of a user.
+    pub async fn remove_password(&self, id: &str, name: &str) -> Result<(), Error> {
+        // The lookup keeps ACL SETUSER from creating a user that does not exist.
+        self.get(id, name).await?;
+        self.apply_user_rules(id, name, &["resetpass".into()]).await
     }
 
     pub async fn get(&self, id: &str, name: &str) -> Result<User, Error> {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a checked command is posted, because its arguments do not belong in a URL.
 
+mod login_routes;
+mod logins;
 mod permissions;
 pub(crate) mod routes;
 
@@ -13,6 +15,7 @@ use maud::{Markup, html};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_admin::logins::ServiceLogins;
 use pontoon_console_service_admin::users::access::{Access, UserUpdate};
 use pontoon_console_service_admin::users::check::{CheckedCommand, CommandVerdict};
 use pontoon_console_service_admin::users::permissions::List;
@@ -28,7 +31,7 @@ use super::problem::Path;
 use super::standby;
 use super::tabs::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
-use permissions::{durability_field, durability_label, preset_field};
+use permissions::{durability_field, durability_label, no_password_field, preset_field};
 use routes::DEFAULT_OVERLAP_S;
 
 /// The page's choices for how long the old password stays valid after a rotation, in seconds.
@@ -49,7 +52,7 @@ enum Outcome {
     },
 }
 
-/// Renders the Users tab, or its page for `remove=NAME`, `edit=NAME` or `new=limited`.
+/// Renders the Users tab, or the page that the query names: `remove`, `edit`, `logins` or `new`.
 pub(crate) async fn show(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -60,6 +63,13 @@ pub(crate) async fn show(
         confirm_removal(&caller, &id, name)
     } else if let Some(name) = query.get("edit") {
         permissions::edit_page(&caller, &id, name, &state).await
+    } else if let Some(name) = query.get("logins") {
+        let page = logins::Page {
+            caller: &caller,
+            id: &id,
+            name,
+        };
+        page.render(&state, None).await
     } else if query.contains_key("new") {
         permissions::new_page(&caller, &id, &state)
     } else {
@@ -75,6 +85,7 @@ fn confirm_removal(caller: &SessionUser, id: &str, name: &str) -> Result<Respons
         title: &format!("Remove the user {name}?"),
         consequences: html! {
             p { "Clients that use this user are disconnected, and its password stops working." }
+            p { "Its certificates from the console are revoked, and its token rules are removed." }
         },
         action: &path,
         hidden: &[("action", "remove"), ("name", name)],
@@ -119,6 +130,12 @@ async fn render(
         users => users,
     };
 
+    // The summary of the logins is optional, because each user's own page reports an error.
+    let logins = match &users {
+        Ok(_) => caller.operations.logins(id).await.unwrap_or_default(),
+        Err(_) => ServiceLogins::default(),
+    };
+
     let may_check = caller.operations.may(Role::Operator).is_ok();
     let may_change = may_check && !standby::status::is_standby(caller, id);
     let path = Tab::Users.path(id);
@@ -138,7 +155,7 @@ async fn render(
                 }
             }
             @match &users {
-                Ok(users) => { (user_table(caller, users, &path, may_change)) }
+                Ok(users) => { (user_table(caller, id, users, &logins, may_change)) }
                 Err(error) => { (unavailable(error)) }
             }
         }
@@ -154,6 +171,7 @@ async fn render(
                     (add.input("user-name", "name", "Name").required())
                     (preset_field(add, Preset::All))
                     (durability_field(add))
+                    (no_password_field(add))
                     button name="action" value="add" { "Add a user" }
                 }
                 form.card method="post" action=(path) {
@@ -233,11 +251,18 @@ fn durability_form(caller: &SessionUser, user: &User, path: &str) -> Markup {
     }
 }
 
-fn user_table(caller: &SessionUser, users: &[User], path: &str, may_change: bool) -> Markup {
+fn user_table(
+    caller: &SessionUser,
+    id: &str,
+    users: &[User],
+    logins: &ServiceLogins,
+    may_change: bool,
+) -> Markup {
+    let path = &Tab::Users.path(id);
     let rows = html! {
         thead {
             tr {
-                th { "Name" } th { "Permissions" } th { "Durability" }
+                th { "Name" } th { "Permissions" } th { "Logins" } th { "Durability" }
                 th { span.hidden { "Actions" } }
             }
         }
@@ -246,6 +271,13 @@ fn user_table(caller: &SessionUser, users: &[User], path: &str, may_change: bool
                 tr {
                     td.name { (user.name) }
                     td { (permissions::summary(user)) }
+                    td {
+                        (logins::summary(logins, &user.name))
+                        a href=(logins::path(id, &user.name))
+                            aria-label={ "Certificates and tokens of " (user.name) } {
+                            "Certificates and tokens"
+                        }
+                    }
                     td {
                         @if may_change { (durability_form(caller, user, path)) }
                         @else { (durability_label(UserDurability::of(user))) }
@@ -283,6 +315,15 @@ pub(crate) async fn submit(
                 "set-limits" | "set-preset" => {
                     permissions::edit_page(&caller, &id, field(&fields, "name"), &form).await
                 }
+                action if logins::ACTIONS.contains(&action) => {
+                    let name = field(&fields, "name");
+                    let page = logins::Page {
+                        caller: &caller,
+                        id: &id,
+                        name,
+                    };
+                    page.render(&form, None).await
+                }
                 _ => render(&caller, &id, &form, None).await,
             };
             page.map_err(fail)
@@ -297,6 +338,9 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
     let name = input::trim(field(fields, "name"));
     let result = match field(fields, "action") {
         "add" | "add-limited" => return add_user(caller, id, name, fields).await,
+        action if logins::ACTIONS.contains(&action) => {
+            return logins::Page { caller, id, name }.perform(fields).await;
+        }
         "check" => return check_command(caller, id, name, field(fields, "command")).await,
         "set-limits" | "set-preset" => {
             let update = UserUpdate {
@@ -356,6 +400,14 @@ async fn add_user(
         .cloned()
         .map(UserDurability::try_from);
     let durability = durability.transpose().at("durability")?.unwrap_or_default();
+
+    if input::switch(field(fields, "without_password")).unwrap_or(false) {
+        let operations = &caller.operations;
+        let added = operations.add_user_without_password(id, name, &access, durability);
+        added.await.map_err(|error| at_list_or("name", error))?;
+        let notice = format!("The user {name} was created. Add a certificate or a token rule.");
+        return Ok(redirect_with_notice(&logins::path(id, name), &notice));
+    }
 
     let added = caller
         .operations

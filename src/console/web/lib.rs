@@ -9,6 +9,7 @@ mod acl_users;
 mod alerts;
 mod api;
 mod backups;
+mod body_limit;
 mod browser;
 mod conn_limit;
 mod create;
@@ -65,8 +66,6 @@ use user::Peer;
 
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-/// How long to drain a body whose declared length exceeds the limit.
-const OVERSIZED_BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// The idle time before TCP keepalive probes start, in seconds.
 const TCP_KEEPALIVE_S: u64 = 60;
 
@@ -158,8 +157,8 @@ fn router(console: Arc<Console>) -> Router {
         .method_not_allowed_fallback(method_not_allowed)
         .layer(from_fn(run_to_completion))
         .layer(from_fn(proxy::long_requests::respond_in_time))
-        .layer(DefaultBodyLimit::max(limits::CONSOLE_BODY_LEN))
-        .layer(from_fn(buffer_body))
+        .layer(DefaultBodyLimit::max(body_limit::SETTINGS_BODY_LEN))
+        .layer(from_fn(body_limit::buffer_body))
         .layer(from_fn_with_state(console.clone(), proxy::identify_client))
         .layer(from_fn(proxy::fit_response))
         .layer(from_fn_with_state(console.clone(), add_security_headers))
@@ -203,32 +202,6 @@ async fn run_to_completion(request: Request, next: Next) -> Response {
     });
     let task = task.await;
     task.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
-}
-
-/// Reads the whole body before any handler responds. Closing a connection while the client is still
-/// sending would lose the response, such as a 401 or 413.
-async fn buffer_body(request: Request, next: Next) -> Response {
-    let declared_len = request.headers().get(header::CONTENT_LENGTH);
-    let declared_len = declared_len.and_then(|len| len.to_str().ok()?.parse::<usize>().ok());
-    let too_long = declared_len.is_some_and(|len| len > limits::CONSOLE_BODY_LEN);
-    // A client that waits for `100 Continue` may never send its oversized body.
-    let timeout = if too_long {
-        OVERSIZED_BODY_TIMEOUT
-    } else {
-        HANDSHAKE_TIMEOUT
-    };
-
-    let (parts, body) = request.into_parts();
-    // Read past the limit, so that a moderately oversized body is drained.
-    let read = axum::body::to_bytes(body, limits::CONSOLE_BODY_LEN * 4);
-    match tokio::time::timeout(timeout, read).await {
-        Ok(Ok(body)) if body.len() <= limits::CONSOLE_BODY_LEN => {
-            next.run(Request::from_parts(parts, body.into())).await
-        }
-        Ok(_) => Problem::too_long().into_response(),
-        Err(_) if too_long => Problem::too_long().into_response(),
-        Err(_) => StatusCode::REQUEST_TIMEOUT.into_response(),
-    }
 }
 
 /// The host name in the browser's address bar. A proxy may have rewritten the `Host` header.

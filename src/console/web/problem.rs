@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use utoipa::{IntoResponses, ToSchema};
 
-use pontoon_console_provisioning::{Error, limits};
+use pontoon_console_provisioning::Error;
 
 /// An error response.
 #[derive(Debug, Serialize, ToSchema)]
@@ -71,11 +71,8 @@ impl Problem {
     }
 
     /// The error for a request body that exceeds the size limit.
-    pub(crate) fn too_long() -> Problem {
-        let message = format!(
-            "the request body exceeds the limit of {} bytes",
-            limits::CONSOLE_BODY_LEN
-        );
+    pub(crate) fn too_long(limit: usize) -> Problem {
+        let message = format!("the request body exceeds the limit of {limit} bytes");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-long", message)
     }
 

@@ -556,6 +556,7 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(
             ("users", one + "/users", "h1"),
             ("new-limited-user", one + "/users?new=limited", "h1"),
             ("edit-user", one + "/users?edit=app", "h1"),
+            ("user-logins", one + "/users?logins=app", "h1"),
             ("remove-user", one + "/users?remove=app", "h1"),
             ("logs", one + "/logs", "h1"),
             ("slow", one + "/slow", "table"),

@@ -150,6 +150,8 @@ class Possessions:
                 api("POST", f"/{kind}s", name=name, role="operator")
             case "user":
                 api("POST", self.path + "/users", name=name, preset="read-only")
+            case "certificate":
+                return api("POST", self.path + "/client-certificates", user="default")["serial"]
             case "restriction":
                 # Only single sign-on leads to a restriction, and this test has no provider.
                 row = (name, self.lasting["organization"])

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use pontoon_common::secret;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::users::access::{Access, UserUpdate};
 use pontoon_console_service_admin::users::check::{CheckedCommand, CommandVerdict};
@@ -77,23 +78,46 @@ impl Operations {
         access: &Access,
         durability: UserDurability,
     ) -> Result<String, Error> {
+        let password = secret::make();
+        let created = self.create_user(id, name, access, durability, Some(&password));
+        created.await.map(|()| password.clone())
+    }
+
+    /// Creates an ACL user that signs in only with certificates and tokens.
+    pub async fn add_user_without_password(
+        &self,
+        id: &str,
+        name: &str,
+        access: &Access,
+        durability: UserDurability,
+    ) -> Result<(), Error> {
+        self.create_user(id, name, access, durability, None).await
+    }
+
+    async fn create_user(
+        &self,
+        id: &str,
+        name: &str,
+        access: &Access,
+        durability: UserDurability,
+        password: Option<&str>,
+    ) -> Result<(), Error> {
         self.authorize_change(id)?;
         self.check_not_standby(id, "users")?;
         let name = member_name(name)?;
         let _guard = self.console.admin.settings.locks.lock(id).await;
-        let password = self
-            .console
-            .admin
-            .users
-            .add(id, &name, access, durability)
-            .await?;
+        let users = &self.console.admin.users;
+        users.add(id, &name, access, durability, password).await?;
 
         let mut text = format!("user {name} created with {}", access.summary());
         if durability != UserDurability::Default {
             text += &format!(" and durability {}", durability.name());
         }
+        if password.is_none() {
+            text += ", without a password";
+        }
         self.note(Some(id), "user", &text);
-        Ok(password)
+        Ok(())
     }
 
     /// Changes a user's access or durability mode, and returns the user.
@@ -158,12 +182,12 @@ impl Operations {
         users.has_password(id, name, password).await
     }
 
-    /// Removes a user of a service, and disconnects it.
+    /// Removes a user of a service with its certificates and token rules, and disconnects it.
     ///
     /// # Errors
     /// Fails if there is no such user, or if `name` is the default user.
     pub async fn remove_user(&self, id: &str, name: &str) -> Result<(), Error> {
-        self.authorize_change(id)?;
+        let service = self.authorize_change(id)?;
         self.check_not_standby(id, "users")?;
         if name == "default" {
             return Err(Error::Invalid(
@@ -172,6 +196,7 @@ impl Operations {
             ));
         }
         let _guard = self.console.admin.settings.locks.lock(id).await;
+        self.console.admin.logins.remove_all(&service, name).await?;
         self.console.admin.users.remove(id, name).await?;
         self.note(Some(id), "user", &format!("user {name} removed"));
         Ok(())

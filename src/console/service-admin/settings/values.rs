@@ -49,6 +49,8 @@ fn convert(kind: Kind, value: &str) -> Result<String, String> {
             }
             items.join(" ")
         }
+        // Browsers send every line break of a text area as CRLF.
+        Kind::Document(_) => value.lines().collect::<Vec<_>>().join("\n"),
         Kind::Subcommands => input::list(value).join(" "),
         Kind::Number(_, _, Unit::Milliseconds) => input::milliseconds(value)?.to_string(),
         Kind::Number(_, _, Unit::Seconds) => input::seconds(value)?.to_string(),
@@ -121,6 +123,14 @@ pub fn event_letters(value: &str) -> BTreeSet<char> {
     value.replace('A', "g$lshzxetd").chars().collect()
 }
 
+/// Quotes a value for an event or an error. A document is described only by its length.
+pub fn quoted(name: &str, value: &str) -> String {
+    match Setting::named(name).map(|setting| setting.kind) {
+        Some(Kind::Document(_)) if !value.is_empty() => format!("a text of {} bytes", value.len()),
+        _ => format!("{value:?}"),
+    }
+}
+
 /// Whether setting the value `given` would keep the value `current`, which the primary reported.
 pub fn is_same(setting: &Setting, given: &str, current: &str) -> bool {
     let Ok(given) = normalize(setting, given) else {
@@ -148,6 +158,7 @@ pub fn is_same(setting: &Setting, given: &str, current: &str) -> bool {
                 .iter()
                 .all(|(class, own)| current.get(class) == Some(own))
         }
+        Kind::Document(_) => normalize(setting, current).is_ok_and(|current| current == given),
         Kind::Version => {
             let given = given.split('.').map(str::parse::<u8>);
             given.eq(current.split('.').map(str::parse::<u8>))
@@ -167,6 +178,7 @@ mod tests {
             ("allow-list", "10.0.0.1 ::1", "::1 10.0.0.1/32", "::1"),
             ("restricted-commands", "debug keys", "KEYS debug", ""),
             ("notify-keyspace-events", "AK", "Kg$lshzxetd", "AKn"),
+            ("token-rules", "[\r\n]", "\u{feff}[\n]\r\n", "[]"),
             ("reported-version", "8.4.0", "8.04.0", "8.4.1"),
             (
                 "client-output-buffer-limit",

@@ -65,6 +65,7 @@ pub(super) fn new_page(
             (form.input("user-name", "name", "Name").required())
             (list_fields(form, &Permissions::initial()))
             (durability_field(form))
+            (no_password_field(form))
             div.actions {
                 button name="action" value="add-limited" { "Create user" }
                 a.button.plain href=(path) { "Cancel" }
@@ -201,6 +202,11 @@ pub(super) fn durability_field(form: &FormState) -> Markup {
             .hint("Async writes are faster, but a crash can lose the last ones. Use sync for \
                    locks and queues. Eviction applies to both modes."))
     }
+}
+
+pub(super) fn no_password_field(form: &FormState) -> Markup {
+    let label = "Sign in only with certificates and tokens";
+    html! { (form.checkbox("without-password", "without_password", label)) }
 }
 
 fn preset_label(preset: Preset) -> &'static str {

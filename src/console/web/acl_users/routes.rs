@@ -32,6 +32,7 @@ pub(crate) fn api() -> OpenApiRouter<Arc<Console>> {
         .routes(routes!(show_user, change_user, remove_user))
         .routes(routes!(check_user))
         .routes(routes!(check_password))
+        .merge(super::login_routes::api())
 }
 
 /// Options for a password rotation.
@@ -138,12 +139,14 @@ struct NewUser {
     permissions: Option<Permissions>,
     /// The durability mode of the user's connections. Defaults to the service's setting.
     durability: Option<UserDurability>,
+    /// Whether the user signs in only with certificates and tokens. Defaults to false.
+    without_password: Option<bool>,
 }
 
 /// A generated password. It is returned only once.
 #[derive(Debug, Serialize, ToSchema)]
 struct UserPassword {
-    /// The password.
+    /// The password; empty for a user without one.
     password: String,
 }
 
@@ -160,9 +163,13 @@ async fn add_user(
     let access = access.ok_or_else(|| Error::Invalid("give preset or permissions".into()))?;
 
     let durability = new.durability.unwrap_or_default();
-    let password = operations
-        .add_user_with(&id, &new.name, &access, durability)
-        .await?;
+    let password = if new.without_password == Some(true) {
+        let added = operations.add_user_without_password(&id, &new.name, &access, durability);
+        added.await.map(|()| String::new())?
+    } else {
+        let added = operations.add_user_with(&id, &new.name, &access, durability);
+        added.await?
+    };
     Ok((StatusCode::CREATED, Json(UserPassword { password })))
 }
 
@@ -252,7 +259,7 @@ async fn check_password(
     Ok(Json(PasswordVerdict { valid }))
 }
 
-/// Removes an ACL user and closes its connections.
+/// Removes an ACL user with its certificates and token rules, and closes its connections.
 #[utoipa::path(delete, path = "/api/v1/services/{id}/users/{name}", security(("token" = [])),
     params(("id" = String, Path), ("name" = String, Path)),
     responses((status = 204), (status = 422, body = ErrorBody), CommonErrors))]

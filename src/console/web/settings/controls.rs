@@ -7,7 +7,7 @@ use pontoon_console_controller::operations::settings::save::{Reason, Refusal};
 use pontoon_console_service_admin::settings::labels::{
     BACKUP_HOUR, MAINTENANCE_DAY, MAINTENANCE_HOUR, RELEASE,
 };
-use pontoon_console_service_admin::settings::values::event_letters;
+use pontoon_console_service_admin::settings::values::{event_letters, quoted};
 use pontoon_control::model::Day;
 use pontoon_settings::{Kind, Setting, Unit};
 
@@ -53,6 +53,7 @@ pub(super) const BUFFER_LIMITS: [(&str, &str); 3] = [
 pub(super) enum Control {
     Text,
     List,
+    Document,
     Switch,
     Select,
     Events,
@@ -69,6 +70,7 @@ impl Control {
         }
         match kind_of(name) {
             Kind::Addresses | Kind::Commands => Control::List,
+            Kind::Document(_) => Control::Document,
             Kind::Bool => Control::Switch,
             Kind::Word(_) => Control::Select,
             Kind::Events => Control::Events,
@@ -161,6 +163,7 @@ pub(super) fn describe(name: &str, value: &str) -> String {
         _ if value.is_empty() => "empty".into(),
         (BACKUP_HOUR | MAINTENANCE_HOUR, _) => format!("{value:0>2}:00"),
         (MAINTENANCE_DAY, _) => capitalized(value),
+        (_, Control::Document) => quoted(name, value),
         (_, Control::Switch) => if value == "yes" { "on" } else { "off" }.into(),
         (_, Control::Select) => {
             let labels = Setting::named(name).map_or(&[][..], |setting| setting.choice_labels);

@@ -115,7 +115,7 @@ impl Draft {
     /// The value that the next save expects to replace, if the setting was edited.
     pub(super) fn original(&self, name: &str) -> Option<&String> {
         match self.reason(name) {
-            Some(Reason::Stale { current }) => Some(current),
+            Some(Reason::Stale { current, .. }) => Some(current),
             _ => self.fields.get(&original_field(name)),
         }
     }

@@ -176,7 +176,7 @@ impl SettingsForm<'_> {
         let initial = controls::fill(name, original);
         let control = match Control::of(name) {
             Control::Text => form.input(name, name, label),
-            Control::List => form.textarea(name, name, label),
+            Control::List | Control::Document => form.textarea(name, name, label),
             Control::Switch => form.checkbox(name, name, label),
             Control::Select => form.select(name, name, label, self.options(name, original)),
             Control::Events => return self.fieldset(name, label, &self.event_boxes(&initial)),
@@ -240,7 +240,7 @@ impl SettingsForm<'_> {
 
     fn error(&self, name: &str) -> Option<String> {
         Some(match self.draft.reason(name)? {
-            Reason::Stale { current } => format!(
+            Reason::Stale { current, .. } => format!(
                 "This was changed after you opened the page, and is now {}. Save again to replace \
                  it with your value.",
                 self.describe(name, current)

@@ -57,8 +57,11 @@ pub enum Reason {
     Invalid(String),
     #[error("{0}")]
     Unavailable(String),
-    #[error("the value was changed and is now {current:?}; expect that value to replace it")]
-    Stale { current: String },
+    #[error(
+        "the value was changed and is now {}; expect that value to replace it",
+        values::quoted(name, current)
+    )]
+    Stale { name: &'static str, current: String },
     #[error("your address {0} is not on the new allow-list; confirm to apply it anyway")]
     LocksOut(IpAddr),
 }
@@ -169,7 +172,8 @@ impl Operations {
             return Ok(Outcome::Refused(refusals));
         }
         for (name, value) in &for_server {
-            self.note(Some(id), "setting", &format!("{name} set to {value:?}"));
+            let value = values::quoted(name, value);
+            self.note(Some(id), "setting", &format!("{name} set to {value}"));
         }
 
         self.store_general(id, &accepted, request.upgrade_now)?;
@@ -206,7 +210,7 @@ impl Operations {
                     return Ok(None);
                 }
             } else if !is_same_value(name, expected, &current) {
-                return Err(Reason::Stale { current });
+                return Err(Reason::Stale { name, current });
             }
         }
 
