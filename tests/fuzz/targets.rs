@@ -26,6 +26,8 @@ pub(crate) type Target = fn(&[u8]);
 pub(crate) const ALL: &[(&str, Target)] = &[
     ("resp", resp),
     ("rest", pontoon_rest::fuzz::exchange),
+    ("token", pontoon_login::fuzz::token),
+    ("certificate", pontoon_login::fuzz::certificate),
     ("dump", dump),
     ("rdb_file", rdb_file),
     ("glob", globs),

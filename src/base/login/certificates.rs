@@ -86,12 +86,13 @@ struct Authority {
 impl Authorities {
     /// Parses PEM text. An empty text has no CAs.
     pub fn parse(text: &str) -> Result<Authorities, InvalidPem> {
+        let sections = sections(text, SectionKind::Certificate, "CERTIFICATE")?;
+        Authorities::from_der(sections.into_iter().map(CertificateDer::from).collect())
+    }
+
+    pub fn from_der(certificates: Vec<CertificateDer<'static>>) -> Result<Authorities, InvalidPem> {
         let mut authorities = Vec::new();
-        for (der, number) in sections(text, SectionKind::Certificate, "CERTIFICATE")?
-            .into_iter()
-            .zip(1..)
-        {
-            let der = CertificateDer::from(der);
+        for (der, number) in certificates.into_iter().zip(1..) {
             let anchor = webpki::anchor_from_trusted_cert(&der);
             let anchor = anchor.map_err(|_| InvalidPem::Corrupt(number))?.to_owned();
             authorities.push(Authority {

@@ -4,6 +4,8 @@
 //! Invariants: nothing here does I/O or reads a clock, and no error contains a token or a key.
 
 pub mod certificates;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod keys;
 mod rules;
 pub mod token;

@@ -163,6 +163,7 @@ impl Env for SystemEnv {
             let certificate = tls::client::Certificate::open(pair.clone())?;
             let listener = tls_policy::Listener::new(config.client_addr.ip(), pair, &certificate)?;
             server.live.tls.set_listener(listener);
+            pontoon_server::logins::spawn_tasks(server, crate::issuer_keys::fetch);
             tls::files::watch(&certificate, tls::files::POLL_EVERY);
 
             let acceptor = tokio_rustls::TlsAcceptor::from(certificate.server_config()?);

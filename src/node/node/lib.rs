@@ -12,6 +12,7 @@ mod disk_limits;
 mod encryption;
 mod engine;
 pub mod env;
+mod issuer_keys;
 mod lifecycle;
 pub mod limits;
 pub mod preflight;

@@ -66,6 +66,14 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The reason that ACL LOG shows. A login without a command is one by a certificate.
+    pub(crate) fn reason_name(&self) -> &'static str {
+        match self.reason {
+            Reason::Auth if self.object.is_empty() => "tls-cert",
+            reason => reason.name(),
+        }
+    }
+
     fn bytes(&self) -> usize {
         size_of::<Entry>() + self.object.len() + self.user.len() + self.client.capacity()
     }

@@ -19,14 +19,19 @@ use super::Server;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Server {
-    /// Applies the allow-list and the ACL users from `rules` (the service's stored users and
-    /// settings), so that both are enforced while the data is still loading.
+    /// Applies the allow-list, the settings for logins and the ACL users from `rules` (the
+    /// service's stored users and settings), so that they are enforced while the data is loading.
     pub fn enforce_while_loading(&self, rules: &Rules) -> anyhow::Result<()> {
         // Without that setting, the list from the node's configuration stays in force.
         if rules.settings.contains_key(&b"allow-list"[..]) {
             let allow = rules.allow_list().parse::<Allow>().unwrap_or_default();
             self.live.allow.store(Arc::new(allow));
         }
+
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let settings = rules.settings.iter();
+        let settings = settings.map(|(name, value)| (text(name), text(value)));
+        self.live.logins.adopt(self, &settings.collect());
 
         let mut tables = pontoon_keyspace::new_keyspace(0, Seed::default());
         rules.write(&mut tables, &mut Effects::default())?;

@@ -20,6 +20,7 @@ use super::clients::Client;
 use super::dispatch::wall_us;
 use super::pubsub::Kind;
 use super::{Server, Session, commands};
+use crate::logins::tokens::Validity;
 
 /// A sentinel for "not looked up yet". It differs from every real version of the user table.
 const NO_VERSION: u64 = u64::MAX;
@@ -104,6 +105,7 @@ impl Identity {
 impl Session {
     /// Authenticates the session as `user`.
     pub fn log_in(&mut self, user: &Bytes) {
+        self.client.credentials.set_validity(Validity::Unlimited);
         self.login.authenticated = true;
         self.set_user(user.clone());
     }
@@ -187,7 +189,23 @@ pub fn log_denial(
         Reason::Auth => &counters.denied_auth,
     };
     counter.fetch_add(1, Relaxed);
+    add_entry(server, session, (reason, object), user, log_len_max(core));
+}
 
+/// Records that a client's certificate has the `name` of no enabled user.
+pub(crate) fn log_unknown_certificate(server: &Server, session: &Session, name: Bytes) {
+    // Waiting for the engine's lock would stall the other connections of this thread.
+    let len_max = server.live.acl_log_len_max.load(Relaxed);
+    add_entry(server, session, (Reason::Auth, b""), name, len_max);
+}
+
+fn add_entry(
+    server: &Server,
+    session: &Session,
+    (reason, object): (Reason, &[u8]),
+    user: Bytes,
+    len_max: usize,
+) {
     let in_transaction = session.multi.is_some() || session.execution.is_nested;
     session.publish_info();
     let now = wall_us() / 1000;
@@ -207,7 +225,7 @@ pub fn log_denial(
             created_ms: now,
             updated_ms: now,
         },
-        log_len_max(core),
+        len_max,
     );
 }
 

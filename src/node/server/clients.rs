@@ -22,6 +22,7 @@ pub use self::registry::Clients;
 pub(crate) use self::registry::shard_of;
 use crate::durability::ClientDurability;
 use crate::limits::SUBSCRIBER_BACKLOG_MAX;
+use crate::logins::Credentials;
 
 /// The shared part of a connection: its CLIENT LIST fields and its inbox of pushed messages.
 pub struct Client {
@@ -83,6 +84,7 @@ pub struct Client {
     /// The session runs the requests of an HTTP connection, which may be at another node.
     pub(crate) is_http: AtomicBool,
     pub(crate) durability: ClientDurability,
+    pub(crate) credentials: Credentials,
 }
 
 /// Estimated bytes that a connection uses apart from its buffers: its task, session and parser.

@@ -20,6 +20,7 @@ mod standby;
 pub(crate) mod steps;
 mod tally;
 pub(crate) mod tiering;
+mod tokens;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -319,6 +320,7 @@ impl Request<'_> {
         if let Some(shards) = server.live.shards() {
             self.check_other_shards(shards, queues)?;
         }
+        self.await_token(queues)?;
         if queues {
             return Ok(Action::Queue(flags));
         }

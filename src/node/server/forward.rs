@@ -38,6 +38,7 @@ use super::session::{Multi, ReplyMode};
 use super::{Server, Session, invalidation};
 use crate::durability::Choice;
 use crate::limits::{PRIMARY_CONNECT_TIMEOUT, PRIMARY_WAIT_SECONDS_MAX};
+use crate::logins::tokens::Validity;
 
 pub use frames::{Framed, StateSender};
 pub use links::Links;
@@ -205,6 +206,9 @@ struct Capabilities {
     /// See [`Client::is_guest`].
     is_guest: bool,
     is_http: bool,
+    /// How long the login lasts. `None` if the sending node does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    validity: Option<Validity>,
 }
 
 impl Capabilities {
@@ -219,6 +223,7 @@ impl Capabilities {
             routed_from: None,
             is_guest: client.is_guest.load(Relaxed),
             is_http: client.is_http(),
+            validity: Some(client.credentials.validity()),
         }
     }
 
@@ -238,6 +243,9 @@ impl Capabilities {
         }
         if let Some(choice) = self.durability {
             client.durability.choose(choice);
+        }
+        if let Some(validity) = self.validity {
+            client.credentials.set_validity(validity);
         }
     }
 

@@ -31,6 +31,7 @@ pub mod http;
 pub mod invalidation;
 pub mod limits;
 pub mod listener;
+pub mod logins;
 mod memory_guard;
 pub mod metrics;
 pub mod monitor;

@@ -35,6 +35,7 @@ use super::{ClusterView, Server, Session};
 use crate::clients::footprint::CONNECTION_BYTES;
 use crate::endpoints::Endpoints;
 use crate::limits::HANDSHAKES_MAX;
+use crate::logins::certificates::{self, Handshake, Policy};
 use crate::shards::guests;
 use crate::{http, memory_guard};
 
@@ -318,6 +319,7 @@ async fn serve(
                 laddr: String::new(),
                 fd: -1,
                 tls_version: None,
+                handshake: None,
                 is_replica_endpoint: false,
                 is_guest: false,
             };
@@ -381,6 +383,7 @@ struct Origin {
     laddr: String,
     fd: i32,
     tls_version: Option<rustls::ProtocolVersion>,
+    handshake: Option<Handshake>,
     is_replica_endpoint: bool,
     is_guest: bool,
 }
@@ -392,6 +395,7 @@ impl Origin {
             laddr: tcp.local_addr().map(|a| a.to_string()).unwrap_or_default(),
             fd: tcp.as_raw_fd(),
             tls_version: None,
+            handshake: None,
             is_replica_endpoint: false,
             is_guest: false,
         }
@@ -459,7 +463,9 @@ async fn serve_tls(
     let Ok(permit) = handshakes.acquire().await else {
         return;
     };
-    let handshake = tokio::time::timeout(timeout, accept_tls(tcp, addr, &server, &tls)).await;
+    let policy = server.live.logins.certificates.load_full();
+    let handshake = accept_tls(tcp, addr, &server, &tls, &policy);
+    let handshake = tokio::time::timeout(timeout, handshake).await;
     drop(permit);
 
     match handshake {
@@ -467,6 +473,11 @@ async fn serve_tls(
         Ok(Ok(Some(stream))) => {
             let (_, session) = stream.get_ref();
             origin.tls_version = session.protocol_version();
+            origin.handshake = Some(Handshake {
+                mode: policy.mode,
+                chain: session.peer_certificates().unwrap_or_default().into(),
+            });
+            drop(policy);
             origin.is_guest = is_guest || guests::is_guest_port(&server, port);
             origin.is_replica_endpoint = Endpoints::known_to(&server, origin.is_guest)
                 .is_replica(port, session.server_name());
@@ -485,6 +496,7 @@ async fn accept_tls(
     addr: SocketAddr,
     server: &Arc<Server>,
     tls: &TlsAcceptor,
+    policy: &Arc<Policy>,
 ) -> std::io::Result<Option<TlsStream<Metered<TcpStream>>>> {
     let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
     let protocols = start.client_hello().alpn();
@@ -496,8 +508,10 @@ async fn accept_tls(
     }
 
     let tls = server.live.tls.restricted_acceptor().unwrap_or(tls);
+    let config = certificates::handshake_config(server, policy, tls.config());
+    let config = config.map_err(std::io::Error::other)?;
     let start = StartHandshake::from_parts(start.accepted, Metered::new(start.io));
-    start.into_stream(tls.config().clone()).await.map(Some)
+    start.into_stream(config).await.map(Some)
 }
 
 /// The TLS record type of a handshake, which is the first byte that a TLS client sends.
@@ -561,6 +575,13 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     // users arrive between these two lines.
     server.set_early_login(&session.client, is_open() && server.engine.era() == 0);
     session.login.authenticated = is_open();
+
+    if let Some(handshake) = origin.handshake
+        && !Box::pin(certificates::admit(&server, &mut session, handshake)).await
+    {
+        server.clients.remove(session.client.id);
+        return tracing::debug!(%addr, "connection refused by the settings for certificates");
+    }
     Conn::open(stream, server, session).run_any_protocol().await;
 }
 

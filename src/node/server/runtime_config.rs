@@ -18,6 +18,7 @@ use pontoon_net::allowlist::Allow;
 use super::Options;
 use super::tls_policy::TlsPolicy;
 use crate::endpoints::Endpoints;
+use crate::logins::Logins;
 use crate::region::RegionState;
 use crate::shards::Shards;
 
@@ -109,6 +110,8 @@ pub struct RuntimeConfig {
     /// The `run_id` of INFO: 40 random hexadecimal digits, generated at each start.
     pub run_id: String,
     pub(crate) ordered_writes: AtomicBool,
+    /// A copy of acllog-max-len, for a denial that happens without the engine's lock.
+    pub(crate) acl_log_len_max: AtomicUsize,
     pub(crate) http: AtomicBool,
     pub(crate) sentinel: AtomicBool,
     /// Counts the changes of the users and of the write mode, from which routers cache conclusions.
@@ -116,6 +119,7 @@ pub struct RuntimeConfig {
     pub(crate) endpoints: OnceLock<Endpoints>,
     pub(crate) shards: OnceLock<Arc<Shards>>,
     pub(crate) region: RegionState,
+    pub(crate) logins: Logins,
     started: Instant,
     /// The end of the current DEBUG SLEEP in milliseconds after `started`, or 0 if there is none.
     asleep_until: AtomicU64,
@@ -142,12 +146,14 @@ impl RuntimeConfig {
             debug_in_scripts: AtomicBool::new(false),
             run_id: hex::encode(id),
             ordered_writes: AtomicBool::new(false),
+            acl_log_len_max: AtomicUsize::new(128),
             http: AtomicBool::new(false),
             sentinel: AtomicBool::new(false),
             policy_version: AtomicU64::new(0),
             endpoints: OnceLock::new(),
             shards: OnceLock::new(),
             region: RegionState::default(),
+            logins: Logins::default(),
             started: Instant::now(),
             asleep_until: AtomicU64::new(0),
         }

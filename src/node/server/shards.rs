@@ -67,6 +67,7 @@ pub(crate) use self::requests::{flags_of, ignores_pause, is_request, serve, serv
 pub use self::sessions::{Connections, Connector, TlsConnector, receiver};
 use crate::dispatch::{Exec, Handler};
 use crate::{Server, Session};
+pub(crate) use rules::holds_rules;
 
 const _: () = assert!(SHARDS_MAX == pontoon_resp::slot::SHARDS_MAX);
 

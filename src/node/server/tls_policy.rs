@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use rustls::ProtocolVersion;
 use rustls::version::{TLS12, TLS13};
+use rustls::{ProtocolVersion, SupportedProtocolVersion};
 use tokio_rustls::TlsAcceptor;
 
 use pontoon_net::tls::client::Certificate;
@@ -65,6 +65,11 @@ impl Versions {
             Versions::Only(ProtocolVersion::TLSv1_2) => "TLSv1.2",
             Versions::Only(_) => "TLSv1.3",
         }
+    }
+
+    pub(crate) fn supported(self) -> Vec<&'static SupportedProtocolVersion> {
+        let all = [&TLS13, &TLS12].into_iter();
+        all.filter(|one| self.allows(one.version)).collect()
     }
 
     fn allows(self, version: ProtocolVersion) -> bool {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -14,13 +16,15 @@ use pontoon_net::tls;
 use pontoon_resp_client::{AsyncClient, Error};
 use pontoon_term::{ExitStatus, Output, print};
 
+use crate::client_certificate::ClientCertificateArgs;
+
 /// The longest reply to AUTH or PING, in bytes.
 const REPLY_LEN_MAX: usize = 512;
 
 /// Check that a node or gateway responds to clients
 ///
 /// Connects over TLS and sends PING. Without a password, any reply counts as healthy, including a
-/// request to authenticate. With --password-file, PING must succeed; through a gateway or a
+/// request to authenticate or for a client certificate. With --password-file, PING must succeed; through a gateway or a
 /// standby, that shows that a primary is available.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -39,6 +43,8 @@ pub(super) struct Args {
     /// CA certificate that verifies the server (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_HEALTH_CA")]
     ca: PathBuf,
+    #[command(flatten)]
+    certificate: ClientCertificateArgs,
     /// File whose first line is the password of the `default` user
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -52,7 +58,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let line = pontoon_term::runtime(1)?
         .block_on(async { tokio::time::timeout(timeout, ping(args)).await })
         .map_err(|_| anyhow!("timed out after {} ms", args.timeout_ms))
-        .and_then(|result| result)
+        .and_then(|result| result.or_else(|error| excuse_missing_certificate(args, error)))
         .with_context(|| format!("{} is not healthy", args.addr))?;
 
     print(
@@ -63,6 +69,19 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
+/// A server that asks for a certificate has responded, like one that asks for a password.
+fn excuse_missing_certificate(args: &Args, error: anyhow::Error) -> anyhow::Result<String> {
+    let required = rustls::Error::AlertReceived(AlertDescription::CertificateRequired);
+    let cause = error.downcast_ref::<std::io::Error>();
+    if cause.and_then(|cause| cause.get_ref()?.downcast_ref()) != Some(&required) {
+        return Err(error);
+    }
+
+    let message = "the server requires a client certificate";
+    ensure!(args.password_file.is_none(), "{message}; pass --cert FILE");
+    Ok(message.into())
+}
+
 /// Connects, sends PING and returns the first line of the reply.
 async fn ping(args: &Args) -> anyhow::Result<String> {
     let host = args
@@ -70,7 +89,10 @@ async fn ping(args: &Args) -> anyhow::Result<String> {
         .rsplit_once(':')
         .map_or(args.addr.as_str(), |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string())?;
-    let config = tls::trusting(tls::files::roots(&args.ca)?)?;
+    let mut config = tls::trusting(tls::files::roots(&args.ca)?)?;
+    if let Some(pair) = args.certificate.to_pair() {
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair.load()?));
+    }
     let tcp = TcpStream::connect(&args.addr).await?;
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config))
         .connect(name, tcp)

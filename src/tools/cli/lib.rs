@@ -9,6 +9,7 @@
 mod admin;
 mod backup;
 mod certs;
+mod client_certificate;
 mod cluster;
 mod completion;
 mod console;

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use pontoon_migrate::Service;
 
+use crate::client_certificate::ClientCertificateArgs;
+
 /// The service to import into or export from.
 #[derive(Debug, clap::Args)]
 pub(super) struct ServiceArgs {
@@ -14,8 +16,13 @@ pub(super) struct ServiceArgs {
     /// CA certificate that verifies the service (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_CA")]
     ca: Option<PathBuf>,
+    #[command(flatten)]
+    certificate: ClientCertificateArgs,
+    /// File with a signed token to sign in with; it is read again for each connection
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
     /// Cluster directory from which to read the service URI and CA
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["service", "ca"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["service", "ca", "cert", "token_file"])]
     dir: Option<PathBuf>,
     /// Addresses of all shards in order, if this host cannot reach the announced ones
     #[arg(
@@ -35,6 +42,8 @@ impl ServiceArgs {
                 uri: uri.clone(),
                 ca: self.ca.clone(),
                 shard_addresses: self.shard_addresses.clone(),
+                identity: self.certificate.to_pair(),
+                token_file: self.token_file.clone(),
             },
             (None, Some(dir)) => {
                 pontoon_supervisor::refuse_copy(dir)?;

@@ -458,6 +458,8 @@ mod tests {
                 uri,
                 ca: None,
                 shard_addresses: Vec::new(),
+                identity: None,
+                token_file: None,
             },
             shard: None,
             overwrite: false,

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use pontoon_psync::{Conn, Uri};
+use pontoon_common::input;
+use pontoon_net::tls::files::Pair;
+use pontoon_psync::{Conn, TlsOptions, Uri};
 use pontoon_resp::Value;
 
 pub(crate) const ONLY_DATABASE_0: &str = "with shards or `redirect`, there is only database 0";
@@ -25,6 +27,10 @@ pub enum Service {
         ca: Option<PathBuf>,
         /// HOST:PORT of each shard, if those that the service announces cannot be reached.
         shard_addresses: Vec<String>,
+        /// The client's certificate and key.
+        identity: Option<Pair>,
+        /// A file with a signed token, which replaces the URI's password.
+        token_file: Option<PathBuf>,
     },
     /// The directory of a cluster that has been started.
     Directory(PathBuf),
@@ -46,15 +52,41 @@ impl Service {
 
     /// Like [`Service::open_until`], for any address of the service.
     pub(crate) fn open_at(&self, uri: &Uri, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
-        let (_, ca) = self.endpoint()?;
-        let mut conn = Conn::open_until(uri, ca.as_deref(), Duration::from_secs(1), halt)?;
+        let mut uri = uri.clone();
+        let mut tls = TlsOptions::default();
+        tls.ca = self.endpoint()?.1;
+        if let Service::Uri {
+            identity,
+            token_file,
+            ..
+        } = self
+        {
+            tls.identity.clone_from(identity);
+            // The file is replaced before its token expires, so each connection reads it again.
+            if let Some(path) = token_file {
+                let token = input::read_token(path);
+                uri.password = token.with_context(|| format!("--token-file {}", path.display()))?;
+            }
+        }
+
+        let conn = Conn::open_with(&uri, &tls, Duration::from_secs(1), halt);
+        let mut conn = conn.map_err(with_certificate_advice)?;
         request_sync(&mut conn).context("CLIENT DURABILITY")?;
         Ok(conn)
     }
 
     pub(crate) fn endpoint(&self) -> anyhow::Result<(Uri, Option<PathBuf>)> {
         match self {
-            Service::Uri { uri, ca, .. } => Ok((Uri::parse(uri).context("--service")?, ca.clone())),
+            Service::Uri {
+                uri,
+                ca,
+                token_file,
+                ..
+            } => {
+                // With a token, `name@host` names a user.
+                let uri = Uri::parse_with_password(uri, token_file.as_ref().map(|_| ""));
+                Ok((uri.context("--service")?, ca.clone()))
+            }
             Service::Directory(dir) => read_endpoint(dir),
             Service::Unspecified => {
                 bail!("specify the service with --service URI and --ca FILE, or with --dir DIR")
@@ -70,6 +102,13 @@ impl Service {
             _ => &[],
         }
     }
+}
+
+fn with_certificate_advice(error: anyhow::Error) -> anyhow::Error {
+    if !format!("{error:#}").contains("CertificateRequired") {
+        return error;
+    }
+    error.context("the service requires a client certificate; pass --service URI with --cert FILE")
 }
 
 /// The reason why a service lacks database `db`, from the `error` with which it refused SELECT.

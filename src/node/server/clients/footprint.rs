@@ -48,6 +48,8 @@ pub(crate) struct Footprint {
     pub buffers: Gauge,
     /// Bytes of an HTTP connection's buffers, apart from those of its session.
     pub http: Gauge,
+    /// Bytes of the certificate chain that the client has presented.
+    pub certificate: Gauge,
     /// Bytes that the engine uses to index the client's blocked command.
     pub blocked: Gauge,
     /// Bytes that the engine uses to index the client's CLIENT TRACKING prefixes.
@@ -128,6 +130,7 @@ impl Client {
         let footprint = &self.footprint;
         let tables = footprint.blocked.get() + footprint.prefixes.get() + self.names.bytes();
         let channel = footprint.sockets().map_or(0, Account::buffered);
-        footprint.buffers.get() + footprint.http.get() + channel + inbox + labels + tables
+        let protocols = footprint.http.get() + footprint.certificate.get();
+        footprint.buffers.get() + protocols + channel + inbox + labels + tables
     }
 }

@@ -212,6 +212,7 @@ impl Clients {
             is_guest: AtomicBool::new(false),
             is_http: AtomicBool::new(false),
             durability: ClientDurability::default(),
+            credentials: Default::default(),
         });
         all.insert(id, client.clone());
         Some(client)

@@ -309,7 +309,7 @@ fn log(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         out.bulk(b"count");
         out.int(entry.count as i64);
         out.bulk(b"reason");
-        out.bulk(entry.reason.name().as_bytes());
+        out.bulk(entry.reason_name().as_bytes());
         out.bulk(b"context");
         out.bulk(entry.context.name().as_bytes());
         out.bulk(b"object");

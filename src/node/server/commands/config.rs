@@ -29,8 +29,8 @@ use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
 
-use crate::Server;
 use crate::dispatch::{Exec, Handler};
+use crate::{Server, authorize};
 use live::{ReadContext, WriteContext};
 use table::{HIDDEN, IMMUTABLE, PARAMETERS, PROTECTED, Parameter};
 
@@ -92,6 +92,7 @@ pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
             (text(name), text(value))
         })
         .collect();
+    server.live.logins.adopt(server, &settings);
     let mut writer = WriteContext { core, server };
 
     let removed: Vec<String> = node_values
@@ -124,6 +125,9 @@ pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
             apply_parameter(&mut writer, parameter, &value);
         }
     }
+
+    let len_max = authorize::log_len_max(core);
+    server.live.acl_log_len_max.store(len_max, Relaxed);
 }
 
 /// Returns the current value of the named parameter, or an empty string if it does not exist.
@@ -274,6 +278,7 @@ fn parse_set(
         }
         parsed.push((parameter, value));
     }
+    security::check_logins(exec, &mut parsed)?;
     check_data_fits(exec, &parsed).map_err(|reason| set_error(tiering::SETTING, &reason))?;
     Ok(parsed)
 }

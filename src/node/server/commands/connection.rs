@@ -7,12 +7,14 @@ use bytes::Bytes;
 use pontoon_engine::Role;
 use pontoon_engine::command::args::{int_between, is};
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
+use pontoon_login::token;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use crate::acllog::Reason;
 use crate::authorize;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::ACL_LOG_OBJECT_LEN_MAX;
+use crate::logins::tokens::{self, Validity};
 use crate::shards;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -31,6 +33,9 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 const WRONG_PASS: CommandError =
     CommandError::new("WRONGPASS invalid username-password pair or user is disabled.");
 
+pub(crate) const TOKEN_IN_MULTI: CommandError =
+    CommandError::new("ERR a token cannot be used inside a transaction; send AUTH before MULTI");
+
 /// Returns the user name and password of a well-formed AUTH or HELLO. If HELLO has several AUTH
 /// options, the last one is used.
 pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
@@ -38,8 +43,19 @@ pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8]
         ("auth", [_, password]) => Some((b"default", password)),
         ("auth", [_, user, password]) => Some((user, password)),
         ("hello", _) => {
-            let at = args.iter().rposition(|arg| is(arg, "auth"))?;
-            Some((args.get(at + 1)?, args.get(at + 2)?))
+            // Walk through the options, because a user or a client name can itself be `auth`.
+            let mut options = args.get(2..)?;
+            let mut found = None;
+            loop {
+                options = match options {
+                    [option, user, password, rest @ ..] if is(option, "auth") => {
+                        found = Some((*user, *password));
+                        rest
+                    }
+                    [option, _, rest @ ..] if is(option, "setname") => rest,
+                    _ => return found,
+                };
+            }
         }
         _ => None,
     }
@@ -53,6 +69,10 @@ fn login(
     password: &[u8],
 ) -> Result<(), CommandError> {
     exec.core.refresh_users();
+    if tokens::is_token(exec.server, &exec.core.users, user, password) {
+        return login_with_token(exec, user, password);
+    }
+
     // Until the service's users are loaded, logins are checked against the node's configuration
     // alone.
     let early = exec.core.role == Role::Loading && exec.core.users.version() == 0;
@@ -69,16 +89,54 @@ fn login(
         return Err(CommandError::LOADING);
     }
 
+    log_failed_login(exec, user, args[0]);
+    Err(WRONG_PASS)
+}
+
+/// Authenticates the session with a token that dispatch has had verified.
+fn login_with_token(exec: &mut Exec<'_>, name: &[u8], token: &[u8]) -> Result<(), CommandError> {
+    let outcome = tokens::outcome(exec.session, &exec.core.users, name, token);
+    let client = exec.session.client.clone();
+    client.credentials.forget_check();
+
+    match outcome.ok_or(TOKEN_IN_MULTI)? {
+        Ok((user, validity)) => {
+            exec.server.set_early_login(&client, false);
+            exec.session.log_in(&user);
+            client.credentials.set_validity(validity);
+            Ok(())
+        }
+        // The log may hold a newer rule or key.
+        Err(_) if exec.core.role == Role::Loading && exec.server.engine.era() == 0 => {
+            Err(CommandError::LOADING)
+        }
+        Err(refusal) => {
+            log_failed_login(exec, name, refusal.to_string().as_bytes());
+            Err(if refusal.is_authentic() {
+                CommandError::text(format!("WRONGPASS {refusal}"))
+            } else {
+                WRONG_PASS
+            })
+        }
+    }
+}
+
+fn log_failed_login(exec: &Exec<'_>, user: &[u8], object: &[u8]) {
+    // A client that swaps the arguments must not put its token into the log.
+    let user = if token::is_token(user) {
+        b"(token)"
+    } else {
+        user
+    };
     let user = Bytes::copy_from_slice(&user[..user.len().min(ACL_LOG_OBJECT_LEN_MAX)]);
     authorize::log_denial(
         exec.server,
         exec.core,
         exec.session,
         Reason::Auth,
-        args[0],
+        object,
         user,
     );
-    Err(WRONG_PASS)
 }
 
 fn auth(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -259,6 +317,8 @@ fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     exec.core.refresh_users();
     exec.session.set_user(Bytes::from_static(b"default"));
     exec.session.login.authenticated = exec.core.users.open();
+    let credentials = &exec.session.client.credentials;
+    credentials.set_validity(Validity::Unlimited);
 
     out.set_proto(Proto::Resp2);
     out.simple("RESET");

@@ -265,6 +265,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.server.counters.relayed.fetch_add(1, Relaxed);
         let client = self.session.client.clone();
         client.about.lock().relayed = true;
+        client.credentials.forget_check();
         let input = std::mem::take(&mut self.input);
         self.intake.release();
         self.requeued = None;

@@ -88,14 +88,16 @@ pub enum Delay {
     ShardExchange,
     /// A transaction across shards has locked a key.
     Lock,
+    /// The token of a login is being verified.
+    Token,
 }
 
 impl Delay {
-    /// Whether the request waits for the disk or the network.
+    /// Whether the request waits for the disk, the network or another thread.
     pub(super) fn is_io(self) -> bool {
         matches!(
             self,
-            Self::DiskSpace | Self::Tiering(_) | Self::ShardExchange | Self::Lock
+            Self::DiskSpace | Self::Tiering(_) | Self::ShardExchange | Self::Lock | Self::Token
         )
     }
 

@@ -10,7 +10,7 @@ use pontoon_engine::{Role, indexes};
 use pontoon_resp::slot;
 
 use super::{DispatchResult, Request, Stop};
-use crate::{Server, Session, commands};
+use crate::{Server, Session};
 
 impl Request<'_> {
     /// Succeeds if the command can run now on this node, which is not the primary.
@@ -48,10 +48,7 @@ impl Request<'_> {
 
         // Before rejecting a login, catch up with the primary: a new user or password may not have
         // been replicated to this node yet.
-        self.core.refresh_users();
-        let login_fails = commands::connection::credentials(self.spec.full_name, self.args)
-            .is_some_and(|(user, password)| self.core.users.login(user, password).is_none());
-        if login_fails {
+        if self.is_failed_login()? {
             return self.require_read_index();
         }
         Ok(())

@@ -68,6 +68,8 @@ pub(super) struct Connection {
     pub client: Arc<Client>,
     pub pipe: RefCell<Pipe>,
     pub login: RefCell<Option<Login>>,
+    /// The session may no longer be that of the user which its certificate names.
+    pub has_sent_auth: Cell<bool>,
     pub phase: Cell<Phase>,
     /// The current request must fail instead of waiting any longer.
     pub is_interrupted: Cell<bool>,
@@ -165,6 +167,7 @@ impl Connection {
             client,
             pipe: RefCell::new(pipe),
             login: RefCell::default(),
+            has_sent_auth: Cell::new(false),
             phase: Cell::default(),
             is_interrupted: Cell::new(false),
             responses: Cell::new(0),

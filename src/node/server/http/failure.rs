@@ -16,6 +16,9 @@ pub(super) enum Failure {
     NoToken,
     #[error("WRONGPASS invalid token; use the default user's password, or USER:PASSWORD")]
     WrongToken,
+    /// A signed token is authentic, and AUTH has named the reason for refusing it.
+    #[error("{0}")]
+    RefusedToken(String),
     /// AUTH has failed for another reason, such as LOADING.
     #[error("{0}")]
     Login(String),
@@ -44,7 +47,9 @@ impl Failure {
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Failure::Invalid(_) | Failure::BrokenBody => StatusCode::BAD_REQUEST,
-            Failure::NoToken | Failure::WrongToken => StatusCode::UNAUTHORIZED,
+            Failure::NoToken | Failure::WrongToken | Failure::RefusedToken(_) => {
+                StatusCode::UNAUTHORIZED
+            }
             Failure::TurnedOff | Failure::Redirects => StatusCode::FORBIDDEN,
             Failure::Method => StatusCode::METHOD_NOT_ALLOWED,
             Failure::TooSlow => StatusCode::REQUEST_TIMEOUT,

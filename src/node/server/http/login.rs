@@ -12,9 +12,13 @@ use subtle::ConstantTimeEq;
 
 use super::connection::{Connection, Stage};
 use super::failure::Failure;
+use crate::logins::certificates;
 use crate::{Server, staleness};
 
 const DEFAULT_USER: &[u8] = b"default";
+/// The token with which a request runs as the user of the connection's certificate. The certificate
+/// alone does not suffice, because a browser presents it on behalf of any web page.
+const CERTIFICATE_TOKEN: &[u8] = b"certificate";
 
 /// The last successful login of a connection.
 pub(super) struct Login {
@@ -28,6 +32,15 @@ pub(super) async fn authenticate(connection: &Connection, head: &Parts) -> Resul
     // Without a password any token is valid, and a web page can make a browser request any URL.
     let query = head.uri.query().filter(|_| !server.users.load().open());
     let token = pontoon_rest::token(header, query.unwrap_or_default()).ok_or(Failure::NoToken)?;
+
+    if *token == *CERTIFICATE_TOKEN
+        && pontoon_rest::token(header, "").is_some()
+        && let Some(user) = certificates::user_of(&connection.client)
+    {
+        let is_enabled = server.users.load().get(&user).is_some_and(|u| u.enabled);
+        let is_valid = is_enabled && !connection.has_sent_auth.get();
+        return is_valid.then_some(()).ok_or(Failure::WrongToken);
+    }
 
     let policy_version = server.live.policy_version.load(Relaxed);
     let is_current = |login: &Login| {
@@ -48,6 +61,7 @@ pub(super) async fn authenticate(connection: &Connection, head: &Parts) -> Resul
 
 async fn log_in(connection: &Connection, token: &[u8]) -> Result<(), Failure> {
     connection.enter(Stage::Login);
+    connection.has_sent_auth.set(true);
     let (user, password) = credentials(&connection.server, token).await;
     let mut request = Vec::new();
     pontoon_resp::put_request(&mut request, &[b"AUTH".as_slice(), user, password]);
@@ -56,6 +70,9 @@ async fn log_in(connection: &Connection, token: &[u8]) -> Result<(), Failure> {
     let reply = poll_fn(|cx| connection.pipe.borrow_mut().poll_line(cx)).await;
     match reply.as_deref() {
         Some("+OK") => Ok(()),
+        Some(error) if error.starts_with("-WRONGPASS the token") => {
+            Err(Failure::RefusedToken(error[1..].into()))
+        }
         Some(error) if error.starts_with("-WRONGPASS") => Err(Failure::WrongToken),
         Some(error) => Err(Failure::Login(error.trim_start_matches('-').into())),
         None => Err(Failure::NotStarted),

@@ -30,8 +30,10 @@ use pontoon_resp::{ReplyBuffer, Value};
 use super::link::Link;
 use super::requests::reply_later_to;
 use super::{Shards, UNSUPPORTED};
+use crate::Server;
 use crate::commands::{config, debug};
 use crate::dispatch::Exec;
+use crate::logins::{CLIENT_CA, TOKEN_RULES};
 
 /// The number of the shard that holds the rules.
 pub(super) const HOLDER: u16 = 0;
@@ -69,6 +71,12 @@ pub(super) fn are_too_large(core: &EngineState) -> bool {
     debug::rules_len(core) > BYTES_MAX
 }
 
+/// Whether this node's cluster holds the rules, and does not copy them.
+pub(crate) fn holds_rules(server: &Server) -> bool {
+    let shards = server.live.shards();
+    shards.is_none_or(|shards| shards.number == HOLDER)
+}
+
 /// Whether a command changes the rules.
 #[inline]
 pub(super) fn is_change(spec: &Spec) -> bool {
@@ -96,7 +104,11 @@ pub(super) fn change(
 
         let command: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
         let _turn = shards.rules.changing.lock().await;
-        if sets_tiering(&command) {
+        // A shard of an older release would copy the settings for logins, and ignore them.
+        let are_upgraded = shards.others().all(|number| shards.is_upgraded(number));
+        let sets_logins = sets(&command, CLIENT_CA.name) || sets(&command, TOKEN_RULES.name);
+        // Turning tiering off needs room in the memory of every shard.
+        if sets(&command, tiering::SETTING) || sets_logins && !are_upgraded {
             shards.check_everywhere(&command).await?;
         }
 
@@ -106,10 +118,10 @@ pub(super) fn change(
     })
 }
 
-/// Whether a command sets `tiered`. Turning that off needs room in the memory of every shard.
-fn sets_tiering(command: Args<'_>) -> bool {
+/// Whether a command is a CONFIG SET that names `setting`.
+fn sets(command: Args<'_>, setting: &str) -> bool {
     let mut names = command.iter().skip(2).step_by(2);
-    is(command[0], "config") && names.any(|name| is(name, tiering::SETTING))
+    is(command[0], "config") && names.any(|name| is(name, setting))
 }
 
 /// Replies with a version, the cluster version and the two tables, or with null if the rules still

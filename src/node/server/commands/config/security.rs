@@ -5,11 +5,18 @@
 //! and `tls-ca-cert-file` are not listed here, because the code that uses them reads their stored
 //! text directly.
 
+use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::by_full_name;
+use pontoon_keyspace::mutation::version::CLIENT_PROTOCOLS;
 use pontoon_net::tls::client::SESSION_CACHE_LEN;
+use pontoon_settings::Setting;
 
 use super::live::{ReadContext, Row, fixed, row, yes_no};
-use crate::dispatch::is_restricted;
+use super::table::{self, Parameter};
+use super::{set_error, shown};
+use crate::dispatch::{Exec, is_restricted};
+use crate::logins::certificates::Mode;
+use crate::logins::{AUTH_CLIENTS, CLIENT_CA, TOKEN_RULES};
 use crate::tls_policy::{Listener, Versions};
 
 pub(super) static ROWS: &[Row] = &[
@@ -37,7 +44,12 @@ pub(super) static ROWS: &[Row] = &[
         let debug = by_full_name(b"debug");
         yes_no(debug.is_some_and(|debug| !is_restricted(ctx.server, debug)))
     }),
-    fixed("tls-auth-clients", no),
+    row(
+        AUTH_CLIENTS.name,
+        |ctx| <&str>::from(ctx.server.live.logins.certificates.load().mode).into(),
+        // `Logins::adopt` applies this setting together with those that it depends on.
+        |_, _| {},
+    ),
     fixed("tls-cluster", yes),
     fixed("tls-cert-file", |ctx| {
         of_listener(ctx, |listener| listener.files.cert.display().to_string())
@@ -54,7 +66,9 @@ pub(super) static ROWS: &[Row] = &[
     fixed("tls-ciphersuites", unset),
     fixed("tls-dh-params-file", unset),
     fixed("tls-prefer-server-ciphers", no),
-    fixed("tls-session-caching", yes),
+    fixed("tls-session-caching", |ctx| {
+        yes_no(ctx.server.live.logins.certificates.load().mode == Mode::No)
+    }),
     fixed("tls-session-cache-size", |_| SESSION_CACHE_LEN.to_string()),
     fixed("tls-session-cache-timeout", |ctx| {
         let listener = ctx.server.live.tls.listener();
@@ -64,6 +78,44 @@ pub(super) static ROWS: &[Row] = &[
     }),
 ];
 
+/// Checks the settings for certificates and tokens as they will be after these `changes`.
+pub(super) fn check_logins(
+    exec: &mut Exec<'_>,
+    changes: &mut Vec<(&'static Parameter, String)>,
+) -> Result<(), CommandError> {
+    let changed = |setting: &Setting| {
+        let found = changes.iter().find(|(p, _)| p.name == setting.name);
+        found.map(|(_, value)| value.clone())
+    };
+    let mode = changed(AUTH_CLIENTS);
+    let authorities = changed(CLIENT_CA);
+
+    // An older node would admit the clients that these settings refuse.
+    let documents = [authorities.clone(), changed(TOKEN_RULES)];
+    if documents.iter().flatten().any(|text| !text.is_empty()) && exec.leading() {
+        exec.core.ctx(0).require_cluster_version(CLIENT_PROTOCOLS)?;
+    }
+
+    let culprit = match (&mode, &authorities) {
+        (None, None) => return Ok(()),
+        (_, Some(_)) => CLIENT_CA.name,
+        (_, None) => AUTH_CLIENTS.name,
+    };
+    let current = |setting: &Setting| shown(exec.server, exec.core, setting.name);
+    let new_mode = mode.clone().unwrap_or_else(|| current(AUTH_CLIENTS));
+    let authorities = authorities.unwrap_or_else(|| current(CLIENT_CA));
+    if let Some(conflict) = exec.server.live.logins.conflict(&new_mode, &authorities) {
+        return Err(set_error(culprit, conflict));
+    }
+
+    // A mode that release 0.1.0 has stored and ignored must not take effect with the first CA.
+    if mode.is_none() {
+        let parameter = table::by_name(AUTH_CLIENTS.name.as_bytes());
+        changes.extend(parameter.map(|parameter| (parameter, new_mode)));
+    }
+    Ok(())
+}
+
 /// Returns the reason that CONFIG SET gives for refusing to change a parameter that has no setter.
 pub(super) fn refusal(name: &str) -> &'static str {
     match name {
@@ -72,9 +124,6 @@ pub(super) fn refusal(name: &str) -> &'static str {
         }
         "tls-cert-file" | "tls-key-file" => {
             "Unable to update TLS configuration: the files are set in the node's configuration"
-        }
-        "tls-auth-clients" => {
-            "client certificates are not supported; use passwords and the allow-list setting"
         }
         "protected-mode" => "protected mode is not supported; use the allow-list setting",
         "bind-source-addr" => "choosing a source address is not supported",

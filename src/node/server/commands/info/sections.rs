@@ -400,6 +400,19 @@ pub(super) fn stats(exec: &Exec<'_>, text: &mut String) {
         "acl_access_denied_channel",
         load(&counters.denied_channel),
     );
+
+    let logins = &exec.server.live.logins;
+    for (name, counter) in [
+        ("acl_access_denied_tls_cert", &logins.unknown_names),
+        (
+            "tls_client_certificates_refused",
+            &logins.refused_certificates,
+        ),
+        ("invalid_logins_closed", &logins.closed_sessions),
+        ("token_key_fetch_errors", &logins.fetch_errors),
+    ] {
+        field(text, name, load(counter));
+    }
     field(text, "relayed_connections", load(&counters.relayed));
     field(text, "returned_connections", load(&counters.returned));
 }
