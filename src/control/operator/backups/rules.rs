@@ -28,7 +28,8 @@ impl RulesCopy {
         let json = saved.to_json().map_err(|e| Error::Other(e.to_string()))?;
         if json.len() > COPY_LEN_MAX {
             return Err(Error::Other(format!(
-                "their copy exceeds {COPY_LEN_MAX} bytes; shorten the users' rules"
+                "their copy exceeds {COPY_LEN_MAX} bytes; shorten the users' rules, the token \
+                 rules or the lists of client CAs and revoked certificates"
             )));
         }
         Ok(RulesCopy { saved, json })
