@@ -19,12 +19,14 @@ class Connection:
     TLS runs on memory buffers, because a wrapped socket cannot read after a half-close.
     """
 
-    def __init__(self, port, ca, source="127.0.0.1"):
+    def __init__(self, port, ca, source="127.0.0.1", certificate=None):
         self.socket = socket.create_connection(("127.0.0.1", port), 30, (source, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.address = "{}:{}".format(*self.socket.getsockname())
         self.incoming, self.outgoing, self.buffer = ssl.MemoryBIO(), ssl.MemoryBIO(), bytearray()
         context = ssl.create_default_context(cafile=ca)
+        if certificate:
+            context.load_cert_chain(certificate)
         self.tls = context.wrap_bio(self.incoming, self.outgoing, server_hostname="localhost")
         self.pump(self.tls.do_handshake)
         self.flush()
