@@ -38,7 +38,7 @@ def longest_get(cluster, secrets):
     is_ready, is_done = multiprocessing.Event(), multiprocessing.Event()
     longest = multiprocessing.Value("d", 0)
     args = (cluster, is_ready, is_done, longest)
-    process = multiprocessing.Process(target=measure_gets, args=args)
+    process = multiprocessing.Process(target=measure_gets, args=args, daemon=True)
     process.start()
     is_ready.wait()
 
@@ -46,7 +46,8 @@ def longest_get(cluster, secrets):
     connections = [open_connection(cluster) for _ in secrets]
     for connection, secret in zip(connections, secrets, strict=True):
         connection.send("AUTH", "app", secret)
-    assert {connection.reply() for connection in connections} == {"+OK"}
+    replies = {connection.reply() for connection in connections}
+    assert replies == {"+OK"}, replies
 
     is_done.set()
     process.join()

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName};
-use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, VerifiedPath};
 use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use pontoon_common::input;
@@ -230,6 +230,14 @@ impl Trust {
         chain.iter().any(|der| self.revocations.contains(der))
     }
 
+    /// Whether the cluster's own CA has issued a chain that is valid for a client.
+    pub fn is_from_cluster(&self, chain: &[CertificateDer<'_>], now_s: u64) -> bool {
+        chain.split_first().is_some_and(|(leaf, intermediates)| {
+            let leaf = EndEntityCert::try_from(leaf);
+            leaf.is_ok_and(|leaf| find_path(&leaf, intermediates, &self.cluster, now_s).is_ok())
+        })
+    }
+
     /// Verifies a chain, leaf first. Returns the last Unix second in which it is valid.
     pub fn verify(&self, chain: &[CertificateDer<'_>], now_s: u64) -> Result<u64, Refusal> {
         let (leaf, intermediates) = chain.split_first().ok_or(Refusal::Size)?;
@@ -240,26 +248,12 @@ impl Trust {
             return Err(Refusal::Revoked);
         }
 
-        let certificate = EndEntityCert::try_from(leaf)?;
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
-        let find_path = |anchors| {
-            let usage = KeyUsage::client_auth();
-            certificate.verify_for_usage(
-                ALL_VERIFICATION_ALGS,
-                anchors,
-                intermediates,
-                now,
-                usage,
-                None,
-                None,
-            )
-        };
-
         // webpki does not know when a trusted CA expires.
         let current = self.authorities.0.iter().filter(|ca| ca.expires_s >= now_s);
         let anchors: Vec<TrustAnchor<'_>> = current.map(|ca| ca.anchor.clone()).collect();
-        let path = find_path(&anchors)?;
-        if find_path(&self.cluster).is_ok() {
+        let certificate = EndEntityCert::try_from(leaf)?;
+        let path = find_path(&certificate, intermediates, &anchors, now_s)?;
+        if self.is_from_cluster(chain, now_s) {
             return Err(Refusal::ClusterAuthority);
         }
 
@@ -272,6 +266,25 @@ impl Trust {
             .map(|ca| expiry_s(&ca.der()));
         Ok(expiries.chain(root_expiry).fold(expiry_s(leaf), u64::min))
     }
+}
+
+fn find_path<'a>(
+    leaf: &'a EndEntityCert<'a>,
+    intermediates: &'a [CertificateDer<'a>],
+    anchors: &'a [TrustAnchor<'a>],
+    now_s: u64,
+) -> Result<VerifiedPath<'a>, webpki::Error> {
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
+    let usage = KeyUsage::client_auth();
+    leaf.verify_for_usage(
+        ALL_VERIFICATION_ALGS,
+        anchors,
+        intermediates,
+        now,
+        usage,
+        None,
+        None,
+    )
 }
 
 /// The field of a certificate that names its user.

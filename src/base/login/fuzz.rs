@@ -19,7 +19,9 @@ pub fn token(data: &[u8]) {
     let verifier = Verifier::new(&rules, &FetchedKeys::new());
     for secret in [parts.join(".").as_bytes(), data] {
         token::is_token(secret);
-        let refusal = verifier.verify(b"app", secret, 1).expect_err("a forged token");
+        let refusal = verifier
+            .verify(b"app", secret, 1)
+            .expect_err("a forged token");
         assert!(!refusal.is_authentic());
     }
 }

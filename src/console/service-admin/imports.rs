@@ -27,6 +27,7 @@ use pontoon_console_service_state::remote::TunnelGuard;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Connection, Service};
 use pontoon_net::outbound;
+use pontoon_net::tls::files::Pair;
 use pontoon_psync::{ImportCheckpoint, Uri};
 use pontoon_supervisor::self_exec;
 
@@ -130,9 +131,9 @@ impl Importer {
         let id = service.id.clone();
         let redacted = redact_source(source)?;
         let deployment = self.services.deployment(&id)?;
-        let connection = deployment.and_then(|p| p.connection);
-        let mut connection =
-            connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
+        let access = deployment.and_then(|p| Some((p.connection?, p.operator.pair)));
+        let (mut connection, admin) =
+            access.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
         let tunnels = self.open_tunnels(&id, &mut connection)?;
 
         let mut jobs = self.running.0.lock();
@@ -140,7 +141,7 @@ impl Importer {
         // Record the import before it changes any data, so that a restarted console knows of it.
         let setting = setting(&id);
         self.store.set(&setting, source)?;
-        let started = spawn_import(&connection, &tunnels.addresses, source, replace);
+        let started = spawn_import(&connection, &admin, &tunnels.addresses, source, replace);
         if started.is_err() {
             self.store.forget_task(&setting);
         }
@@ -363,6 +364,7 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
 /// Spawns `pontoon import`. The returned CA file must be kept until the process exits.
 fn spawn_import(
     connection: &Connection,
+    admin: &Pair,
     shard_addresses: &[String],
     source: &str,
     replace: bool,
@@ -394,6 +396,9 @@ fn spawn_import(
             .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
             .env("PONTOON_URI", &connection.uri)
             .env("PONTOON_CA", ca.path())
+            // The service may require a client certificate.
+            .env("PONTOON_CLIENT_CERT", &admin.cert)
+            .env("PONTOON_CLIENT_KEY", &admin.key)
             // The import exits when this pipe closes, even if the console was killed. Its own
             // process group shields it from a Ctrl-C meant for the console.
             .stdin(Stdio::piped())

@@ -55,6 +55,9 @@ impl Service {
         let mut uri = uri.clone();
         let mut tls = TlsOptions::default();
         tls.ca = self.endpoint()?.1;
+        if let Service::Directory(dir) = self {
+            tls.identity = admin_certificate(dir);
+        }
         if let Service::Uri {
             identity,
             token_file,
@@ -104,11 +107,20 @@ impl Service {
     }
 }
 
+/// The certificate that a service accepts in place of a client's, if this user can read it.
+fn admin_certificate(dir: &Path) -> Option<Pair> {
+    let pair = Pair {
+        cert: dir.join("admin.pem"),
+        key: dir.join("admin.key"),
+    };
+    pair.load().is_ok().then_some(pair)
+}
+
 fn with_certificate_advice(error: anyhow::Error) -> anyhow::Error {
     if !format!("{error:#}").contains("CertificateRequired") {
         return error;
     }
-    error.context("the service requires a client certificate; pass --service URI with --cert FILE")
+    error.context("the service requires a client certificate; pass --cert FILE with --service")
 }
 
 /// The reason why a service lacks database `db`, from the `error` with which it refused SELECT.

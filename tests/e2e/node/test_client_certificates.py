@@ -139,6 +139,11 @@ def test_doubtful_certificates_and_earlier_sessions_are_refused(new_cluster, tmp
     with pytest.raises(redis.ResponseError, match="need a CA"):
         client.config_set("tls-client-ca", "")
 
+    for name, expected in [("admin", "NOAUTH"), ("gateway", CLOSED), ("node-1", CLOSED)]:
+        parts = [(cluster.dir / f"{name}.{suffix}").read_text() for suffix in ["pem", "key"]]
+        (certificate := tmp_path / "own.pem").write_text("".join(parts))
+        assert user_at(cluster, certificate) == expected
+
     health = ["health", "--addr", f"localhost:{cluster.port()}", "--ca", cluster.status()["ca"]]
     assert "requires a client certificate" in pontoon(*health).stdout
     assert "+PONG" in pontoon(*health, "--cert", ca.issue("app")).stdout
@@ -219,6 +224,7 @@ def test_certificates_work_with_shards_and_imports(launch, tmp_path):
     client.flushall()
     pontoon("import", dump, *target, "--cert", certificate)
     assert client.dbsize() == 3
+    pontoon("export", tmp_path / "second.rdb", "--dir", service.dir)
 
     client.config_set("tls-client-crl", ca.revoke(certificate))
     assert [connection.reply() for connection in connections] == [CLOSED] * 3

@@ -5,7 +5,9 @@ import hmac
 import json
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 
 import jwt
 import pytest
@@ -76,7 +78,7 @@ def test_a_refusal_has_its_reason_in_the_log_and_never_tries_the_password(new_cl
     assert [sign_in(cluster, "app", token) for token in tokens] == ["app"] * 5
     assert sign_in(cluster, tokens[0] + "\n") == sign_in(cluster, "0-1-2", tokens[0]) == "app"
     assert sign_in(cluster, "app", issuer.token(groups=["g" * 36] * 280)) == "app"
-    assert cluster.client(username="app", password=tokens[0], protocol=3).acl_whoami() == "app"
+    assert cluster.client(username="app", password=tokens[0], protocol=3).acl_whoami() == b"app"
 
     # The user accepts any password, so a fallback would succeed.
     client.execute_command("ACL", "SETUSER", "app", "nopass")
@@ -110,7 +112,7 @@ def test_a_refusal_has_its_reason_in_the_log_and_never_tries_the_password(new_cl
 
     client.execute_command("ACL", "SETUSER", "app", "off")
     assert "is disabled" in sign_in(cluster, "app", tokens[0])
-    logs = "".join(path.read_text() for path in cluster.dir.rglob("*.log") if path.is_file())
+    logs = "".join(path.read_text("latin-1") for path in cluster.dir.rglob("*.log") if path.is_file())
     assert "eyJ" not in f"{client.acl_log(100)}{client.slowlog_get(200)}{logs}"
 
 
@@ -159,7 +161,10 @@ def test_a_session_ends_with_its_token_or_rule_wherever_it_runs(new_cluster, iss
         assert password.call("AUTH", cluster.status()["password"]) == "+OK"
         return [idle, blocked, subscriber, reader], [renewed, password]
 
-    groups = [brief_sessions(node) for node in [standby, cluster.primary()]]
+    groups = [
+        wait_for("logins before the expiry", lambda node=node: brief_sessions(node))
+        for node in [standby, cluster.primary()]
+    ]
     for ending, lasting in groups:
         assert [connection.reply() for connection in ending] == [CLOSED] * 4
         assert [connection.call("GET", "k") for connection in lasting] == ["v", "v"]
@@ -168,7 +173,7 @@ def test_a_session_ends_with_its_token_or_rule_wherever_it_runs(new_cluster, iss
     shortened, job = session(cluster, issuer.token(), standby), session(cluster, issuer.token())
     assert shortened.call("GET", "k") == job.call("GET", "k") == "v"
     assert job.call("AUTH", "app", issuer.token(sub="job")) == "+OK"
-    assert shortened.call("AUTH", "app", issuer.token(3)) == "+OK"
+    wait_for("a renewal", lambda: shortened.call("AUTH", "app", issuer.token(3)) == "+OK")
     cluster.switch_over(other)
     assert shortened.reply() == CLOSED
 
@@ -185,9 +190,12 @@ def test_subscribers_that_cannot_renew_may_be_given_longer(new_cluster, issuer):
     cluster.client().config_set("token-subscriber-grace", 3600)
     assert sign_in(cluster, "app", issuer.token()) == "app"
 
-    token = issuer.token(2)
-    subscriber, idle = session(cluster, token), session(cluster, token)
-    subscriber.call("SUBSCRIBE", "news")
+    def open_sessions():
+        token = issuer.token(2)
+        subscriber, idle = session(cluster, token), session(cluster, token)
+        return subscriber.call("SUBSCRIBE", "news") != CLOSED and (subscriber, idle)
+
+    subscriber, idle = wait_for("logins before the expiry", open_sessions)
     assert idle.reply() == CLOSED
     assert cluster.client().publish("news", "late") == 1
     assert subscriber.reply() == ["message", "news", "late"]
@@ -227,32 +235,34 @@ def test_drivers_renew_through_three_expiries_and_a_failover(new_cluster, issuer
     script = Path(__file__).with_name("token_client.js")
     command = ["node", script, node_modules(), cluster.dir, str(cluster.port(standby))]
 
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as js:
+    with contextlib.ExitStack() as stack:
+        js = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        stack.callback(js.kill)
+        pool, stop = stack.enter_context(ThreadPoolExecutor()), Event()
+        stack.callback(stop.set)
         expiries = []
 
         def renew():
-            provider.token = issuer.token(lifetime)
-            expiries.append(JWToken(provider.token).get_expires_at_ms() / 1000)
-            print(provider.token, file=js.stdin, flush=True)
-            provider.renew(JWToken(provider.token))
+            while not stop.wait(1):
+                provider.token = issuer.token(lifetime)
+                expiries.append(JWToken(provider.token).get_expires_at_ms() / 1000)
+                print(provider.token, file=js.stdin, flush=True)
+                provider.renew(JWToken(provider.token))
 
-        def renew_until(is_done):
-            while not is_done():
-                renew()
-                client.incr("redis-py")
-                time.sleep(0.5)
-
-        renew_until(lambda: len(set(expiries)) > 3 and client.exists("node-redis"))
+        renewals = pool.submit(renew)
+        wait_for("node-redis to connect", lambda: client.exists("node-redis"))
         cluster.switch_over(other)
-        renew_until(lambda: time.time() > sorted(set(expiries))[2] + 2)
+        # A session that had kept its third token would be closed within two seconds.
+        wait_for("three expiries", lambda: client.ping() and time.time() > expiries[2] + 2)
         assert client.client_id() == first_id
         assert client.info("stats")["invalid_logins_closed"] == 0
 
         # A crash may close a connection whose write has an unknown outcome.
         cluster.kill_primary()
-        renew()
-        count = int(client.get("node-redis"))
-        renew_until(lambda: int(client.get("node-redis")) > count + 3)
+        count = int(wait_for("the new primary", lambda: client.get("node-redis")))
+        wait_for("node-redis to continue", lambda: int(client.get("node-redis")) > count + 3)
+        stop.set()
+        renewals.result()
         results = json.loads(js.communicate()[0])
 
     assert results["connections"] <= 2, results

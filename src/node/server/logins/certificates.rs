@@ -17,7 +17,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureSc
 
 use pontoon_common::background;
 use pontoon_login::certificates::{Authorities, Refusal, Revocations, Trust, UserField};
-use pontoon_net::tls::{files, provider};
+use pontoon_net::tls::{Identity, files, provider};
 
 use super::{AUTH_CLIENTS, CLIENT_CA, CLIENT_CRL, Settings, USER_FIELD, now_s};
 use crate::clients::Client;
@@ -198,8 +198,13 @@ impl ClientCertVerifier for HandshakeVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let chain = [std::slice::from_ref(leaf), intermediates].concat();
         let verified = self.policy.trust.verify(&chain, now.as_secs());
-        verified.inspect_err(|refusal| report(&self.server, leaf, refusal))?;
-        Ok(ClientCertVerified::assertion())
+        match verified {
+            Err(refusal) if !is_admin(&self.server, &self.policy, &chain) => {
+                report(&self.server, leaf, &refusal);
+                Err(refusal.into())
+            }
+            _ => Ok(ClientCertVerified::assertion()),
+        }
     }
 
     fn verify_tls12_signature(
@@ -223,6 +228,24 @@ impl ClientCertVerifier for HandshakeVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Whether a chain is the service's admin certificate, with which the console's imports connect. It
+/// passes the handshake, but signs no user in.
+fn is_admin(server: &Server, policy: &Policy, chain: &[CertificateDer<'_>]) -> bool {
+    let mut clusters = vec![server.view.borrow().cluster_id.clone()];
+    if let Some(shards) = server.live.shards() {
+        let directory = shards.directory();
+        clusters.extend(
+            directory
+                .shards
+                .iter()
+                .map(|shard| shard.cluster_id.clone()),
+        );
+    }
+
+    let is_admin_of = |id: &String| matches!(Identity::of(&chain[0], id), Ok(Identity::Admin));
+    clusters.iter().any(is_admin_of) && policy.trust.is_from_cluster(chain, now_s())
 }
 
 /// Counts a refused certificate. Anyone can present one, so at most one is logged each second.
@@ -277,7 +300,7 @@ pub(crate) async fn admit(server: &Server, session: &mut Session, handshake: Han
         return policy.mode == Mode::No || policy.mode == mode;
     }
     let Ok(expires_s) = policy.trust.verify(&chain, now_s()) else {
-        return false;
+        return is_admin(server, &policy, &chain);
     };
 
     let names = policy.user_field.map(|field| field.names(&chain[0]));
