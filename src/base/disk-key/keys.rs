@@ -80,6 +80,11 @@ impl Keys {
         self.0.iter().map(MasterKey::id).collect()
     }
 
+    /// The text of a key file with these keys, for a node that cannot read their source.
+    pub fn to_secret_text(&self) -> String {
+        self.0.iter().map(|key| hex::encode(key.0) + "\n").collect()
+    }
+
     pub(crate) fn find(&self, id: &str) -> Option<&MasterKey> {
         self.0.iter().find(|key| key.id() == id)
     }

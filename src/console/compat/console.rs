@@ -69,6 +69,7 @@ impl Console {
         provider: Arc<dyn Provider>,
     ) -> anyhow::Result<Arc<Console>> {
         let config = ConsoleConfig {
+            disk_key: None,
             dir,
             catalog,
             engines,

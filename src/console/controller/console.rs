@@ -24,6 +24,7 @@ use pontoon_console_service_state::webhooks::Hooks;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{DesiredState, Health, Overview, Service};
 use pontoon_control::shards::service_of;
+use pontoon_supervisor::DiskKey;
 
 use crate::auth::{self, Authenticator};
 use crate::control_loop::LoopContext;
@@ -48,6 +49,8 @@ pub struct ConsoleConfig<'a> {
     pub zone: Option<String>,
     /// Runs the services that are not in Kubernetes.
     pub provider: Arc<dyn Provider>,
+    /// The key of the services that have encrypted disks.
+    pub disk_key: Option<DiskKey>,
 }
 
 /// The subsystems of one console, for the web server and for [`crate::operations`].
@@ -117,6 +120,9 @@ impl Console {
             &regions,
             config.provider,
         ));
+        if let Some(key) = config.disk_key {
+            services.encryptions.set_key(key);
+        }
         let events = Arc::new(EventLog::new(&services, config.hooks));
         let admin = Arc::new(ServiceAdmin::new(&services, &events));
         let monitoring = Monitoring::new(services.clone(), events.clone(), dir.join("metrics"));
@@ -240,7 +246,9 @@ impl Console {
                 // The reconciler may not have seen the latest change yet.
                 let before = &overview.service;
                 let now = &service;
-                let has_pending_change = before.plan != now.plan
+                let encryption = self.services.encryptions.shard_status(&service.id);
+                let has_pending_change = encryption.is_some_and(|status| status.is_changing())
+                    || before.plan != now.plan
                     || before.memory_mib != now.memory_mib
                     || before.restore != now.restore
                     || before.release != now.release;

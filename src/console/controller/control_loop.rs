@@ -76,6 +76,7 @@ impl LoopContext {
         self.monitoring.remove(id);
         self.services.durabilities.set(id, None);
         self.services.tierings.set(id, None);
+        self.services.encryptions.observe(id, None);
         self.services.http.set(id, false);
         self.services.pairs.remove(id);
         self.services.changes.notify();

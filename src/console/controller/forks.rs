@@ -29,6 +29,7 @@ use pontoon_console_provisioning::{Error, limits, now_ms};
 use pontoon_console_service_admin::rules::RulesCopier;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
+use pontoon_supervisor::{DiskKey, read_spec};
 
 use crate::launcher::Launcher;
 
@@ -389,6 +390,7 @@ impl Forks {
         if !job.shards.is_empty() {
             args.push(sources_flag(&job.shards));
         }
+        args.extend(self.disk_key_of(job)?.map(|key| key.to_arg()));
         let source_mib = match job.deleted {
             Some(_) => self
                 .services
@@ -444,6 +446,24 @@ impl Forks {
             index,
             time_ms,
         })
+    }
+
+    /// The key of a fork, which is encrypted if its source is.
+    fn disk_key_of(&self, job: &ForkJob) -> Result<Option<&DiskKey>, Error> {
+        let encryptions = &self.services.encryptions;
+        let is_encrypted = match &job.deleted {
+            Some(tombstone) => tombstone.encrypted_disks,
+            None => encryptions.is_wanted(&job.source)?,
+        };
+
+        match encryptions.key() {
+            None if is_encrypted => Err(Error::Conflict(
+                "the source has encrypted disks, but the console has no key; start the console \
+                 with --disk-key"
+                    .into(),
+            )),
+            key => Ok(key.filter(|_| is_encrypted)),
+        }
     }
 
     /// Archives the source's latest log, then chooses the timeline and restore point. Stores and
@@ -510,6 +530,10 @@ impl Forks {
             .ok()
             .filter(|_| job.shard_count() > 1);
         let count = dir.map_or(Ok(1), |dir| pontoon_supervisor::shards::count(&dir))?;
+        let spec = self.backups.cluster_dir(id).and_then(|dir| read_spec(&dir));
+        if spec.is_ok_and(|spec| spec.is_some_and(|spec| spec.disk_key.is_some())) {
+            self.services.encryptions.request(id, true)?;
+        }
         store.create_shards(id, org, create, now_ms(), count, |_| Ok(port))
     }
 

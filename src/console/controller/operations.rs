@@ -12,6 +12,7 @@ mod change_check;
 mod clock;
 mod create;
 mod data;
+mod encryption;
 mod idempotency;
 mod imports;
 mod logins;
@@ -48,6 +49,7 @@ use pontoon_console_provisioning::names::{checked_name, member_name};
 use pontoon_console_service_admin::browser::{Keys, Slow};
 use pontoon_console_service_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::encryption::EncryptionStatus;
 use pontoon_control::http::HttpAccess;
 use pontoon_control::model::{DesiredState, Overview, Principal, Role, Service};
 use pontoon_control::shards::{self, service_of};
@@ -92,6 +94,11 @@ pub struct DetailedOverview {
     pub deletion_blocked: Option<String>,
     /// Whether requests to delete the service are refused.
     pub deletion_protection: bool,
+    /// Whether the nodes' disks should be encrypted.
+    #[schema(required = false)]
+    pub encrypted_disks: bool,
+    /// How far the disks of all shards are encrypted, and with which key.
+    pub encryption: Option<EncryptionStatus>,
     /// The metrics whose threshold alerts are firing.
     pub firing_alerts: Vec<AlertMetric>,
     /// The shards; empty if the service has none. With shards, `health`, `doing` and
@@ -225,8 +232,11 @@ impl Operations {
         let firing = self.console.firing_alerts(id).into_iter();
         let firing: BTreeSet<_> = firing.map(|(_, alert)| alert.metric).collect();
         let connection = overview.connection.as_ref();
+        let encryptions = &self.console.services.encryptions;
 
         DetailedOverview {
+            encrypted_disks: encryptions.is_wanted(id).unwrap_or(false),
+            encryption: encryptions.status(id).ok(),
             http: connection.map(|c| HttpAccess::new(&c.host, c.port, &c.password)),
             http_enabled: self.console.services.http.is_enabled(service_of(id)),
             deletion_protection: self.is_protected(service_of(id)).unwrap_or(true),

@@ -5,6 +5,7 @@
 //! stopped. Services keep running and fail over without the loop.
 
 mod actions;
+mod encryption;
 mod liveness;
 pub mod observe;
 mod outages;
@@ -95,6 +96,7 @@ pub(crate) fn start(
             restarting: None,
             outages: outages::Monitor::default(),
             pair: standby::Tracker::default(),
+            encryption: encryption::Tracker::default(),
             availability: context.watch_availability(&id, Scope::All),
         };
 
@@ -147,6 +149,7 @@ struct Reconciler {
     restarting: Option<OwnedMutexGuard<()>>,
     outages: outages::Monitor,
     pair: standby::Tracker,
+    encryption: encryption::Tracker,
     availability: availability::Monitor,
 }
 
@@ -198,7 +201,9 @@ impl Reconciler {
             self.debug_once("cannot save the service name", saved.map_err(Error::from));
         }
 
-        if self.follow_copy(deployment.as_ref())? {
+        if self.follow_copy(deployment.as_ref())?
+            || self.follow_encryption(deployment.as_ref()).await
+        {
             return Ok(false);
         }
 
@@ -238,7 +243,8 @@ impl Reconciler {
             .await;
         self.raise_alerts(deployment.as_ref(), &view, &observed)?;
 
-        let outdated = self.context.services.provider.outdated_nodes(&id);
+        let mut outdated = self.context.services.provider.outdated_nodes(&id);
+        outdated.extend(&self.encryption.outdated);
         for node in &mut observed.nodes {
             node.outdated |= outdated.contains(&node.id);
             node.silent = self.alerts.lasts(node.id, alerts::Kind::Silent);
@@ -353,7 +359,7 @@ impl Reconciler {
     /// its cooldown. A restore becomes an alarm while it is backing off, if the console cannot stop
     /// the service, or if it would make a standby region writable without a user's request.
     fn next_action(&self, spec: &ServiceSpec, observed: &ServiceStatus) -> Option<Action> {
-        let mut action = planner::next(spec, observed);
+        let mut action = planner::next_with_disks(spec, observed, &self.encryption.disks);
 
         if matches!(action, Some(Action::AddNode { lost: Some(_), .. }))
             && self
@@ -499,7 +505,11 @@ impl Reconciler {
             (DesiredState::On, _) if self.availability.lacks_majority() => Health::Down,
             (DesiredState::On, Some(_)) if is_healthy && matches_plan => Health::Running,
             // A node that is being added does not answer yet.
-            (DesiredState::On, Some(_)) if is_healthy || is_planned_change(action) => {
+            (DesiredState::On, Some(_))
+                if is_healthy
+                    || is_planned_change(action)
+                    || self.is_encryption_step(action, observed) =>
+            {
                 Health::Changing
             }
             (DesiredState::On, Some(_)) => Health::Degraded,
@@ -552,6 +562,14 @@ impl Reconciler {
         });
     }
 
+    /// Whether the action replaces a healthy node because of its encryption.
+    fn is_encryption_step(&self, action: Option<&Action>, observed: &ServiceStatus) -> bool {
+        let mut voters = observed.nodes.iter().filter(|n| n.voter);
+        action.is_some()
+            && !self.encryption.disks.mismatched.is_empty()
+            && voters.all(|n| n.answers && !n.lost)
+    }
+
     fn describe(&self, action: Option<&Action>) -> String {
         let doing = action.map_or(String::new(), planner::doing);
         match (action, &self.snapshot_progress) {
@@ -559,6 +577,7 @@ impl Reconciler {
             (Some(Action::Join(_) | Action::Replace { .. }), Some(progress)) => {
                 format!("{doing}: {progress}")
             }
+            (None, _) => self.encryption.problem.clone().unwrap_or_default(),
             _ => doing,
         }
     }

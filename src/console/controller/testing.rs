@@ -28,6 +28,7 @@ pub fn console_with_one(dir: &Path) -> Arc<Console> {
 /// Opens a console in `dir`, with the catalog in that directory if there is one.
 pub fn open(dir: &Path, integrations: &Integrations) -> anyhow::Result<Arc<Console>> {
     let config = ConsoleConfig {
+        disk_key: None,
         dir,
         catalog: &dir.join(CATALOG),
         engines: None,

@@ -24,4 +24,4 @@ pub use destinations::{DeliveryRecord, DeliveryStatus, DestinationRow};
 pub use events::{Delivery, DetailedEvent, EventFilter};
 pub use primary_changes::Marker;
 pub use store::{ALERT, ARCHIVED, NewEvent, PASSWORD_READ, SIGN_IN, Store, automatic};
-pub use tombstones::Tombstone;
+pub use tombstones::{ENCRYPTED_DISKS, Tombstone};

@@ -16,6 +16,8 @@ use crate::store::{SET, Store};
 
 /// The per-service setting that stores a [`Tombstone`].
 const TOMBSTONE: &str = "deleted";
+/// The per-service setting that says whether its disks should be encrypted.
+pub const ENCRYPTED_DISKS: &str = "encrypted-disks";
 
 /// The details needed to restore a deleted service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -30,6 +32,9 @@ pub struct Tombstone {
     /// The number of shards, if there were several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u16>,
+    /// Whether its disks were encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted_disks: bool,
 }
 
 impl Tombstone {
@@ -55,6 +60,7 @@ impl Tombstone {
             db.prepare(sql)?.exists([&service.id])?
         };
 
+        let encrypted_disks = setting(ENCRYPTED_DISKS)?.is_some_and(|value| value == "true");
         let count = u16::try_from(shards_in(db, &service.id)?.len())?;
         Ok(has_backups.then(|| Tombstone {
             shards: (count > 1).then_some(count),
@@ -70,6 +76,7 @@ impl Tombstone {
             deleted_ms: now_ms(),
             until_ms,
             archived_ms,
+            encrypted_disks,
         }))
     }
 

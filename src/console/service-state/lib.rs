@@ -6,6 +6,7 @@
 pub mod admin_client;
 mod changes;
 mod durability;
+pub mod encryption;
 pub mod events;
 mod http;
 pub mod pairs;

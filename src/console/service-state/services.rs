@@ -17,6 +17,7 @@ use pontoon_net::tls::peer::Credentials;
 
 use crate::changes::Changes;
 use crate::durability::Durabilities;
+use crate::encryption::Encryptions;
 use crate::http::HttpServices;
 use crate::pairs::Pairs;
 use crate::remote::Remotes;
@@ -36,6 +37,7 @@ pub struct Services {
     pub status_cache: Arc<StatusCache>,
     pub durabilities: Durabilities,
     pub tierings: Tierings,
+    pub encryptions: Encryptions,
     pub http: HttpServices,
     pub pairs: Pairs,
     pub changes: Changes,
@@ -57,6 +59,7 @@ impl Services {
             status_cache: Arc::new(StatusCache::new(changes.clone())),
             durabilities: Durabilities::new(store.clone(), changes.clone()),
             tierings: Tierings::new(store.clone(), changes.clone()),
+            encryptions: Encryptions::new(store.clone(), changes.clone()),
             http: HttpServices::new(changes.clone()),
             pairs: Pairs::new(store.clone(), changes.clone()),
             store,

@@ -32,7 +32,7 @@ use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::{Backup, Forked};
 use pontoon_console_provisioning::catalog::{Catalog, Cloud, Plan, Region, Runtime};
 use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, RestoreTarget};
-use pontoon_control::model::{Change, Overview, Power, Principal, Upgrade, Window};
+use pontoon_control::model::{Change, Overview, Power, Principal, Role, Upgrade, Window};
 use pontoon_control::shards::checked_count;
 use pontoon_control::workload::Workload;
 
@@ -210,6 +210,9 @@ struct WorkloadOffer {
     settings: BTreeMap<String, String>,
     /// Whether a service for this workload can be created with `tiered`.
     can_be_tiered: bool,
+    /// Whether the console has a key for `encrypted_disks`.
+    #[schema(required = false)]
+    can_be_encrypted: bool,
     /// The maximum value of `shards`.
     shards_max: u16,
 }
@@ -217,12 +220,13 @@ struct WorkloadOffer {
 /// Lists the workloads that a service can be created for, the default first.
 #[utoipa::path(get, path = "/api/v1/workloads", security(("token" = [])),
     responses((status = 200, body = Vec<WorkloadOffer>), CommonErrors))]
-async fn workloads(_: TokenUser) -> Json<Vec<WorkloadOffer>> {
+async fn workloads(_: TokenUser, State(console): Shared) -> Json<Vec<WorkloadOffer>> {
     let offer = |id: Workload| WorkloadOffer {
         id,
         name: id.title(),
         settings: id.settings().into_iter().collect(),
         can_be_tiered: true,
+        can_be_encrypted: console.services.encryptions.key().is_some(),
         shards_max: pontoon_control::shards::SHARDS_MAX,
     };
     Json(Workload::ALL.map(offer).into())
@@ -291,6 +295,9 @@ struct ServiceChange {
     backup_hour: Option<u8>,
     /// Whether requests to delete the service are refused.
     deletion_protection: Option<bool>,
+    /// Whether the nodes' disks are encrypted. The nodes are replaced one at a time, and the
+    /// service stays available.
+    encrypted_disks: Option<bool>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -302,8 +309,8 @@ struct NextShards {
     next_shards: Option<u64>,
 }
 
-/// Updates a service's name, plan, release, maintenance window, backup hour, power state or
-/// deletion protection.
+/// Updates a service's name, plan, release, maintenance window, backup hour, power state, deletion
+/// protection or disk encryption.
 ///
 /// If any of the changes is rejected, none is applied.
 #[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path), NextShards),
@@ -325,7 +332,17 @@ async fn change(
     let shards = next.next_shards.map(checked_count).transpose();
     let shards = shards.map_err(Error::Invalid)?;
 
+    if let Some(is_encrypted) = request.encrypted_disks {
+        operations.may(Role::Operator)?;
+        let upgrade = change.upgrade.as_ref().filter(|upgrade| upgrade.now);
+        let release = upgrade.map(|upgrade| upgrade.release.as_str());
+        operations.check_encryption(&id, is_encrypted, release)?;
+    }
+
     operations.change_toward(&id, &change, shards).await?;
+    if let Some(is_encrypted) = request.encrypted_disks {
+        operations.set_encryption(&id, is_encrypted)?;
+    }
     if let Some(is_protected) = request.deletion_protection {
         operations.set_protection(&id, is_protected)?;
     }

@@ -78,6 +78,10 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                 (form.checkbox("tiered", "tiered", "Keep rarely used values on disk (data tiering)")
                     .hint("The service stores up to four times its memory in data. This pays for \
                            values of about 1 KiB or more, if most of them are rarely read."))
+                @if caller.console().services.encryptions.key().is_some() {
+                    (form.checkbox("encrypted-disks", "encrypted_disks", "Encrypt the disks")
+                        .hint("Uses the console's disk key. You can change this later."))
+                }
                 (form.checkbox("http", http::SETTING, "Also serve Redis over HTTP")
                     .hint("For serverless and edge functions that use Upstash's SDKs."))
                 div.fields {
@@ -211,6 +215,7 @@ fn create(caller: &SessionUser, fields: &Fields) -> Result<Service, FieldError> 
     let options = CreateOptions {
         workload,
         is_tiered: field(fields, "tiered") == "yes",
+        is_encrypted: Some(field(fields, "encrypted_disks") == "yes"),
         shards,
         settings: initial_settings(fields)?,
         ..CreateOptions::default()

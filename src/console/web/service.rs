@@ -31,6 +31,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             get(reshard::show).post(reshard::submit),
         )
         .route("/services/{id}/power-off", get(confirm::power_off))
+        .route("/services/{id}/encryption", get(confirm::encryption))
         .route("/services/{id}/delete", get(confirm::delete))
         .route("/services/{id}/logs", get(logs::node_logs))
         .route("/services/{id}/slow", get(logs::slow_log))

@@ -7,6 +7,7 @@ pub mod clock;
 pub mod colocation;
 pub mod deletion;
 pub mod durability;
+pub mod encryption;
 pub mod events;
 pub mod http;
 pub mod invitation;

@@ -22,7 +22,7 @@ use crate::run::{PROCESSES, read_processes};
 use crate::spec::{self, Node, Spec, SpecOverrides, replace};
 use crate::status_file::{self, StatusFile, gateway_name, node_name};
 use crate::supervise::STOP_TIMEOUT;
-use crate::{Error, Plan, cluster_dir, container, launch};
+use crate::{Error, Plan, cluster_dir, container, encryption, launch};
 
 /// How long a supervisor may take to apply a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -126,7 +126,7 @@ impl Cluster {
     /// Returns [`Error::NoCluster`] if the directory has no cluster. Also fails if the status file
     /// is unreadable.
     pub fn status(&self) -> Result<Status, Error> {
-        self.spec()?;
+        let spec = self.spec()?;
         let mut file = StatusFile::read(&self.dir)?;
         let supervisor = cluster_dir::lock_holder(&self.dir).filter(|_| self.is_locked());
 
@@ -138,6 +138,8 @@ impl Cluster {
             for node in &mut file.nodes {
                 node.role = "unknown".into();
                 node.pid = pid(node_name(node.id));
+                let listed = spec.nodes.iter().find(|n| n.id == node.id);
+                node.disk_key_id = listed.and_then(|n| encryption::key_id(&self.dir, n));
             }
             for (i, gateway) in file.gateways.iter_mut().enumerate() {
                 gateway.pid = pid(gateway_name(i + 1));

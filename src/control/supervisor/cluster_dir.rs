@@ -24,11 +24,11 @@ use super::process::Identity;
 use super::run::read_processes;
 use super::spec::{self, Node, Spec, SpecOverrides, change, edit, read_spec, replace};
 use super::status_file::{node_dir, node_name};
-use crate::{Error, certs, limits, replaced, replica_port, shards};
+use crate::{DiskKey, Error, certs, limits, replaced, replica_port, shards};
 
 /// The file of the key with which the gateway signs its PROXY headers.
 pub(crate) const PROXY_KEY: &str = "proxy.key";
-const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
 
 /// A cluster directory that this process has locked.
 #[derive(Debug)]
@@ -51,6 +51,13 @@ impl ClusterDir {
     /// be written.
     pub fn open(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
         refuse_console_dir(dir)?;
+        ensure!(
+            !overrides
+                .settings
+                .iter()
+                .any(|(key, _)| key.starts_with("disk_key")),
+            "the disk key cannot be given with --set; use --disk-key or --disk-key-command"
+        );
         shards::create_dir(dir)?;
         let dir = dir.canonicalize()?;
 
@@ -438,6 +445,14 @@ pub(crate) fn config_text(
         let directory = holder.join(shards::DIRECTORY).display().to_string();
         table.insert("shard_directory".into(), directory.into());
     }
+
+    // An earlier release refuses these keys, instead of writing unencrypted data.
+    let disk_key = node.disk_key.as_ref().map(|key| match key {
+        _ if node.home.is_some() => ("disk_key_command", container::disk_key::read_command()),
+        DiskKey::File(path) => ("disk_key", path.display().to_string()),
+        DiskKey::Command(command) => ("disk_key_command", command.clone()),
+    });
+    table.extend(disk_key.map(|(name, value)| (name.into(), value.into())));
 
     table.insert("memory_mib".into(), number(spec.memory_of(node))?);
     // A witness gets no disk quota, because it must retain all entries that a standby lacks.

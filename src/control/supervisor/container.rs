@@ -16,6 +16,7 @@
 
 mod cleanup;
 mod cpu_quota;
+pub(crate) mod disk_key;
 mod fetch_volume;
 mod placement;
 mod seed_volume;
@@ -134,8 +135,9 @@ pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow:
 
     // Starting the container can be interrupted at any step, because the next attempt inspects the
     // state of the container and its volume first.
+    let mut delivered_keys = Vec::new();
     let copied_config = tokio::select! {
-        started = container.start() => container.record_start(started)?,
+        started = container.start(&mut delivered_keys) => container.record_start(started)?,
         shutdown = &mut shutdown => {
             shutdown?;
             return container.stop().await;
@@ -143,7 +145,7 @@ pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow:
     };
 
     tokio::select! {
-        result = container.monitor(copied_config) => result,
+        result = container.monitor(copied_config, delivered_keys) => result,
         shutdown = &mut shutdown => {
             shutdown?;
             container.stop().await
@@ -200,7 +202,8 @@ impl Container {
 
     /// Starts the container, or adopts a running one that is up to date. Returns the tar archive of
     /// the configuration files that were copied into the container, or no bytes if it was adopted.
-    async fn start(&self) -> anyhow::Result<Vec<u8>> {
+    /// `delivered_keys` gets the fingerprints of the disk keys that the container was given.
+    async fn start(&self, delivered_keys: &mut Vec<String>) -> anyhow::Result<Vec<u8>> {
         if let Some(found) = optional(self.docker.inspect_container(&self.name, None).await)? {
             let running = found.state.and_then(|s| s.running).unwrap_or(false);
             let config_hash = found
@@ -213,6 +216,8 @@ impl Container {
             self.stop_gracefully().await?;
             self.remove(false).await?;
         }
+
+        let keys = self.read_keys().await?;
 
         // A restore leaves its data in this local directory, from which the volume is seeded.
         let local = self.node_dir().join("data");
@@ -251,6 +256,12 @@ impl Container {
         let docker = self.docker.clone().with_timeout(START_TIMEOUT);
         let started = docker.start_container(&self.name, None).await;
         started.map_err(|error| self.handle_refusal(error.into(), has_data || is_seeded))?;
+
+        if let Some(keys) = keys
+            && let Err(error) = self.deliver_keys(&keys, delivered_keys).await
+        {
+            tracing::warn!("cannot give the disk key to the container (will retry): {error:#}");
+        }
         Ok(copied_config)
     }
 
@@ -402,7 +413,11 @@ impl Container {
 
     /// Copies the node's output to its log and keeps its configuration current, until the container
     /// exits or its Docker host becomes unreachable.
-    async fn monitor(&self, mut copied_config: Vec<u8>) -> anyhow::Result<()> {
+    async fn monitor(
+        &self,
+        mut copied_config: Vec<u8>,
+        mut delivered_keys: Vec<String>,
+    ) -> anyhow::Result<()> {
         let open_logs = |tail: &str| {
             let options = LogsOptions {
                 follow: true,
@@ -423,7 +438,7 @@ impl Container {
         // If the container was already running, its CPU limit is unknown: the plan may have changed
         // since it started.
         let mut cpu_percent = (!copied_config.is_empty()).then_some(self.spec.cpu_percent);
-        let mut last_errors = [String::new(), String::new()];
+        let mut last_errors = [String::new(), String::new(), String::new()];
         let poller = self.docker.clone().with_timeout(POLL_TIMEOUT);
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
 
@@ -450,6 +465,9 @@ impl Container {
                     if state.running != Some(true) {
                         self.check_corruption().await?;
                         let code = state.exit_code.unwrap_or(-1);
+                        if code == i64::from(pontoon_disk_key::EXIT_CODE) {
+                            return Err(self.key_refusal(&delivered_keys));
+                        }
                         let killed = state.oom_killed == Some(true);
                         let why = if killed { " (out of memory)" } else { "" };
                         bail!("the container exited with code {code}{why}");
@@ -476,6 +494,10 @@ impl Container {
             let result = self.update_cpu_limit(&mut cpu_percent).await;
             let context = "cannot apply the plan's CPU limit (will retry)";
             log_failure_once(&mut last_errors[1], context, result);
+
+            let result = self.update_keys(&mut delivered_keys).await;
+            let context = "cannot give the disk key to the container (will retry)";
+            log_failure_once(&mut last_errors[2], context, result);
         }
     }
 
@@ -625,6 +647,7 @@ fn body(
                 }),
                 ..Mount::default()
             }]),
+            tmpfs: node.disk_key.is_some().then(disk_key::tmpfs),
             port_bindings: Some(ports.iter().map(binding).collect()),
             cap_drop: Some(vec!["ALL".into()]),
             security_opt: Some(vec!["no-new-privileges".into()]),

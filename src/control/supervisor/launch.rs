@@ -154,6 +154,7 @@ impl SpecOverrides {
             cpu_percent,
             disk_mib,
             engines,
+            disk_key,
         } = self;
 
         let mut flags = Flags::default();
@@ -169,6 +170,9 @@ impl SpecOverrides {
         flags.add("engines", engines.as_ref());
         flags.add("name", Some(name).filter(|name| !name.is_empty()));
         flags.endpoint(service_host.as_deref(), given.as_ref());
+        flags
+            .0
+            .extend(disk_key.iter().map(|key| key.to_arg().into()));
         for (key, value) in settings {
             flags.add("set", Some(format!("{key}={value}")));
         }

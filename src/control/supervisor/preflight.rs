@@ -64,6 +64,12 @@ pub(crate) fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     }
 
     let mut found = inspect(dir, &spec);
+    if let Some(key) = &spec.disk_key {
+        record(
+            &mut found.errors,
+            crate::encryption::checked(key, &spec, dir),
+        );
+    }
     found.errors.append(&mut found.faults);
     found.into_warnings(dir)
 }

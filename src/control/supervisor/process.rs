@@ -128,6 +128,8 @@ impl Running {
         }
         for name in [
             "PONTOON_CONFIG",
+            "PONTOON_DISK_KEY",
+            "PONTOON_DISK_KEY_COMMAND",
             "PONTOON_LOG_FILE",
             self_exec::REPORT_VARIABLE,
         ] {
@@ -199,9 +201,14 @@ impl Running {
         if tokio::time::timeout(timeout, self.wait()).await.is_ok() {
             return true;
         }
+        self.kill().await;
+        false
+    }
+
+    /// Sends SIGKILL, and waits for the process to exit.
+    pub(crate) async fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait().await;
-        false
     }
 
     /// Whether the process has the arguments and binary of `spec`, and that binary has not been
@@ -215,15 +222,19 @@ impl Running {
             (Ok(theirs), Ok(ours)) => theirs == ours && !self_exec::is_replaced(&theirs),
             _ => false,
         };
+        same_program && self.has_args_of(spec)
+    }
 
-        let args = std::fs::read(proc.join("cmdline")).unwrap_or_default();
+    /// Whether the process has the arguments of `spec`.
+    pub(crate) fn has_args_of(&self, spec: &ProcessSpec) -> bool {
+        let path = format!("/proc/{}/cmdline", self.identity.pid);
+        let args = std::fs::read(path).unwrap_or_default();
         let args: Vec<&[u8]> = args
             .split(|b| *b == 0)
             .skip(1)
             .filter(|a| !a.is_empty())
             .collect();
-        same_program
-            && args.len() == spec.args.len()
+        args.len() == spec.args.len()
             && args.iter().zip(&spec.args).all(|(a, b)| *a == b.as_bytes())
     }
 }

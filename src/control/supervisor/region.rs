@@ -235,6 +235,9 @@ impl Replacement {
             spec.cluster_id = new_cluster_id();
             spec.replace_nodes(dir)?;
         }
+        for node in &mut spec.nodes {
+            node.disk_key.clone_from(&before.disk_key);
+        }
 
         let staging = dir.join(STAGING);
         unless_missing(std::fs::remove_dir_all(&staging), &staging)?;

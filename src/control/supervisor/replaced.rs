@@ -66,7 +66,7 @@ impl ReplacedCluster {
         Ok(())
     }
 
-    fn is_archived(&self) -> bool {
+    pub(crate) fn is_archived(&self) -> bool {
         self.dir.join(ARCHIVED).exists()
     }
 
@@ -125,6 +125,22 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
         }
     }
     Ok(all)
+}
+
+/// Like [`list`], with the replaced clusters that removed shards have brought along.
+pub(crate) fn list_nested(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
+    let mut all = Vec::new();
+    for cluster in list(dir)? {
+        all.extend(list(&cluster.dir)?);
+        all.push(cluster);
+    }
+    Ok(all)
+}
+
+/// The cluster directory that keeps `dir` below its `replaced/`, or else `dir` itself.
+pub(crate) fn owner_of(dir: &Path) -> &Path {
+    let parent = dir.parent().filter(|parent| parent.ends_with(DIR));
+    parent.and_then(Path::parent).map_or(dir, owner_of)
 }
 
 /// Saves the definition of a cluster that is about to be replaced.

@@ -3,7 +3,8 @@
 //!
 //! `processes.json` lists every running process, so that the next supervisor finds those that
 //! outlived a killed one. It adopts a process only if the binary and arguments are the ones it
-//! would use itself, and stops the others first.
+//! would use itself, and stops the others first. While nodes are replaced for their encryption,
+//! the binary may differ.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -27,7 +28,7 @@ use super::spec::{Node, Spec, replace};
 use super::status_file::{self, StatusFile, gateway_name, node_name};
 use super::supervise::{Control, Event, STOP_TIMEOUT, SharedSpec, supervise};
 use crate::self_exec::Report;
-use crate::{limits, liveness};
+use crate::{encryption, limits, liveness};
 
 pub(crate) const PROCESSES: &str = "processes.json";
 /// The error that is logged while `processes.json` cannot be written.
@@ -63,7 +64,7 @@ pub(crate) async fn run_until(
     let after_crash = liveness::exited_uncleanly(&cluster_dir.dir);
 
     let process_specs = process_specs(&cluster_dir, gateways);
-    let mut found = adopt_processes(&cluster_dir.dir, &process_specs).await?;
+    let mut found = adopt_processes(&cluster_dir, &process_specs).await?;
     if !found.keys().any(|name| name.starts_with("gateway")) {
         check_ports(&cluster_dir.spec)?;
     }
@@ -326,18 +327,21 @@ fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
 
     if cluster_dir.spec.console_port != 0 {
         let dir = cluster_dir.console_dir();
+        let mut args = vec![
+            "console".into(),
+            format!("--dir={}", dir.display()),
+            format!("--listen=127.0.0.1:{}", cluster_dir.spec.console_port),
+            // The console's services listen on the same address as this cluster.
+            format!("--bind={}", cluster_dir.spec.bind),
+            format!("--log-file={}", dir.join("console.log").display()),
+        ];
+        args.extend(cluster_dir.spec.disk_key.iter().map(|key| key.to_arg()));
+
         process_specs.push(ProcessSpec {
             name: CONSOLE.into(),
             program: None,
             variables: Vec::new(),
-            args: vec![
-                "console".into(),
-                format!("--dir={}", dir.display()),
-                format!("--listen=127.0.0.1:{}", cluster_dir.spec.console_port),
-                // The console's services listen on the same address as this cluster.
-                format!("--bind={}", cluster_dir.spec.bind),
-                format!("--log-file={}", dir.join("console.log").display()),
-            ],
+            args,
             output: dir.join("printed.log"),
         });
     }
@@ -375,21 +379,28 @@ pub(crate) fn check_ports(spec: &Spec) -> anyhow::Result<()> {
 
 /// Adopts the processes of an earlier supervisor that match `process_specs`, and stops the others.
 async fn adopt_processes(
-    dir: &Path,
+    cluster_dir: &ClusterDir,
     process_specs: &[ProcessSpec],
 ) -> anyhow::Result<BTreeMap<String, Running>> {
+    // Encryption may have needed a supervisor of a later release. Restarting everything at once
+    // would cause an outage, and these nodes are about to be replaced anyway.
+    let leaving = encryption::mismatched(&cluster_dir.spec);
+    let may_differ = |name: &str| {
+        name.starts_with("gateway") && !leaving.is_empty()
+            || leaving.iter().any(|id| node_name(*id) == name)
+    };
+
     let mut adopted = BTreeMap::new();
     // Outdated processes are stopped concurrently, because a primary needs its standbys to commit
     // its asynchronous writes.
     let mut outdated = JoinSet::new();
-    for (name, identity) in read_processes(dir) {
+    for (name, identity) in read_processes(&cluster_dir.dir) {
         let Some(mut running) = Running::find(&identity) else {
             continue;
         };
-        if process_specs
-            .iter()
-            .any(|p| p.name == name && running.matches(p))
-        {
+        let is_usable =
+            |p: &ProcessSpec| running.matches(p) || may_differ(&name) && running.has_args_of(p);
+        if process_specs.iter().any(|p| p.name == name && is_usable(p)) {
             tracing::info!(name, pid = identity.pid, "adopted a running process");
             adopted.insert(name, running);
         } else {
@@ -491,6 +502,7 @@ impl Supervisor {
                 crate::shards::releases::record(&self.cluster_dir, &self.topology.borrow());
             self.log_failure_once("cannot record the releases of the nodes", recorded);
 
+            self.clear_key_errors();
             let written = self.write(true);
             self.log_failure_once("cannot update service.json", written);
             if self.failures.contains_key(SAVE_PROCESSES_FAILED) {
@@ -531,6 +543,21 @@ impl Supervisor {
                 },
                 // Also poll: an unresponsive node's role becomes unknown without any event.
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Forgets the key errors of the nodes that have started since.
+    fn clear_key_errors(&self) {
+        let now = Instant::now();
+        for (id, node) in &self.topology.borrow().nodes {
+            if node.answers(now) && self.pids.contains_key(&node_name(*id)) {
+                let path = self
+                    .cluster_dir
+                    .node_dir(*id)
+                    .join(encryption::KEY_ERROR_FILE);
+                // The file is usually missing, and the next pass tries again.
+                let _ = std::fs::remove_file(path);
             }
         }
     }

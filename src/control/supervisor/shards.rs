@@ -453,6 +453,7 @@ fn created(overrides: &SpecOverrides, first: &Spec, number: u16) -> SpecOverride
         service_host: first.service_host.clone(),
         given: first.given.clone(),
         cpu_percent: Some(first.cpu_percent),
+        disk_key: first.disk_key.clone(),
         engines: first.engines.as_ref().map(|hosts| hosts.file.clone()),
         program: (!first.program.is_empty()).then(|| first.program.clone().into()),
         ..resumed(overrides)

@@ -24,6 +24,7 @@ use pontoon_net::tls::files::Pair;
 use super::cluster_dir::is_lost;
 use super::container::{Placement, without_refusals};
 use super::docker_host::{DockerHosts, NodePlacement, check_docker_hosts};
+use super::encryption::{self, DiskKey};
 use super::{Error, replica_port, shards};
 
 pub(crate) use ports::free_port;
@@ -63,6 +64,8 @@ pub struct SpecOverrides {
     pub disk_mib: Option<u64>,
     /// The Docker hosts file of a new cluster; `None` runs the nodes on this machine.
     pub engines: Option<PathBuf>,
+    /// The key that encrypts the nodes' disks.
+    pub disk_key: Option<DiskKey>,
 }
 
 /// A server certificate that the user provides. Its files are reloaded when they are replaced.
@@ -156,6 +159,9 @@ pub struct Spec {
     /// The Docker hosts, if the nodes run as containers. The gateway always runs on this machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engines: Option<Placement>,
+    /// The key of the nodes that are created from now on; `None` if they are not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_key: Option<DiskKey>,
 }
 
 /// The definition of one node.
@@ -191,6 +197,9 @@ pub struct Node {
     /// Its Docker host, if it runs as a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<NodePlacement>,
+    /// The key that the node reads; `None` if its disk is not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_key: Option<DiskKey>,
 }
 
 fn is_zero(n: &u64) -> bool {
@@ -199,6 +208,9 @@ fn is_zero(n: &u64) -> bool {
 
 /// The version of `cluster.json`.
 const VERSION: u32 = 1;
+/// The version of a file that names a disk key. An earlier release must refuse it, because its
+/// edits would drop those fields.
+const ENCRYPTED_VERSION: u32 = 2;
 pub(crate) const FILE: &str = "cluster.json";
 const EDIT: &str = "edit";
 pub(crate) const DEFAULT_PORT: u16 = 6379;
@@ -213,6 +225,9 @@ impl Spec {
         program: Option<&Path>,
     ) -> anyhow::Result<()> {
         let program = validate_program(program, self.engines.is_some())?;
+        if self.disk_key.is_some() && self.engines.is_none() {
+            encryption::check_program(&program)?;
+        }
 
         for i in 0..self.nodes.len() {
             let memory = self.memory_of(&self.nodes[i]);
@@ -315,6 +330,7 @@ impl Spec {
         self.next_id = id + 1;
         Ok(Node {
             witness: Some(witness),
+            disk_key: self.disk_key.clone(),
             ..node
         })
     }
@@ -483,6 +499,7 @@ impl Node {
             program: None,
             restarts: 0,
             home,
+            disk_key: None,
         })
     }
 
@@ -499,7 +516,10 @@ pub(super) fn change<T>(
 ) -> anyhow::Result<T> {
     let path = dir.join(EDIT);
     let _lock = lock_file::wait(&path).with_context(|| path.display().to_string())?;
-    let (spec, result) = f(read_unchecked(dir)?)?;
+    let (mut spec, result) = f(read_unchecked(dir)?)?;
+
+    let has_key = spec.disk_key.is_some() || spec.nodes.iter().any(|n| n.disk_key.is_some());
+    spec.version = if has_key { ENCRYPTED_VERSION } else { VERSION };
     replace(&dir.join(FILE), &serde_json::to_vec_pretty(&spec)?, true)?;
     Ok(result)
 }
@@ -574,6 +594,7 @@ pub(crate) fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
         node.restarts += 1;
         node.memory_mib = None;
         node.program = None;
+        encryption::refresh(node, spec.disk_key.as_ref());
         Ok(())
     })
 }
@@ -634,8 +655,8 @@ pub(super) fn read_unchecked(dir: &Path) -> anyhow::Result<Option<Spec>> {
     let spec: Spec =
         serde_json::from_slice(&text).with_context(|| format!("{} is corrupt", path.display()))?;
     ensure!(
-        spec.version == VERSION,
-        "{} has format version {}, but this release supports only version {VERSION}",
+        (VERSION..=ENCRYPTED_VERSION).contains(&spec.version),
+        "{} has format version {}, but this release supports at most version {ENCRYPTED_VERSION}",
         path.display(),
         spec.version
     );
@@ -699,7 +720,11 @@ pub(super) fn resume(
     if overrides.program.is_some() {
         spec.program = validate_program(overrides.program.as_deref(), spec.engines.is_some())?;
         spec.nodes.iter_mut().for_each(|n| n.program = None);
+        if spec.disk_key.is_some() && spec.engines.is_none() {
+            encryption::check_program(&spec.program)?;
+        }
     }
+    encryption::resume(&mut spec, overrides.disk_key.as_ref(), dir)?;
     Ok(spec)
 }
 
@@ -763,7 +788,7 @@ pub(super) fn create(overrides: &SpecOverrides, dir: &Path) -> anyhow::Result<Sp
         })
     };
 
-    Ok(Spec {
+    let mut spec = Spec {
         version: VERSION,
         engines: overrides.engines.as_ref().map(placement).transpose()?,
         cluster_id,
@@ -786,7 +811,10 @@ pub(super) fn create(overrides: &SpecOverrides, dir: &Path) -> anyhow::Result<Sp
         program,
         name: overrides.name.clone(),
         nodes,
-    })
+        disk_key: None,
+    };
+    encryption::initialize(&mut spec, overrides.disk_key.as_ref(), dir)?;
+    Ok(spec)
 }
 
 /// Atomically replaces a file with one that only its owner can read. With `sync`, the file also

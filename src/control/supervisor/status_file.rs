@@ -20,7 +20,7 @@ use super::cluster_dir::ClusterDir;
 use super::container::unreachable_since;
 use super::process::Identity;
 use super::spec::replace;
-use crate::certs;
+use crate::{certs, encryption};
 
 /// The file's name.
 pub const FILE: &str = "service.json";
@@ -71,6 +71,9 @@ pub struct StatusFile {
     /// The bundled console, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console: Option<Console>,
+    /// Whether the supervisor can give its nodes a disk key; false for earlier releases.
+    #[serde(default)]
+    pub supports_disk_keys: bool,
 }
 
 /// A Docker host that can run nodes.
@@ -139,6 +142,12 @@ pub struct Node {
     /// running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
+    /// The fingerprint of the master key that its disk needs, if it is encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_key_id: Option<String>,
+    /// Why it cannot start, if its disk key is missing or wrong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_key_error: Option<String>,
 }
 
 /// One process of the gateway.
@@ -234,6 +243,8 @@ impl StatusFile {
                             .as_ref()
                             .and_then(|_| unreachable_since(&cluster_dir.node_dir(n.id))),
                         left: false,
+                        disk_key_id: encryption::key_id(&cluster_dir.dir, n),
+                        disk_key_error: encryption::key_error(&cluster_dir.dir, n),
                     }
                 })
                 .collect(),
@@ -246,6 +257,7 @@ impl StatusFile {
                 })
                 .collect(),
             engines: Vec::new(),
+            supports_disk_keys: true,
             console: (spec.console_port != 0).then(|| {
                 let dir = cluster_dir.console_dir();
                 Console {

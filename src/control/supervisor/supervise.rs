@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 
 use pontoon_common::backoff;
 
+use super::encryption::KEY_ERROR_FILE;
 use super::process::{Identity, ProcessSpec, Running};
 
 /// How long a process may take to stop before it is killed.
@@ -114,6 +115,10 @@ pub(crate) async fn supervise(
                     }
                 };
 
+                if status.and_then(|s| s.code()) == Some(pontoon_disk_key::EXIT_CODE.into()) {
+                    record_key_error(&spec);
+                }
+
                 let how = status.map_or_else(|| "unknown status".to_string(), |s| s.to_string());
                 let last = if let Some(dir) = spec.output.parent().filter(|dir| is_disk_full(dir)) {
                     // The process could not write its own error.
@@ -150,6 +155,30 @@ pub(crate) async fn supervise(
 
     let name = shared.lock().name.clone();
     let _ = events.send(Event::Exited(name)).await;
+}
+
+/// Records in a node's directory that the node has exited because its key is missing or wrong. It
+/// is still restarted, because the key may return at any time.
+fn record_key_error(spec: &ProcessSpec) {
+    let is_node = spec.name.starts_with("node");
+    let Some(node_dir) = spec.output.ancestors().nth(2).filter(|_| is_node) else {
+        return;
+    };
+
+    let line = last_line(&spec.output);
+    let error = line.strip_prefix("pontoon: ").unwrap_or(&line);
+    let path = node_dir.join(KEY_ERROR_FILE);
+    if std::fs::read_to_string(&path).is_ok_and(|recorded| recorded == error) {
+        return;
+    }
+
+    tracing::warn!(
+        name = spec.name,
+        "cannot start until it has its key: {error}"
+    );
+    if let Err(error) = crate::spec::replace(&path, error.as_bytes(), false) {
+        tracing::warn!("cannot record that the key is missing or wrong: {error:#}");
+    }
 }
 
 fn is_disk_full(dir: &Path) -> bool {

@@ -123,7 +123,7 @@ enum Action {
     /// file is damaged, other files that lead to the same point are used; if there are none, the
     /// error names the last point that can be restored. The command prints how to start the
     /// restored cluster.
-    Restore(restore::RestoreArgs),
+    Restore(Box<restore::RestoreArgs>),
     /// Alias for `create`
     #[command(after_help = CREATE_EXAMPLE)]
     Take(SourceArgs),
@@ -372,7 +372,7 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             );
         }
         Action::Prune(args) => prune::run(args).await?,
-        Action::Restore(args) => restore::run(args).await?,
+        Action::Restore(args) => restore::run(*args).await?,
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `pontoon cluster`: the command line of the supervisor library. This file only parses arguments
 //! and prints results.
 
+mod encryption;
 pub(crate) mod region;
 mod reshard;
 mod status;
@@ -24,6 +25,7 @@ use serde_json::json;
 
 use self::region::standby::{self, Source};
 use crate::backup::delete;
+use crate::disk_key::DiskKeyArgs;
 
 /// Run and manage a cluster without a console
 ///
@@ -115,6 +117,8 @@ pub(super) struct Start {
     /// Disk limit per data node, in MiB; 0 = unlimited [default: the saved value, or 0]
     #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
     disk: Option<u64>,
+    #[command(flatten)]
+    disk_key: DiskKeyArgs,
     /// Address to listen on for clients; with 0.0.0.0, remote clients also need --service-host
     /// [default: the saved value, or 127.0.0.1]
     #[arg(long, value_name = "ADDR")]
@@ -285,6 +289,10 @@ Example:
         program: Option<PathBuf>,
     },
     Reshard(reshard::Args),
+    Encrypt(encryption::Args),
+    /// Turn off encrypted disks; the nodes are replaced one at a time
+    #[command(after_help = "Example:\n  pontoon cluster decrypt --dir ./cluster")]
+    Decrypt(Target),
     #[command(flatten)]
     Region(region::Action),
     Delete(delete::Args),
@@ -370,6 +378,7 @@ impl Start {
             program: self.program.clone(),
             name: self.name.clone(),
             engines: self.engines.clone(),
+            disk_key: self.disk_key.key(),
         }
     }
 
@@ -438,6 +447,7 @@ impl Start {
             cpu_percent: None,
             disk_mib: None,
             program: None,
+            disk_key: None,
             ..overrides.clone()
         };
         if self.single_shard {
@@ -489,6 +499,7 @@ impl Start {
                 tokio::select! {
                     received = &mut signal => return received,
                     ready = standby::next_copy(&dir) => copy = Some(ready),
+                    never = encryption::maintain(&dir, self.single_shard) => match never {},
                 }
                 Ok(())
             };
@@ -573,6 +584,8 @@ impl Manage {
                 target.print(text, json!({ "plan": plan.name(), "memory_mib": memory }));
             }
             Manage::Reshard(args) => reshard::run(&args).await?,
+            Manage::Encrypt(args) => encryption::encrypt(&args).await?,
+            Manage::Decrypt(target) => encryption::change(&target, None).await?,
             Manage::Region(action) => action.run().await?,
             Manage::Delete(args) => delete::run(&args).await?,
             Manage::Purge(target) => {
@@ -657,6 +670,7 @@ mod tests {
             cpu_percent: Some(0),
             disk_mib: Some(4096),
             engines: Some("-hosts.toml".into()),
+            disk_key: Some(pontoon_supervisor::DiskKey::File("/keys/disk key".into())),
         };
 
         for sent in [full, SpecOverrides::default()] {

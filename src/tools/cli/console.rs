@@ -29,12 +29,13 @@ use pontoon_console_service_state::webhooks::{self, Hooks};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::{self, Pair};
-use pontoon_supervisor::{Endpoint, certs};
+use pontoon_supervisor::{DiskKey, Endpoint, certs};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 use super::backup::parse_store;
 use super::certs::parse_name;
 use super::cluster::EndpointArgs;
+use super::disk_key::DiskKeyArgs;
 use super::failure::InvalidUsage;
 use super::outbound::OutboundArgs;
 
@@ -44,9 +45,14 @@ use super::outbound::OutboundArgs;
 /// API token. Services run as local processes, as containers or in Kubernetes. They keep running
 /// when the console stops, and it resumes managing them at its next start.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("disk_key", |flag| flag.env("PONTOON_SERVICE_DISK_KEY").help(
+    "File with the key of the services that have encrypted disks, from `pontoon disk-key \
+     generate`; it must be outside --dir [default: services cannot be encrypted]"
+)))]
 #[command(after_help = "\
 Examples:
   pontoon console --dir ./console
+  pontoon console --dir ./console --disk-key /mnt/keys/disk.key
   pontoon console --dir ./console --listen 0.0.0.0:8443 \\
       --name console.example.com
   pontoon console --dir ./console --public-url https://console.example.com \\
@@ -97,6 +103,8 @@ pub(super) struct Args {
     /// first start]
     #[arg(long, value_name = "FILE", env = "PONTOON_MASTER_KEY")]
     master_key: Option<PathBuf>,
+    #[command(flatten)]
+    disk_key: DiskKeyArgs,
     /// Directory for temporary files; keep it in memory or on an encrypted disk [default: /dev/shm,
     /// and DIR for the encrypted files that verify a backup]
     #[arg(long, value_name = "DIR", env = "PONTOON_SCRATCH")]
@@ -193,6 +201,11 @@ impl Args {
         })?;
         self.zone = Some(zone);
         Ok(())
+    }
+
+    fn disk_key(&self) -> anyhow::Result<Option<DiskKey>> {
+        let key = self.disk_key.key();
+        key.map(|key| key.outside(&self.dir)).transpose()
     }
 
     fn engines_file(&self) -> std::io::Result<Option<PathBuf>> {
@@ -342,6 +355,13 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
     let catalog = args.catalog_file();
     let engines = args.engines_file()?;
     let webhooks = args.webhook_options();
+    let disk_key = args.disk_key()?;
+    if disk_key.is_some() && args.master_key.is_none() && args.backup_store.is_none() {
+        tracing::warn!(
+            "the backups and their key are both in the console's directory, so encrypted disks do \
+             not protect them; move the key, and pass --master-key"
+        );
+    }
 
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");
@@ -451,6 +471,7 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
             hooks,
             zone: dns_options.as_ref().map(|options| options.zone.clone()),
             provider: Arc::new(provider),
+            disk_key,
         };
         let console = Console::open(config, integrations)?;
         console.set_setting_check(pontoon_node::check_setting);

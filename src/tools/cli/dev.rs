@@ -29,6 +29,7 @@ Examples:
   pontoon dev --dir ./large --memory 1GB --tiered           hold 4 GiB of data
   pontoon dev --dir ./wide --port 7000 --shards 3           ports 7000 to 7002
   pontoon dev --dir ./cluster --set http=yes                serve HTTP too
+  pontoon dev --dir ./cluster --disk-key /keys/disk.key     encrypt the disks
   pontoon dev reshard 3 --dir ./cluster                     add shards online
   pontoon dev --dir ./west --port 6380 --standby-of ./cluster
   pontoon dev promote --dir ./west                          swap the two regions

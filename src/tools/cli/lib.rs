@@ -14,6 +14,7 @@ mod cluster;
 mod completion;
 mod console;
 mod dev;
+mod disk_key;
 mod doctor;
 mod edition;
 mod export;
@@ -75,6 +76,7 @@ enum Command<E: Edition> {
     Import(import::Args),
     Export(export::Args),
     Certs(certs::Args),
+    DiskKey(disk_key::Args),
     Health(health::Args),
     Doctor(doctor::Args),
     #[command(hide = true)]
@@ -116,6 +118,7 @@ pub fn main<E: Edition>() -> ExitCode {
         Command::Import(args) => import::run(&args),
         Command::Export(args) => export::run(&args),
         Command::Certs(args) => certs::run(&args),
+        Command::DiskKey(args) => disk_key::run(&args),
         Command::Health(args) => health::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Man(args) => man::run(&args, command::<E>()),

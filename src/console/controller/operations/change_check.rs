@@ -27,6 +27,8 @@ pub struct ChangeCheck {
     shards: Option<u64>,
     /// ID of the new release.
     release: Option<String>,
+    /// Whether the nodes' disks are encrypted.
+    encrypted_disks: Option<bool>,
     /// New values of settings, by name.
     settings: Option<BTreeMap<String, String>>,
 }
@@ -40,6 +42,9 @@ impl Operations {
         }
         if let Some(release) = &change.release {
             self.check_release(&overview.service, release)?;
+        }
+        if let Some(is_encrypted) = change.encrypted_disks {
+            self.check_encryption(id, is_encrypted, change.release.as_deref())?;
         }
         let settings: Vec<_> = change.settings.into_iter().flatten().collect();
         self.check_values(&Settings::normalize_settings(&settings)?)?;

@@ -24,6 +24,8 @@ pub struct CreateOptions {
     /// Names and values as users write them. They take precedence over the workload's.
     pub settings: Vec<(String, String)>,
     pub is_protected: bool,
+    /// Whether the disks are encrypted. By default they are only if a standby's source has them so.
+    pub is_encrypted: Option<bool>,
     /// The number of shards. The default is 1.
     pub shards: Option<u64>,
     /// The ID of a release. The default is the catalog's first.
@@ -84,19 +86,17 @@ impl Operations {
         let store = &console.store;
         let org = &self.who.org;
         let in_kubernetes = runtime == Runtime::Kubernetes;
-        let containers = runtime != Runtime::Local;
-        let mut releases = console.services.catalog.releases.iter();
-        let release = releases.find(|r| r.is_for(containers));
-        let release = release.map_or(catalog::OWN, |r| &r.id);
-        let of_source = source.and_then(|s| console.services.catalog.release(&s.release));
-        let release = of_source.map_or(release, |r| &r.id);
-        let release = options.release.as_deref().unwrap_or(release);
+        let release = self.release_of_new(options, source, runtime);
+        let is_encrypted = self.is_new_encrypted(options, source)?;
 
         let insert = || {
             if is_tiered {
                 for shard in shards::ids_of(&id, count) {
                     console.services.tierings.mark_disk_applied(&shard)?;
                 }
+            }
+            if is_encrypted {
+                console.services.encryptions.request(&id, true)?;
             }
             if options.is_protected {
                 self.store_protection(&id, true)?;
@@ -136,6 +136,9 @@ impl Operations {
             service.name, service.plan
         );
         self.note(Some(&service.id), "create", &text);
+        if is_encrypted {
+            self.note(Some(&id), "setting", "encrypted disks turned on");
+        }
         for (name, value) in &options.settings {
             self.note(Some(&id), "setting", &format!("{name} set to {value:?}"));
         }
@@ -185,6 +188,10 @@ impl Operations {
         if let Some(release) = &options.release {
             self.check_release_exists(release, runtime != Runtime::Local)?;
         }
+        let source = inherited.as_ref().and_then(|i| i.source.as_ref());
+        if self.is_new_encrypted(options, source)? {
+            self.check_can_encrypt(runtime, self.release_of_new(options, source, runtime))?;
+        }
 
         let request = Create {
             name,
@@ -193,6 +200,33 @@ impl Operations {
             plan: plan.id.clone(),
         };
         Ok((request, settings))
+    }
+
+    /// The release of a new service. `source` is that of a standby.
+    fn release_of_new<'a>(
+        &'a self,
+        options: &'a CreateOptions,
+        source: Option<&Service>,
+        runtime: Runtime,
+    ) -> &'a str {
+        let catalog = &self.console.services.catalog;
+        let mut releases = catalog.releases.iter();
+        let first = releases.find(|r| r.is_for(runtime != Runtime::Local));
+        let of_source = source.and_then(|s| catalog.release(&s.release));
+
+        let default = of_source.or(first).map_or(catalog::OWN, |r| &r.id);
+        options.release.as_deref().unwrap_or(default)
+    }
+
+    fn is_new_encrypted(
+        &self,
+        options: &CreateOptions,
+        source: Option<&Service>,
+    ) -> anyhow::Result<bool> {
+        match (options.is_encrypted, source) {
+            (None, Some(source)) => self.console.services.encryptions.is_wanted(&source.id),
+            (chosen, _) => Ok(chosen == Some(true)),
+        }
     }
 
     fn inherited_by(&self, options: &CreateOptions) -> Result<Option<Inherited>, Error> {

@@ -296,6 +296,9 @@ impl Operations {
                 .catalog
                 .has_containers(service, deployment.as_ref());
         self.check_release_exists(release, containers)?;
+        if !containers && self.console.services.encryptions.is_wanted(&service.id)? {
+            self.check_release_encrypts(Runtime::Local, release)?;
+        }
 
         if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(

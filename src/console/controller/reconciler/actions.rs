@@ -19,6 +19,7 @@ use pontoon_proto::{
 };
 
 use super::Reconciler;
+use super::encryption::ENCRYPTION;
 use super::observe::observe;
 use super::reasons::replacement_reason;
 
@@ -81,6 +82,7 @@ impl Reconciler {
             pontoon_supervisor::set_initial_allow_list(&dir, &list)?;
         }
 
+        self.prepare_encryption()?;
         self.prepare_shards()?;
         let template = self.node_template(deployment)?;
         if !self.needs_first_copy()? {
@@ -251,7 +253,19 @@ impl Reconciler {
         self.provider().add_node(&self.service.id, witness).await?;
 
         let what = if witness { "a witness" } else { "a node" };
+        let is_healthy = |id: u64| {
+            let mut nodes = deployment.iter().flat_map(|deployment| &deployment.nodes);
+            let answers = view
+                .nodes
+                .get(&id)
+                .is_some_and(|n| n.answers(Instant::now()));
+            answers && nodes.all(|n| !n.lost && !n.damaged)
+        };
         match lost {
+            Some(old) if self.encryption.disks.mismatched.contains(&old) && is_healthy(old) => {
+                let text = format!("adding {what} to replace node {old}, to change its encryption");
+                self.note(ENCRYPTION, text);
+            }
             Some(old) => {
                 let why = replacement_reason(old, deployment, view);
                 let text = format!("{why}; adding {what} as a replacement");
@@ -339,7 +353,15 @@ impl Reconciler {
         }
 
         let text = format!("node {new} has caught up and replaced node {old}");
-        self.note("replacement", text);
+        let is_planned = self.encryption.disks.mismatched.contains(&old);
+        self.note(
+            if is_planned {
+                ENCRYPTION
+            } else {
+                "replacement"
+            },
+            text,
+        );
         self.provider().remove_node(&self.service.id, old).await
     }
 

@@ -29,7 +29,7 @@ use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
 use crate::user::TokenUser;
 
 /// The fields of [`NewService`].
-const FIELDS: [&str; 13] = [
+const FIELDS: [&str; 14] = [
     "name",
     "cloud",
     "region",
@@ -41,6 +41,7 @@ const FIELDS: [&str; 13] = [
     "settings",
     "allow_list",
     "deletion_protection",
+    "encrypted_disks",
     "standby_of",
     "standby_invitation",
 ];
@@ -158,6 +159,9 @@ struct NewService {
     /// Whether requests to delete the service are refused.
     #[serde(default)]
     deletion_protection: bool,
+    /// Encrypts the nodes' disks with the console's `--disk-key`. A standby of a service on this
+    /// console follows that service by default.
+    encrypted_disks: Option<bool>,
     /// Makes the service a standby region of the service with this ID.
     standby_of: Option<String>,
     /// Makes the service a standby region of a service that this console does not run. The value is
@@ -245,6 +249,7 @@ fn parse_request(
         release: new.release,
         settings,
         is_protected: new.deletion_protection,
+        is_encrypted: new.encrypted_disks,
     };
     let request = Create {
         name: new.name,

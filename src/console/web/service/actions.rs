@@ -80,6 +80,13 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
             operations.set_protection(id, false)?;
             (Tab::Overview, format!("{name} can be deleted again."))
         }
+        action @ ("encrypt" | "decrypt") => {
+            operations.set_encryption(id, action == "encrypt")?;
+            (
+                Tab::Overview,
+                format!("The nodes of {name} are being replaced, one at a time."),
+            )
+        }
         "hand-over" => {
             let node = Some(sent("node")).filter(|node| !node.trim().is_empty());
             let node = node.map(input::number).transpose().at("")?;

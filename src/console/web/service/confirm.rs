@@ -1,4 +1,4 @@
-//! The confirmation pages for powering off and deleting a service, which list the consequences.
+//! The confirmation pages for powering off, encrypting and deleting a service.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -10,7 +10,7 @@ use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::model::{Overview, Role};
 
 use crate::forms::{Confirmation, FormState};
-use crate::layout::plural;
+use crate::layout::{capitalized, plural};
 use crate::standby;
 use crate::tabs::{Tab, tab_error, tab_page};
 use crate::user::SessionUser;
@@ -24,6 +24,10 @@ pub(super) async fn power_off(caller: SessionUser, Path(id): Path<String>) -> Re
 pub(super) async fn delete(caller: SessionUser, Path(id): Path<String>) -> Response {
     let page = delete_page(&caller, &id, &FormState::default());
     page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
+}
+
+pub(super) async fn encryption(caller: SessionUser, Path(id): Path<String>) -> Response {
+    encryption_page(&caller, &id).unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
 /// Returns a service's overview, after checking that the user may change the service.
@@ -52,6 +56,51 @@ fn power_off_page(caller: &SessionUser, id: &str) -> Result<Response, Error> {
         hidden: &[("action", "off")],
         type_name: None,
         button: "Power off",
+        cancel: &path,
+    }
+    .card(caller, &FormState::default());
+    tab_page(caller, id, Tab::Overview, &card)
+}
+
+fn encryption_page(caller: &SessionUser, id: &str) -> Result<Response, Error> {
+    let name = changeable(caller, id)?.service.name;
+    let is_encrypted = caller.console().services.encryptions.is_wanted(id)?;
+    let (title, action, button) = if is_encrypted {
+        (
+            format!("Stop encrypting the disks of {name}?"),
+            "decrypt",
+            "Turn encryption off",
+        )
+    } else {
+        (
+            format!("Encrypt the disks of {name}?"),
+            "encrypt",
+            "Encrypt disks",
+        )
+    };
+    let refusal = caller.operations.check_encryption(id, !is_encrypted, None);
+
+    let path = Tab::Overview.path(id);
+    let card = Confirmation {
+        title: &title,
+        consequences: html! {
+            @if let Err(error) = refusal {
+                p.notice.warning { (capitalized(&error.to_string())) "." }
+            }
+            ul {
+                li { "The nodes are replaced one at a time, and the service stays available." }
+                li { "Clients reconnect when their node is replaced. The URI stays the same." }
+                @if is_encrypted {
+                    li { "Anyone who can read the new disks can read the data." }
+                } @else {
+                    li { "A node then cannot start without the console's disk key." }
+                }
+            }
+        },
+        action: &path,
+        hidden: &[("action", action)],
+        type_name: None,
+        button,
         cancel: &path,
     }
     .card(caller, &FormState::default());

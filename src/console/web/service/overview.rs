@@ -8,6 +8,7 @@ use maud::{Markup, html};
 
 use pontoon_console_controller::shards::ShardStatus;
 use pontoon_console_provisioning::Error;
+use pontoon_control::encryption::EncryptionState;
 use pontoon_control::model::{DesiredState, Node, Overview, Role};
 use pontoon_control::shards::service_of;
 use pontoon_control::tiering::TieringStatus;
@@ -110,6 +111,10 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
         .filter_map(|(_, tiering)| tiering.as_ref())
         .collect();
     let is_protected = caller.operations.is_protected(&service.id).unwrap_or(true);
+    let encryptions = &console.services.encryptions;
+    let encryption = encryptions.status(&service.id).ok();
+    let encryption =
+        encryption.filter(|s| s.state != EncryptionState::Off || encryptions.key().is_some());
     let may_accept_loss = caller.operations.may(Role::Operator).is_ok()
         && console.deletions.blocker(&service.id).is_some();
 
@@ -137,6 +142,9 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
                 @if let Some(pair) = standby::status::of(caller, &service.id) {
                     dt { "Region pair" } dd { (standby::status::summary(&service.id, &pair)) }
                 }
+                @if let Some(status) = &encryption {
+                    dt { "Disks" } dd { (capitalized(&status.to_string())) }
+                }
                 @if is_protected { dt { "Deletion" } dd { "Protected" } }
                 dt { "Location" } dd { (plans::location_with_label(console, overview)) }
                 dt { "Release" } dd { (general::release_name(console, &service.release)) }
@@ -154,6 +162,9 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
                     (csrf_field(caller))
                     a.button.plain href={ (path) "/resize" } { "Resize" }
                     a.button.plain href={ (path) "/shards" } { "Shards" }
+                    @if encryption.is_some() {
+                        a.button.plain href={ (path) "/encryption" } { "Encryption" }
+                    }
                     @if service.wanted == DesiredState::On {
                         a.button.plain href={ (path) "/power-off" } { "Power off" }
                     } @else {
@@ -212,6 +223,11 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
         .tierings
         .get(&overview.service.id)
         .is_some();
+    let encryptions = &caller.console().services.encryptions;
+    let disks = encryptions.shard_status(&overview.service.id);
+    let mut disks = disks.into_iter().flat_map(|status| status.disks);
+    let disk = disks.find(|disk| disk.node == node.id && !disk.retired);
+    let (key_id, key_error) = disk.map_or((None, None), |disk| (disk.key_id, disk.error));
     let lag = match node.lag {
         0 => "none".to_string(),
         1 => "1 entry".to_string(),
@@ -240,7 +256,9 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
                 }
                 @if !node.client_addr.is_empty() { dt { "Address" } dd { (node.client_addr) } }
                 @if !node.host.is_empty() { dt { "Host" } dd { (node.host) } }
+                @if let Some(id) = key_id { dt { "Disk key" } dd { (id) } }
             }
+            @if let Some(error) = key_error { p.problem { (capitalized(&error)) } }
             @for trouble in &node.troubles { p.problem { (trouble) } }
             @if node.answers && may_change(caller, overview) {
                 form.actions method="post" action=(Tab::Overview.path(&overview.service.id)) {

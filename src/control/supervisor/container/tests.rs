@@ -16,7 +16,9 @@ use crate::status_file::StatusFile;
 /// Starts the container of node 1, as `hold` does.
 async fn start(dir: &Path) -> anyhow::Result<()> {
     let container = Container::open(dir, 1, &[]).await?;
-    container.record_start(container.start().await).map(drop)
+    container
+        .record_start(container.start(&mut Vec::new()).await)
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +172,7 @@ async fn a_refused_node_is_abandoned_while_another_host_is_left() {
         assert_eq!(node.home.as_ref().unwrap().engine, at);
         cluster_dir.reload().unwrap();
         let container = Container::open(&dir, node.id, &[]).await.unwrap();
-        let refused = format!("{:#}", container.start().await.unwrap_err());
+        let refused = format!("{:#}", container.start(&mut Vec::new()).await.unwrap_err());
         assert!(refused.contains("no space left"), "{refused}");
         assert!(has_refused(&dir, at));
         assert_eq!(cluster_dir.is_gone(&node), is_given_up, "{at}");

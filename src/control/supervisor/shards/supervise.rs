@@ -134,7 +134,12 @@ fn update(
     let open = |number: u16| {
         let dir = dir_of(root, number);
         crate::spec::require(&dir)?;
-        Ok((number, ClusterDir::open(&dir, &resumed(overrides))?))
+        // The shard was created with the current key, which may differ from the flag by now.
+        let overrides = SpecOverrides {
+            disk_key: None,
+            ..resumed(overrides)
+        };
+        Ok((number, ClusterDir::open(&dir, &overrides)?))
     };
     added.map(open).collect()
 }

@@ -78,13 +78,21 @@ pub(super) async fn run(
             bail!("specify the surviving node with --config FILE, or with --dir and --id")
         }
     };
-    let mut node = config::Source::read(path.as_deref(), &variables, &[])?.load()?;
+    let source = config::Source::read(path.as_deref(), &variables, &[])?;
+    let mut node = source.load()?;
     if let Some((cluster_dir, id)) = &locked {
         // In a copy of a cluster directory, the configuration file still points to the original's
         // data directory.
         node.data_dir = cluster_dir.node_dir(*id).join("data");
     }
 
+    let _unlocked = match &locked {
+        Some((cluster_dir, id)) => supervisor::encryption::unlock_stopped(&cluster_dir.dir, *id)?,
+        None => {
+            let disk_key = crate::disk_key::source_of(&source)?;
+            pontoon_disk_key::unlock_existing(&node.data_dir, disk_key.as_ref())?
+        }
+    };
     let mut survivor = Survivor::open(&node.data_dir, node.node_id, node.log_segment_bytes as u32)?;
     if let Some((supervisor::ClusterDir { spec, .. }, id)) = &locked
         && let Some(node_spec) = spec.nodes.iter().find(|node| node.id == *id)

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::{self as backup, events};
+use pontoon_supervisor::replaced::ReplacedCluster;
+use pontoon_supervisor::self_exec::watched;
 use pontoon_supervisor::shards::dir_of;
 use pontoon_term::Output;
 
@@ -113,6 +115,34 @@ impl Destination {
         // The full backup may have come from a standby that lags.
         backup::archive(&repository, &clients).await?;
         Ok(())
+    }
+
+    /// Archives the last writes on the disks of `old`, a replaced cluster of the service in `root`.
+    pub(crate) async fn archive_replaced(
+        &self,
+        root: &Path,
+        old: &ReplacedCluster,
+    ) -> anyhow::Result<()> {
+        let cluster_id = &old.spec.cluster_id;
+        let owner = old.dir.ancestors().nth(2).unwrap_or(root);
+        let args = [
+            "backup".into(),
+            "archive".into(),
+            format!("--store={}", self.store),
+            format!("--master-key={}", self.master_key.display()),
+            format!("--dir={}", owner.display()),
+            format!("--replaced={cluster_id}"),
+            "--single-shard".into(),
+        ];
+
+        let archived = watched(&args, backup::stall::stalled).await;
+        archived.map(drop).with_context(|| {
+            format!(
+                "cannot archive the replaced cluster {cluster_id} (to go on without its last \
+                 writes, delete {})",
+                old.dir.display()
+            )
+        })
     }
 
     /// Archives these shards of the service in `root`, in order.

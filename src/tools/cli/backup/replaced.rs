@@ -9,7 +9,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
+use pontoon_disk_key::Unlocked;
 use pontoon_node::stopped::StoppedNode;
+use pontoon_supervisor::encryption::unlock_stopped;
 use pontoon_supervisor::status_file::node_dir;
 use pontoon_supervisor::{self as supervisor, replaced};
 
@@ -77,11 +79,15 @@ pub(super) async fn archive_one(
         }
     };
 
+    let mut unlocked = Vec::new();
     let mut nodes = Vec::new();
     let mut failures = Vec::new();
     for id in cluster.unarchived_nodes() {
         match open(&cluster.dir, cluster_id, id).await {
-            Ok(node) => nodes.push(node),
+            Ok((node, guard)) => {
+                nodes.push(node);
+                unlocked.push(guard);
+            }
             Err(error) => failures.push(format!("cannot read the disk of node {id}: {error:#}")),
         }
     }
@@ -110,12 +116,21 @@ async fn lock(dir: &Path) -> std::io::Result<File> {
     }
 }
 
-/// Opens the disk of node `id` of the cluster in `dir`.
-pub(super) async fn open(dir: &Path, cluster_id: &str, id: u64) -> anyhow::Result<StoppedNode> {
+/// Opens the disk of node `id` of the cluster in `dir`. It is readable while the guard exists.
+pub(super) async fn open(
+    dir: &Path,
+    cluster_id: &str,
+    id: u64,
+) -> anyhow::Result<(StoppedNode, Unlocked)> {
     // If the node ran in a container, copy its data out of the volume first.
     pontoon_supervisor::fetch(dir, id).await?;
 
-    let data = node_dir(dir, id).join("data");
+    let dir = dir.to_path_buf();
     let cluster_id = cluster_id.to_string();
-    tokio::task::spawn_blocking(move || StoppedNode::open(&data, &cluster_id)).await?
+    tokio::task::spawn_blocking(move || {
+        let unlocked = unlock_stopped(&dir, id)?;
+        let data = node_dir(&dir, id).join("data");
+        Ok((StoppedNode::open(&data, &cluster_id)?, unlocked))
+    })
+    .await?
 }

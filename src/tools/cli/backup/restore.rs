@@ -32,6 +32,7 @@ use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides
 use super::shards::{self, Archive, Printout};
 use super::{ArchiveArgs, ArchiveSelection, SourceArgs, discard, parse_time, rules};
 use crate::admin::TargetArgs;
+use crate::disk_key::DiskKeyArgs;
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// that part of the log is missing.
 const RESTORE_GAP_MAX_MS: u64 = 2000;
 /// The flags that describe a new cluster directory.
-const CLUSTER_FLAGS: [&str; 8] = [
+const CLUSTER_FLAGS: [&str; 10] = [
     "to",
     "port",
     "plan",
@@ -49,6 +50,8 @@ const CLUSTER_FLAGS: [&str; 8] = [
     "service_host",
     "engines",
     "name",
+    "disk_key",
+    "disk_key_command",
 ];
 
 #[derive(Debug, clap::Args)]
@@ -102,6 +105,8 @@ pub(super) struct RestoreArgs {
     /// Domain name to include in the certificates [default: none]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    #[command(flatten)]
+    disk_key: DiskKeyArgs,
     /// Restore up to this log index
     #[arg(long, value_name = "N", conflicts_with = "time")]
     index: Option<u64>,
@@ -197,6 +202,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
                 service_host: args.service_host,
                 engines: args.engines,
                 name: args.name.unwrap_or_default(),
+                disk_key: args.disk_key.key(),
                 ..SpecOverrides::default()
             };
             service::create(&mut jobs, &dir, &overrides).await?
@@ -412,6 +418,7 @@ impl Job {
     ) -> anyhow::Result<NodeRestored> {
         let spec = &cluster.spec;
         let data = cluster.node_dir(node.id).join("data");
+        let _unlocked = supervisor::encryption::unlock_new(&data, node)?;
         let node = NewNode {
             id: node.id,
             member: Member {
@@ -443,7 +450,9 @@ impl Job {
 
     /// Creates the data directory of a node that is started by hand.
     async fn create_node(&self, file: Option<&Path>) -> anyhow::Result<Outcome> {
-        let config = config::Source::read(file, &config::Node::variables(), &[])?.load()?;
+        let source = config::Source::read(file, &config::Node::variables(), &[])?;
+        let config = source.load()?;
+        let disk_key = crate::disk_key::source_of(&source)?;
         let id = config.node_id;
         let dir = &config.data_dir;
         ensure!(
@@ -486,6 +495,8 @@ impl Job {
         std::fs::create_dir_all(dir).with_context(unusable)?;
         std::fs::rename(dir, &staging).with_context(unusable)?;
 
+        let unlocked = pontoon_disk_key::unlock(&staging, disk_key.as_ref());
+        let _unlocked = unlocked.inspect_err(|_| discard(&staging))?;
         let result = self.restore(&staging, &node).await.and_then(|restored| {
             if self.archive.shard.is_none() {
                 service::check_slots([&restored])?;

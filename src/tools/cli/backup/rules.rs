@@ -60,7 +60,9 @@ async fn read_from_disk(cluster_dir: &ClusterDir, id: u64) -> anyhow::Result<Sav
 
     let dir = data.clone();
     let cluster = cluster_dir.spec.cluster_id.clone();
+    let root = cluster_dir.dir.clone();
     let read = tokio::task::spawn_blocking(move || {
+        let _unlocked = supervisor::encryption::unlock_stopped(&root, id)?;
         let (last, rules) = force_recover::rules_on_disk(&dir, id, &cluster)?;
         Ok(SavedRules {
             cluster,

@@ -23,6 +23,7 @@ pub(super) async fn archive(args: &SourceArgs) -> anyhow::Result<Printout> {
     // A witness can have a write that no data node has only if a data node's disk is gone.
     let needs_witness = gone.iter().any(|node| !spec.is_witness(node));
 
+    let mut unlocked = Vec::new();
     let mut data_nodes = Vec::new();
     let mut witnesses = Vec::new();
     let mut failures = Vec::new();
@@ -38,7 +39,10 @@ pub(super) async fn archive(args: &SourceArgs) -> anyhow::Result<Printout> {
             continue;
         }
         match open(dir, &spec.cluster_id, id).await {
-            Ok(node) => opened.push(node),
+            Ok((node, guard)) => {
+                opened.push(node);
+                unlocked.push(guard);
+            }
             Err(error) => failures.push(format!("cannot read the disk of node {id}: {error:#}")),
         }
     }

@@ -42,6 +42,12 @@ pub(super) async fn print_status(output: Output, dir: &Path) -> anyhow::Result<E
     }
     document["supervisor"] = json!(supervisor);
 
+    if let Some(status) = super::encryption::status(dir)? {
+        let text = super::encryption::describe(dir, &status);
+        lines.push(format!("  disks       {text}"));
+        document["encryption"] = json!(status);
+    }
+
     let has_primary = |file: &StatusFile| file.nodes.iter().any(|n| n.role == "primary");
     if let Some((text, region)) = super::region::summary(dir, has_primary(&files[0])).await {
         lines.push(text);
@@ -96,10 +102,17 @@ fn node_lines(file: &StatusFile) -> Vec<String> {
     let mut lines = Vec::new();
     for n in &file.nodes {
         let pid = n.pid.map_or("-".to_string(), |p| p.to_string());
+        let key = n.disk_key_id.as_ref().map(|id| format!("  key {id}"));
         lines.push(format!(
-            "  node {:<6} {:<8} pid {pid:<8} clients {}  peers {}",
-            n.id, n.role, n.client_addr, n.peer_addr
+            "  node {:<6} {:<8} pid {pid:<8} clients {}  peers {}{}",
+            n.id,
+            n.role,
+            n.client_addr,
+            n.peer_addr,
+            key.unwrap_or_default()
         ));
+        let error = n.disk_key_error.as_ref();
+        lines.extend(error.map(|error| format!("  node {} cannot start: {error}", n.id)));
     }
 
     let containers = file.nodes.iter().filter(|n| !n.engine.is_empty());

@@ -19,7 +19,7 @@ use pontoon_console_provisioning::provider::PortRange;
 use pontoon_net::tls::ca::{Authority, CA_CERT, CA_KEY};
 use pontoon_net::tls::check;
 use pontoon_net::tls::files::{self, Pair};
-use pontoon_supervisor::Endpoint;
+use pontoon_supervisor::{DiskKey, Endpoint};
 
 use super::{Args, certificate_files};
 
@@ -74,6 +74,7 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
         let what = || format!("cannot read the master key {}", path.display());
         MasterKey::parse(&input::read_token(&path).with_context(what)?).with_context(what)?;
     }
+    args.disk_key()?;
     args.webhook_options().check(&args.dir)?;
 
     let proxy = args.https.proxy_options()?;
@@ -135,6 +136,10 @@ pub(super) fn advisable(args: &Args) -> anyhow::Result<()> {
         );
     }
 
+    // A command may contact another host.
+    if let Some(key @ DiskKey::File(_)) = args.disk_key()? {
+        key.checked(&args.dir)?;
+    }
     if let Some(ip) = args.bind {
         with_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
     }

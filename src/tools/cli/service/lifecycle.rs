@@ -6,6 +6,7 @@ use anyhow::bail;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use pontoon_control::encryption::EncryptionStatus;
 use pontoon_control::shards::SHARDS_MAX;
 use pontoon_control::workload::Workload;
 use pontoon_term::{ExitStatus, Output};
@@ -53,6 +54,9 @@ Examples:
         /// Keep rarely used values only on disk, so that the service holds four times its memory
         #[arg(long)]
         tiered: bool,
+        /// Encrypt the nodes' disks with the console's --disk-key
+        #[arg(long)]
+        encrypted_disks: bool,
         /// Number of shards, 1 to 16, each with the plan's nodes and memory. `pontoon service
         /// reshard` changes it
         #[arg(long, value_name = "N", default_value_t = 1)]
@@ -109,6 +113,22 @@ Examples:
         #[arg(value_parser = ["on", "off"])]
         protection: String,
     },
+    /// Turn a service's encrypted disks on or off
+    ///
+    /// The nodes are replaced one at a time, and the service stays available. The console needs a
+    /// --disk-key.
+    #[command(
+        after_help = "Example:\n  pontoon service encrypt sessions on --wait --dir ./console"
+    )]
+    Encrypt {
+        #[command(flatten)]
+        one: ServiceSelector,
+        /// Whether the nodes' disks are encrypted
+        #[arg(value_parser = ["on", "off"])]
+        encryption: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Delete a service and its data
     ///
     /// Its last writes are archived first. If that fails, its disks are kept until a retry succeeds
@@ -151,6 +171,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             plan,
             workload,
             tiered,
+            encrypted_disks,
             shards,
             set,
             location,
@@ -163,6 +184,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let newer_flags = [
                 ("--workload", workload != Workload::default(), "id"),
                 ("--tiered", tiered, "can_be_tiered"),
+                ("--encrypted-disks", encrypted_disks, "can_be_encrypted"),
                 ("--shards", shards > 1, "shards_max"),
             ];
             for (flag, _, field) in newer_flags
@@ -181,10 +203,13 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
                 bail!("the console's release does not support --set here; upgrade the console");
             }
 
-            let request = json!({
+            let mut request = json!({
                 "name": name, "plan": plan, "cloud": cloud, "region": region, "workload": workload,
                 "tiered": tiered, "settings": BTreeMap::from_iter(set), "shards": shards,
             });
+            if encrypted_disks {
+                request["encrypted_disks"] = json!(true);
+            }
             let created = console.send(Method::POST, "services", Some(request));
             let created = created.await?;
 
@@ -235,6 +260,11 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let text = format!("deletion protection of {service} is {protection}");
             service.console.print(&overview, &text);
         }
+        Action::Encrypt {
+            one,
+            encryption,
+            wait,
+        } => encrypt(&one.find().await?, &encryption, &wait).await?,
         Action::Delete {
             one,
             yes,
@@ -256,6 +286,19 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         }
     }
     Ok(ExitStatus::Yes)
+}
+
+async fn encrypt(service: &Service, state: &str, wait: &Wait) -> anyhow::Result<()> {
+    let mark = wait.mark(service).await?;
+    let change = json!({ "encrypted_disks": state == "on" });
+    let overview = service.change(change).await?;
+
+    let waited = wait.until(service, Goal::Running, mark).await?;
+    let overview = waited.unwrap_or(overview);
+    let status: EncryptionStatus = serde_json::from_value(overview["encryption"].clone())?;
+    let text = format!("disks of {service}: {status}");
+    service.console.print(&overview, &text);
+    Ok(())
 }
 
 async fn show(service: &Service) -> anyhow::Result<ExitStatus> {

@@ -5,6 +5,7 @@ use serde_json::Value as Json;
 use pontoon_common::time::stamp;
 use pontoon_console_provisioning::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
+use pontoon_control::encryption::{EncryptionState, EncryptionStatus};
 use pontoon_control::http::HttpAccess;
 use pontoon_control::tiering::TieringStatus;
 use pontoon_term::table;
@@ -237,6 +238,10 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
         let has_shards = items(&overview["shards"]).next().is_some();
         let scope = if has_shards { " of this shard" } else { "" };
         facts += &format!("Tiered data{scope}  {tiering}\n");
+    }
+    let encryption = serde_json::from_value::<EncryptionStatus>(overview["encryption"].clone());
+    if let Some(status) = encryption.ok().filter(|s| s.state != EncryptionState::Off) {
+        facts += &format!("Disks  {status}\n");
     }
     if let Some(window) = window {
         facts += &format!("Recovery window  {window}\n");

@@ -101,6 +101,13 @@ impl Resource for Service {
             .checked_by(settings::check_allow_list),
             Attribute::new("deletion_protection", Type::Bool, "Refuses a deletion.")
                 .or(json!(false)),
+            // Without a default, importing an encrypted service cannot lead to its decryption.
+            Attribute::new(
+                "encrypted_disks",
+                Type::Bool,
+                "Whether the nodes' disks are encrypted. A change keeps the data and the URI.",
+            )
+            .or_chosen_by_console(),
             Attribute::new("powered_on", Type::Bool, "Whether the nodes run.").or(json!(true)),
             word("maintenance_day", "The day of the maintenance window.")
                 .or_chosen_by_console()
@@ -189,6 +196,13 @@ impl Resource for Service {
                 "the console's release does not support shards; upgrade it"
             );
         }
+        if known["encrypted_disks"] == true {
+            let offers = api.get(&["workloads"]).await?;
+            ensure!(
+                offers[0]["can_be_encrypted"].is_boolean(),
+                "the console's release does not support encrypted_disks; upgrade it"
+            );
+        }
         // The source may still have the standby that this service replaces.
         for name in pair::ORIGINS {
             known[name] = Json::Null;
@@ -233,7 +247,7 @@ impl Resource for Service {
             }
         }
 
-        for name in ["name", "plan", "shards", "release"] {
+        for name in ["name", "plan", "shards", "release", "encrypted_disks"] {
             if prior[name] != next[name] && is_known(&next[name]) {
                 change[name] = next[name].clone();
             }
@@ -277,6 +291,7 @@ impl Resource for Service {
         let mut actual = json!({
             "organization": service["org"],
             "deletion_protection": overview["deletion_protection"] == true,
+            "encrypted_disks": overview["encrypted_disks"] == true,
             "powered_on": service["wanted"] == "on",
             "shards": overview["shards"].as_array().map_or(1, |shards| shards.len().max(1)),
             "maintenance_day": service["window"]["day"],
@@ -387,6 +402,13 @@ fn creation(state: &Json) -> Json {
     });
     if state["shards"].as_u64() > Some(1) {
         request["shards"] = state["shards"].clone();
+    }
+    // Only a standby has another default than false.
+    let is_standby = pair::ORIGINS
+        .iter()
+        .any(|name| pair::is_given(&state[name]));
+    if state["encrypted_disks"] == true || is_standby && state["encrypted_disks"] == false {
+        request["encrypted_disks"] = state["encrypted_disks"].clone();
     }
     if !state["release"].is_null() {
         request["release"] = state["release"].clone();

@@ -36,8 +36,10 @@ impl Transition<'_> {
         self.api.patch(&["services", self.id], &change).await?;
 
         let loses_memory = self.changes("plan") && self.loses_memory().await?;
-        let needs_nodes =
-            loses_memory || self.changes("shards") || (has_own_settings && self.changes_settings());
+        let needs_nodes = loses_memory
+            || self.changes("shards")
+            || self.changes_encryption()
+            || (has_own_settings && self.changes_settings());
         if self.prior["powered_on"] == false && !needs_nodes {
             // The nodes adopt these at their next start, which may be failing without them.
             let change = json!({
@@ -65,6 +67,23 @@ impl Transition<'_> {
 
     fn changes(&self, name: &str) -> bool {
         self.prior[name] != self.next[name] && !self.next[name].is_null()
+    }
+
+    /// Whether the encryption changes. The state of an earlier release lacks the attribute.
+    fn changes_encryption(&self) -> bool {
+        let is_encrypted = self.prior["encrypted_disks"] == true;
+        self.next["encrypted_disks"].as_bool() == Some(!is_encrypted)
+    }
+
+    /// Changes the encryption if it is to become `is_encrypted`, and waits for the new nodes.
+    async fn set_encryption(&self, is_encrypted: bool) -> anyhow::Result<()> {
+        if !self.changes_encryption() || self.next["encrypted_disks"] != is_encrypted {
+            return Ok(());
+        }
+
+        let change = json!({ "encrypted_disks": is_encrypted });
+        self.api.patch(&["services", self.id], &change).await?;
+        status::running(self.api, self.id).await
     }
 
     fn changes_settings(&self) -> bool {
@@ -121,6 +140,8 @@ impl Transition<'_> {
             self.change_release(&mut first).await?;
         }
         self.set(&first).await?;
+        // This precedes new nodes and shards, which would otherwise be replaced at once.
+        self.set_encryption(true).await?;
 
         // The console of release 0.4.0 ignores `next_plan`, so its host may have no room for more
         // shards of the old plan. The plan then has to go first.
@@ -139,6 +160,7 @@ impl Transition<'_> {
             self.reshard().await?;
         }
 
+        self.set_encryption(false).await?;
         self.set(&last).await
     }
 

@@ -16,6 +16,7 @@ use pontoon_common::time::stamp;
 use pontoon_control::restore::{self, Observed, Stage, Step, Task, Verdict};
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_node::stopped::StoppedNode;
+use pontoon_supervisor::encryption;
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 
@@ -490,7 +491,7 @@ async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::R
     let result = job.restore_supervised(cluster, &node, &cluster_id).await;
     let restored = result.inspect_err(|_| discard(&node_dir))?;
 
-    let has_same_data = || has_same_data(cluster, node.id, &cluster_id);
+    let has_same_data = || has_same_data(cluster, &node, &cluster_id);
     let is_same = is_newest
         .then(|| tokio::task::block_in_place(has_same_data))
         .flatten();
@@ -504,7 +505,7 @@ async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::R
 
 /// Whether a restored node has the same data as the nodes that it replaces, judging by the disks on
 /// this machine; `None` if none can be read. Performs blocking I/O.
-fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> Option<bool> {
+fn has_same_data(cluster: &ClusterDir, node: &NodeSpec, new_id: &str) -> Option<bool> {
     let read = |node: u64, cluster_id: &str| {
         let disk = StoppedNode::open(&cluster.node_dir(node).join("data"), cluster_id).ok()?;
         Some((disk.last(), disk.digest().ok()??))
@@ -513,9 +514,15 @@ fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> Option<bool> 
     let spec = &cluster.spec;
     let old_nodes = spec.nodes.iter().filter(|old| !spec.is_witness(old));
     let (_, old) = old_nodes
-        .filter_map(|old| read(old.id, &spec.cluster_id))
+        .filter_map(|old| {
+            let _unlocked = encryption::unlock_stopped(&cluster.dir, old.id).ok()?;
+            read(old.id, &spec.cluster_id)
+        })
         .max()?;
-    read(node, new_id).map(|(_, new)| new == old)
+
+    let data = cluster.node_dir(node.id).join("data");
+    let _unlocked = encryption::unlock_new(&data, node).ok()?;
+    read(node.id, new_id).map(|(_, new)| new == old)
 }
 
 /// Describes the `outcomes` of the `jobs`.

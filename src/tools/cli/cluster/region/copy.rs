@@ -9,11 +9,13 @@ use anyhow::{Context, bail, ensure};
 
 use pontoon_common::transfer::Meter;
 use pontoon_config::MAXMEMORY_PERCENT;
+use pontoon_disk_key::unlock_scratch;
 use pontoon_proto::{RegionCopyHeader, RegionStatus};
 use pontoon_raft::force_recover::seed::{Disk, NewCluster};
 use pontoon_raft::types::Member;
 use pontoon_region::connector::LinkFile;
 use pontoon_region::copy::{self, Download, Wanted};
+use pontoon_supervisor::encryption::unlock_new;
 use pontoon_supervisor::region::{self, Replacement};
 use pontoon_supervisor::shards::{self, SHARDS_MAX, dir_of, resize};
 use pontoon_supervisor::{Cluster, ClusterDir, Spec, hold};
@@ -130,9 +132,17 @@ async fn build_shard(
     let download = start_download(dir, status, wanted).await?;
     let header = download.sizes;
     check_memory(&header, replacement.spec.memory_mib)?;
+    let is_encrypted = replacement.spec.disk_key.is_some();
+    let scratch = unlock_scratch(&replacement.download_dir(), is_encrypted);
     let checkpoint = download.finish(replacement.download_dir(), meter).await?;
 
     let seeding = tokio::task::spawn_blocking(move || {
+        let _scratch = scratch;
+        let mut unlocked = Vec::new();
+        for node in &replacement.spec.nodes {
+            unlocked.push(unlock_new(&replacement.data_dir(node.id), node)?);
+        }
+
         let cluster = new_cluster(&replacement.spec);
         let ids = cluster.members.keys();
         let dirs: Vec<PathBuf> = ids.map(|id| replacement.data_dir(*id)).collect();

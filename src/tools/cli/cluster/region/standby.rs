@@ -68,6 +68,8 @@ impl Source {
         let (found, plan, memory_mib) = if source.is_dir() {
             check_can_invite(source).await?;
             let spec = Cluster::at(source).spec()?;
+            // A copy of encrypted data must not end up unencrypted by default.
+            overrides.disk_key = overrides.disk_key.take().or(spec.disk_key);
             (Source::Dir(source.into()), spec.plan, spec.memory_mib)
         } else {
             let invitation = Invitation::read(source)?;

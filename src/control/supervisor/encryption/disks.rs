@@ -1,0 +1,161 @@
+//! Finds every disk of a cluster, including those of retired nodes, and maintains those on which no
+//! node runs.
+//!
+//! Invariant: only unencrypted data of retired nodes is deleted here, and only once every current
+//! node is encrypted.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use pontoon_control::encryption::NodeDisk;
+use pontoon_disk_key::{Keys, key_id_of};
+
+use crate::cluster_dir::{held, is_lost};
+use crate::process::Identity;
+use crate::replaced::{self, ReplacedCluster, unless_missing};
+use crate::run::read_processes;
+use crate::spec::{Node, Spec};
+use crate::status_file::{node_dir, node_name};
+
+/// The file in a node's directory that says why the node cannot start with its key.
+pub(crate) const KEY_ERROR_FILE: &str = "disk-key-error";
+/// The file in a container node's directory with the fingerprint that the node last reported.
+pub(crate) const KEY_ID_FILE: &str = "disk-key-id";
+
+/// The fingerprint of the master key that the disk of `node` needs, if that is known.
+pub(crate) fn key_id(dir: &Path, node: &Node) -> Option<String> {
+    node.disk_key.as_ref()?;
+    let own = node_dir(dir, node.id);
+    let local = key_id_of(&own.join("data")).ok().flatten();
+    local.or_else(|| std::fs::read_to_string(own.join(KEY_ID_FILE)).ok())
+}
+
+/// Why `node` cannot start, if its key is missing or wrong.
+pub(crate) fn key_error(dir: &Path, node: &Node) -> Option<String> {
+    std::fs::read_to_string(node_dir(dir, node.id).join(KEY_ERROR_FILE)).ok()
+}
+
+/// Lists the disks of the cluster `spec` in `dir`, which is shard number `shard`.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn list_disks(dir: &Path, spec: &Spec, shard: u16) -> anyhow::Result<Vec<NodeDisk>> {
+    let describe = |dir: &Path, node: &Node, retired: bool| NodeDisk {
+        shard,
+        node: node.id,
+        encrypted: node.disk_key.is_some(),
+        key_id: key_id(dir, node),
+        retired,
+        error: key_error(dir, node).filter(|_| !retired),
+    };
+
+    // A lost disk gets no new key, and its node is replaced anyway.
+    let counts = |node: &&Node| node.disk_key.is_none() || !is_lost(dir, node);
+    let current = spec.nodes.iter().filter(counts);
+    let mut disks: Vec<NodeDisk> = current.map(|node| describe(dir, node, false)).collect();
+    for old in replaced::list_nested(dir)? {
+        let nodes = old.spec.nodes.iter().filter(|node| has_data(&old, node));
+        disks.extend(nodes.map(|node| describe(&old.dir, node, true)));
+    }
+
+    for (node, data) in unlisted(dir, spec)? {
+        let key_id = key_id_of(&data).ok().flatten();
+        disks.push(NodeDisk {
+            shard,
+            node,
+            encrypted: key_id.is_some(),
+            key_id,
+            retired: true,
+            error: None,
+        });
+    }
+    Ok(disks)
+}
+
+fn has_data(old: &ReplacedCluster, node: &Node) -> bool {
+    old.node_dir(node.id).join("data").exists() || node.home.is_some() && !old.is_archived()
+}
+
+/// The data directories that no `cluster.json` lists: those of nodes that a forced recovery has
+/// abandoned, or that are being removed.
+fn unlisted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<(u64, PathBuf)>> {
+    let mut replaced = replaced::list(dir)?;
+    replaced.retain(|old| !replaced::is_removed_shard(&old.dir));
+    let specs = replaced.iter().map(|old| &old.spec).chain([spec]);
+    let listed: Vec<u64> = specs.flat_map(|s| &s.nodes).map(|n| n.id).collect();
+
+    let mut found = Vec::new();
+    for entry in dir.read_dir().with_context(|| dir.display().to_string())? {
+        let name = entry?.file_name();
+        let id = name.to_str().and_then(|name| name.strip_prefix("node-"));
+        let Some(id) = id.and_then(|id| id.parse().ok()) else {
+            continue;
+        };
+
+        // A higher ID belongs to a node that is being restored or added.
+        let data = node_dir(dir, id).join("data");
+        if id < spec.next_id && !listed.contains(&id) && data.exists() {
+            found.push((id, data));
+        }
+    }
+    Ok(found)
+}
+
+/// Deletes the unencrypted data of retired nodes, once all nodes of the cluster `spec` in `dir` are
+/// encrypted. Returns the replaced clusters that remain, because they may hold writes that the
+/// archive lacks. Blocks.
+///
+/// # Errors
+/// Fails if a directory cannot be read or deleted.
+pub fn delete_unencrypted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<ReplacedCluster>> {
+    if spec.disk_key.is_none() || !super::mismatched(spec).is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let processes = read_processes(dir);
+    for (id, data) in unlisted(dir, spec)? {
+        let process = processes.get(&node_name(id));
+        if !process.is_some_and(Identity::is_running) && key_id_of(&data)?.is_none() {
+            unless_missing(std::fs::remove_dir_all(&data), &data)?;
+        }
+    }
+
+    let mut remaining = Vec::new();
+    for old in replaced::list_nested(dir)? {
+        let mut nodes = old.spec.nodes.iter();
+        if !nodes.any(|node| node.disk_key.is_none() && has_data(&old, node)) {
+            continue;
+        }
+        if old.unarchived_nodes().is_empty() {
+            old.delete_data()?;
+        } else {
+            remaining.push(old);
+        }
+    }
+    Ok(remaining)
+}
+
+/// Changes the local disks on which no node runs to the current one of `keys`. Running nodes do
+/// that themselves. Blocks.
+///
+/// # Errors
+/// Returns the last failure, such as a disk that none of `keys` opens.
+pub fn rewrap_idle(dir: &Path, spec: &Spec, keys: &Keys) -> anyhow::Result<()> {
+    let data_of = |dir: &Path, node: &Node| node_dir(dir, node.id).join("data");
+    let mut idle: Vec<PathBuf> = unlisted(dir, spec)?.into_iter().map(|(_, d)| d).collect();
+    for old in replaced::list_nested(dir)? {
+        idle.extend(old.spec.nodes.iter().map(|node| data_of(&old.dir, node)));
+    }
+    if !held(dir) && !read_processes(dir).values().any(Identity::is_running) {
+        idle.extend(spec.nodes.iter().map(|node| data_of(dir, node)));
+    }
+
+    let mut result = Ok(());
+    for data in idle {
+        if let Err(error) = pontoon_disk_key::rewrap(&data, keys) {
+            result = Err(error.into());
+        }
+    }
+    result
+}

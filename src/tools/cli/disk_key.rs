@@ -1,0 +1,132 @@
+//! `pontoon disk-key`, which manages key files, and the flags that name a disk key.
+//!
+//! Invariant: no command here removes a key from a file, or prints one.
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde_json::json;
+
+use pontoon_common::{fs, input, secret};
+use pontoon_disk_key::{Keys, MasterKey, Source};
+use pontoon_supervisor::DiskKey;
+use pontoon_term::{ExitStatus, Output, print};
+
+// The flags that select a `DiskKey`. A doc comment here would replace a command's description.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct DiskKeyArgs {
+    /// File with the key that encrypts the nodes' disks, from `pontoon disk-key generate`. Keep it
+    /// on another disk; only its path is saved [default: the saved value, or no encryption]
+    #[arg(long, value_name = "FILE")]
+    disk_key: Option<PathBuf>,
+    /// Shell command that prints what the --disk-key file would contain, for example by asking a
+    /// key service
+    #[arg(long, value_name = "COMMAND", conflicts_with = "disk_key")]
+    disk_key_command: Option<String>,
+}
+
+impl DiskKeyArgs {
+    pub(crate) fn key(&self) -> Option<DiskKey> {
+        let file = self.disk_key.clone().map(DiskKey::File);
+        file.or_else(|| self.disk_key_command.clone().map(DiskKey::Command))
+    }
+}
+
+/// The disk key in the configuration of a node that is started by hand.
+pub(crate) fn source_of(config: &pontoon_config::Source) -> anyhow::Result<Option<Source>> {
+    let (_, extras) = pontoon_config::load_with_extras(config)?;
+    Ok(Source::from_settings(
+        &extras.disk_key,
+        &extras.disk_key_command,
+    ))
+}
+
+/// Generate and rotate the key that encrypts disks
+///
+/// A key file has one key on each line. The first is the current key, and the others are previous
+/// keys, which a disk needs until its node has noticed the change.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  pontoon disk-key generate /mnt/keys/disk.key
+  pontoon disk-key rotate /mnt/keys/disk.key")]
+pub(super) struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Create a key file, which must not exist
+    #[command(after_help = "Example:\n  pontoon disk-key generate /mnt/keys/disk.key")]
+    Generate(KeyFile),
+    /// Add a new current key to a key file, and keep the previous ones
+    #[command(after_help = "Example:\n  pontoon disk-key rotate /mnt/keys/disk.key")]
+    Rotate(KeyFile),
+    /// Show the fingerprints of the keys in a file
+    #[command(after_help = "Example:\n  pontoon disk-key list /mnt/keys/disk.key")]
+    List(KeyFile),
+}
+
+#[derive(Debug, clap::Args)]
+struct KeyFile {
+    /// Key file
+    #[arg(value_name = "FILE")]
+    path: PathBuf,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    let (Action::Generate(file) | Action::Rotate(file) | Action::List(file)) = &args.action;
+    match args.action {
+        Action::Generate(_) => generate(&file.path)?,
+        Action::Rotate(_) => rotate(&file.path)?,
+        Action::List(_) => {}
+    }
+
+    let ids = Source::File(file.path.clone()).read()?.ids();
+    let line = |(number, id): (usize, &String)| match number {
+        0 => format!("{id}  current"),
+        _ => format!("{id}  previous"),
+    };
+    let lines: Vec<String> = ids.iter().enumerate().map(line).collect();
+    print(
+        file.output,
+        || lines.join("\n"),
+        || json!({ "key_id": ids[0], "previous": ids[1..] }),
+    );
+    Ok(ExitStatus::Yes)
+}
+
+fn generate(path: &Path) -> anyhow::Result<()> {
+    let shown = path.display();
+    ensure!(
+        !path.exists(),
+        "{shown} already exists; to change its key, use `pontoon disk-key rotate`"
+    );
+
+    let line = MasterKey::generate() + "\n";
+    secret::write_new(path, line.as_bytes()).with_context(|| shown.to_string())?;
+    eprintln!("created {shown}; without it the disks cannot be read, so keep a copy");
+    Ok(())
+}
+
+fn rotate(path: &Path) -> anyhow::Result<()> {
+    // A link stays a link, and the nodes' user must still be able to read the file.
+    let shown = path.display().to_string();
+    let path = &path.canonicalize().context(shown.clone())?;
+    let before = path.metadata().context(shown.clone())?;
+    let previous = input::read_text(path).context(shown.clone())?;
+    Keys::parse(&previous).context(shown.clone())?;
+
+    let text = format!("{}\n{previous}", MasterKey::generate());
+    Keys::parse(&text).context(shown.clone())?;
+    fs::replace(path, text.as_bytes(), before.mode() & 0o777).context(shown.clone())?;
+    chown(path, Some(before.uid()), Some(before.gid())).context(shown.clone())?;
+
+    eprintln!("added a key to {shown}; keep the previous keys until no disk needs them");
+    Ok(())
+}
