@@ -107,6 +107,7 @@ SCRIPTS = [
     script("compose", "e2e/docker/compose_test", "heavy downloads", minutes=25),
     script("engines", "e2e/docker/engines", "alone downloads long root broken_disk", minutes=25),
     script("engines", "e2e/docker/engines shards", "quiet downloads long root broken_disk"),
+    script("engines", "e2e/docker/engines encrypted", "quiet downloads long root wrong_disk_key"),
     script("engines", "e2e/docker/engines regions", "quiet downloads long root"),
     script(
         "managed", "e2e/docker/engines killed", "quiet downloads long root broken_disk", minutes=90

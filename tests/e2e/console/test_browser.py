@@ -533,6 +533,7 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(
             ("not-found", f"/services/{text}", "main"),
             ("overview", one, "h1"),
             ("power-off", one + "/power-off", ".confirm"),
+            ("encryption", one + "/encryption", ".confirm"),
             ("delete", one + "/delete", ".confirm"),
             ("metrics", one + "/metrics", "h1"),
             ("thresholds", one + "/alerts", "h1"),

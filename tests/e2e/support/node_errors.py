@@ -39,6 +39,7 @@ FAULTS = {
         r"cannot create or delete a log segment| rocksdb: ",
         *CAPPED_LOG,
     ],
+    "wrong_disk_key": [r"node failed: (the disk key is wrong|cannot read the disk key)"],
     "lost_slots": [r"some of its slots, which are now empty"],
     # Up to 0.4.0, a clean stop could log an error for each operation that it interrupted.
     "old_release": [r" openraft::(raft|replication|storage::callback|core::(heartbeat|sm))\b"],
