@@ -54,7 +54,7 @@ class Logins:
         """The user as which a certificate signs in, or None."""
         try:
             with self.client(issued) as client:
-                return client.acl_whoami()
+                return client.client_info()["user"]
         except redis.ConnectionError:
             return None
 
@@ -124,13 +124,13 @@ def test_a_restore_keeps_revocations_and_a_fork_is_independent(logins):
     wait_for("a backup", lambda: logins.api("POST", "/backups", base=True))
     logins.revoke(revoked)
 
-    cluster = logins.service.status()["cluster"]
+    logins.service.client().set("later", 1)
     logins.api("POST", "/restore", 202, full_backup=True)
-    wait_for("the restore", lambda: logins.service.status()["cluster"] != cluster)
+    wait_for("the restore", lambda: not logins.service.client().exists("later"))
     logins.console.wait_running(logins.id)
     assert [logins.user_of(c) for c in (kept, revoked)] == ["shop", None]
 
-    fork_id = logins.api("POST", "/fork", 201, name="copy", plan="hobbyist")["id"]
+    fork_id = logins.api("POST", "/fork", 201, name="copy", plan="hobbyist")["service"]["id"]
     logins.console.wait_running(fork_id)
     fork = Logins(logins.console, fork_id, logins.dir)
     later, own = logins.issue("shop"), fork.issue("shop")

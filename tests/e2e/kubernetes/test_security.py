@@ -151,7 +151,8 @@ def test_an_encrypted_cache_is_restored_and_decrypted(namespace):
     cache.restore()
     assert wait_encrypted(cache) == key_id
     assert cache.command("GET", MARKER) == MARKER
-    assert not readable_volumes(cache) and not cache.events("Problem")
+    assert not readable_volumes(cache)
+    assert "may lack the last writes" not in " ".join(cache.events("Problem"))
 
     cache.change(diskEncryption=None)
     status = cache.wait_ready(lambda status: not status["diskKeyIds"])

@@ -45,12 +45,12 @@ spec:
           args:
             - |
               replies=$(
-                printf '%s\r\n' "AUTH default $(cat token)" "ACL WHOAMI" QUIT |
+                printf '%s\r\n' "AUTH default $(cat token)" PING QUIT |
                 openssl s_client -connect "$(cat host):$(cat port)" -quiet -verify_quiet \
                   -CAfile ca.crt -verify_hostname "$(cat host)" -verify_return_error
               )
               echo "$replies"
-              echo "$replies" | grep -q '^default'
+              echo "$replies" | grep -q '^+PONG'
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
