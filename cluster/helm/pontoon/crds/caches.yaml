@@ -148,6 +148,31 @@ spec:
                   rule: >-
                     isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('1Gi'))
                     >= 0 && quantity(string(self)).compareTo(quantity('1Pi')) <= 0
+              diskEncryption:
+                description: >-
+                  Encrypts the data on the volumes. Adding or removing this replaces the nodes
+                  one at a time.
+                properties:
+                  secretKey:
+                    description: The entry of that Secret. The default is disk.key.
+                    maxLength: 253
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "must be a key of a Secret: letters, digits, hyphens, underscores and dots"
+                      rule: self.matches(r'^([-._A-Za-z0-9]+)$')
+                  secretName:
+                    description: >-
+                      A Secret with a key of 64 hexadecimal digits. To change the key, add the new
+                      one as the first line, and keep the previous one until it leaves status.diskKeyIds.
+                    maxLength: 253
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "must be the name of a Secret: lower-case letters, digits, hyphens and dots"
+                      rule: >-
+                        self.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$')
+                required:
+                - secretName
+                type: object
               imagePullSecrets:
                 description: Secrets for pulling the image.
                 items:
@@ -1282,6 +1307,48 @@ spec:
                     maximum: 2147483647
                     minimum: 0
                     type: integer
+                  tlsAuthClients:
+                    description: >-
+                      Whether new connections must present a certificate from one of the CAs in
+                      tls-client-ca. The choices are no, optional, yes. The default is no.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be one of no, optional, yes
+                      rule: self.lowerAscii() in ["no","optional","yes"]
+                  tlsAuthClientsUser:
+                    description: >-
+                      The field of a client's certificate that names the user to sign in as. The
+                      choices are off, CN, URI. The default is off.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be one of off, CN, URI
+                      rule: self.lowerAscii() in ["off","cn","uri"]
+                  tlsClientCa:
+                    description: Certificates of the CAs that issue the clients' certificates, in PEM.
+                    maxLength: 262144
+                    type: string
+                  tlsClientCrl:
+                    description: >-
+                      Certificate revocation lists of those CAs, in PEM; a revoked certificate's
+                      connections are closed.
+                    maxLength: 262144
+                    type: string
+                  tokenRules:
+                    description: >-
+                      The signed tokens (JWT) that AUTH accepts, as a JSON array of objects with
+                      user, issuer, audience and claims.
+                    maxLength: 262144
+                    type: string
+                  tokenSubscriberGrace:
+                    description: >-
+                      Seconds for which a RESP2 subscriber, which cannot repeat AUTH, stays connected
+                      after its token has expired. The default is 0.
+                    format: int64
+                    maximum: 86400
+                    minimum: 0
+                    type: integer
                 type: object
               shardOf:
                 description: The Cache of which this one is a shard. Only the operator sets it.
@@ -1450,8 +1517,8 @@ spec:
                 type: string
               conditions:
                 description: >-
-                  The conditions Ready, Progressing, Degraded and Archiving, and with another
-                  region Replicating.
+                  The conditions Ready, Progressing, Degraded and Archiving; with another region
+                  Replicating, and with disk encryption Encrypted.
                 items:
                   properties:
                     lastTransitionTime:
@@ -1479,6 +1546,13 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              diskKeyIds:
+                description: >-
+                  The fingerprints of the disk keys that the volumes of all shards need,
+                  including the volumes that a restore has kept.
+                items:
+                  type: string
+                type: array
               downSince:
                 description: During an outage, when the cache was last seen to serve.
                 type: string
@@ -1515,6 +1589,9 @@ spec:
                 items:
                   description: The observed state of a node.
                   properties:
+                    diskKeyId:
+                      description: The fingerprint of the disk key that it last reported; empty without encryption.
+                      type: string
                     id:
                       description: The node's ID. IDs are never reused.
                       format: int64
