@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::limits::FILES_RESERVED;
 use pontoon_common::rlimit::open_files_limit;
+use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_engine::ext::EngineStateExt;
@@ -307,6 +308,24 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     }
     out.ok();
     Ok(())
+}
+
+/// Stores an entry among the settings that no client has asked for. Does nothing unless this node is
+/// the primary and can write, so the caller checks the result later.
+pub(crate) fn store_entry(core: &mut EngineState, name: &str, value: &str) {
+    if !core.is_serving() {
+        return;
+    }
+
+    core.tick();
+    let entry = Mutation::SystemPut {
+        table: Table::Settings as u8,
+        name: name.as_bytes(),
+        value: value.as_bytes(),
+    };
+    if core.ctx(0).mutate(entry).is_ok() {
+        core.refresh_settings();
+    }
 }
 
 /// Makes the primary act on the settings that it has just stored.

@@ -17,16 +17,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::region;
-use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::system::Table;
 use pontoon_login::keys::KeySet;
 use pontoon_login::token::{FetchedKeys, Verifier};
 use pontoon_login::{KeySource, Rules};
 
 use super::{Settings, TOKEN_RULES};
+use crate::commands::config;
 use crate::{Server, shards};
 
 /// The entry among the settings that holds the keys, as JSON. CONFIG does not offer it.
@@ -190,16 +187,8 @@ async fn store(server: &Server) -> bool {
     };
 
     let mut core = server.engine.locked().await;
-    if core.is_serving() && !region::is_standby(&core) && shards::holds_rules(server) {
-        core.tick();
-        let entry = Mutation::SystemPut {
-            table: Table::Settings as u8,
-            name: STORED.as_bytes(),
-            value: text.as_bytes(),
-        };
-        if core.ctx(0).mutate(entry).is_ok() {
-            core.refresh_settings();
-        }
+    if !region::is_standby(&core) && shards::holds_rules(server) {
+        config::store_entry(&mut core, STORED, &text);
     }
     false
 }
