@@ -112,7 +112,7 @@ def test_a_refusal_has_its_reason_in_the_log_and_never_tries_the_password(new_cl
 
     client.execute_command("ACL", "SETUSER", "app", "off")
     assert "is disabled" in sign_in(cluster, "app", tokens[0])
-    logs = "".join(path.read_text("latin-1") for path in cluster.dir.rglob("*.log") if path.is_file())
+    logs = [path.read_text("latin-1") for path in cluster.dir.rglob("*.log") if path.is_file()]
     assert "eyJ" not in f"{client.acl_log(100)}{client.slowlog_get(200)}{logs}"
 
 
