@@ -1,7 +1,7 @@
 //! What a reconciler does for encrypted disks, apart from the replacements that the planner orders.
 //!
 //! Invariants:
-//! - A key that is unavailable or wrong is reported, and holds up no other work.
+//! - A key that is unavailable or wrong is reported, and blocks no other work.
 //! - A service that should be encrypted is never created without a key.
 
 use std::path::Path;
