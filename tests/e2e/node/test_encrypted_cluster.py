@@ -155,8 +155,15 @@ def test_restores_and_recoveries_of_encrypted_disks(new_cluster, backup, key, tm
     cluster.stop()
     backup("restore", "--in-place", cluster.dir)
     assert marked_files(cluster.dir / "replaced")
+    (cluster.dir / "backup-store.json").unlink()
     cluster.args += ["--disk-key", key]
     cluster.start()
+
+    # Without a known store, the node has the only copy of those writes.
+    progress = cluster.dir / "encryption-progress"
+    wait_for("the advice", lambda: "no backup store is known" in progress.read_text())
+    assert marked_files(cluster.dir / "replaced")
+    backup("create", "--dir", cluster.dir)
     wait_encrypted(cluster, key)
     assert marked_files(cluster.dir) == []
 

@@ -227,11 +227,17 @@ async fn pass(
     idle_result
 }
 
-/// Deletes the data of a replaced cluster. Its last writes are archived if the service has backups.
+/// Deletes the data of a replaced cluster, once its last writes are archived. A removed shard needs
+/// no archive, because the other shards have its keys.
 async fn delete_replaced(root: &Path, old: ReplacedCluster) -> anyhow::Result<String> {
     let cluster_id = old.spec.cluster_id.clone();
     if let Some(destination) = Destination::of(root)? {
         destination.archive_replaced(root, &old).await?;
+    } else if !pontoon_supervisor::replaced::is_removed_shard(&old.dir) {
+        bail!(
+            "the replaced cluster {cluster_id} keeps its unencrypted data, because no backup store \
+             is known for its last writes; run `pontoon backup create --dir` once"
+        );
     }
 
     tokio::task::spawn_blocking(move || old.delete_data()).await??;
