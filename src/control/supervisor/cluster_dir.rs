@@ -372,7 +372,9 @@ pub(crate) fn remove_node_files(dir: &Path, id: u64) {
     let path = node_dir(dir, id);
     let files =
         ["pem", "key"].map(|extension| std::fs::remove_file(path.with_extension(extension)));
-    for removed in files.into_iter().chain([std::fs::remove_dir_all(&path)]) {
+    // Data without its configuration would pass for that of an abandoned node.
+    let dirs = [&path.join("data"), &path].map(std::fs::remove_dir_all);
+    for removed in files.into_iter().chain(dirs) {
         if let Err(error) = removed
             && error.kind() != std::io::ErrorKind::NotFound
         {

@@ -28,7 +28,7 @@ use crate::spec::{self, Node, Spec, replace};
 use crate::status_file::{node_dir, node_name};
 use crate::{replaced, shards};
 pub(crate) use disks::{KEY_ERROR_FILE, KEY_ID_FILE, key_error, key_id};
-pub use disks::{delete_unencrypted, list_disks, rewrap_idle};
+pub use disks::{check_abandoned, delete_unencrypted, list_disks, rewrap_idle};
 pub use key::DiskKey;
 pub use takeover::{is_supervisor_outdated, kill_outdated_supervisor};
 

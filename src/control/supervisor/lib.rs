@@ -37,6 +37,7 @@ pub mod shards;
 mod spec;
 pub mod status_file;
 mod supervise;
+mod unlisted;
 
 use std::net::Ipv6Addr;
 use std::path::PathBuf;

@@ -414,6 +414,9 @@ async fn adopt_processes(
     }
 
     outdated.join_all().await;
+    if let Err(error) = crate::unlisted::remove_leftovers(&cluster_dir.dir, &cluster_dir.spec) {
+        tracing::warn!("cannot look for the files of removed nodes: {error:#}");
+    }
     Ok(adopted)
 }
 

@@ -1,14 +1,19 @@
 """`pontoon dev` turns encrypted disks on and off, and follows a new key, without losing a write."""
 
+import concurrent.futures
 import contextlib
+import itertools
 import json
 import os
+import shutil
 import signal
 import subprocess
 
 import pytest
 
 from disk_keys import (
+    NAME_MARK,
+    VALUE_MARK,
     MarkedWriter,
     disk_key,
     drop_previous_keys,
@@ -143,6 +148,34 @@ def test_shards_are_encrypted_with_a_command_and_decrypted(launch, key):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("is_encrypted", [True, False], ids=["key", "no-key"])
+def test_the_changes_that_wait_during_a_move_are_encrypted(launch, key, is_encrypted):
+    flags = ["--disk-key", key] if is_encrypted else []
+    service = launch(Sharded, "hobbyist", 1, ["--unrestricted", "--memory", 2048, *flags])
+    client = service.client()
+    names = [f"{NAME_MARK}:{number}" for number in range(400)]
+    values = {name: os.urandom(256 << 10) for name in names}
+    for name in names:
+        client.set(name, values[name])
+
+    backlogs = []
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        move = pool.submit(service.reshard, 2)
+        for name in itertools.takewhile(lambda _: not move.done(), itertools.cycle(names)):
+            values[name] = VALUE_MARK.encode() + os.urandom(256 << 10)
+            client.set(name, values[name])
+            for path in service.dir.glob("node-1/data/full-syncs/*/changes-1"):
+                with contextlib.suppress(FileNotFoundError):
+                    backlogs = [max(path.read_bytes(), *backlogs, b"", key=len)]
+        move.result()
+
+    (backlog,) = backlogs
+    assert len(backlog) > 1 << 20
+    assert (VALUE_MARK.encode() in backlog) != is_encrypted
+    assert all(client.get(name) == values[name] for name in names)
+
+
+@pytest.mark.long
 def test_restores_and_recoveries_of_encrypted_disks(new_cluster, backup, key, tmp_path):
     cluster = new_cluster("hobbyist")
     with MarkedWriter(cluster) as writer:
@@ -193,6 +226,32 @@ def test_restores_and_recoveries_of_encrypted_disks(new_cluster, backup, key, tm
     wait_encrypted(fork, key)
     assert any(disk["retired"] for disk in encryption(fork)["disks"])
     assert marked_files(fork.dir) == []
+
+
+@pytest.mark.long
+def test_nodes_that_a_recovery_abandoned_are_not_deleted(new_cluster, key):
+    cluster = new_cluster("business")
+    with MarkedWriter(cluster) as writer:
+        pass
+    survivor = cluster.primary()["id"]
+    abandoned = [cluster.dir / f"node-{node}" for node in node_ids(cluster) if node != survivor]
+    cluster.stop()
+    recover = ["admin", "recover", "--dir", cluster.dir, "--id", survivor, "--output", "json"]
+    pontoon(*recover, "--confirm", json.loads(pontoon(*recover, check=False).stdout)["confirm"])
+    cluster.start()
+
+    refused = pontoon("dev", "encrypt", "--dir", cluster.dir, "--disk-key", key, check=False)
+    assert f"move or delete {abandoned[0]} and {abandoned[1]}" in refused.stderr
+    progress = cluster.dir / "encryption-progress"
+    wait_for("the advice", lambda: "move or delete" in progress.read_text())
+    assert encryption(cluster)["state"] == "encrypting"
+
+    for directory in abandoned:
+        assert marked_files(directory)
+        shutil.rmtree(directory)
+    wait_encrypted(cluster, key)
+    writer.assert_nothing_lost()
+    assert marked_files(cluster.dir) == []
 
 
 @pytest.mark.long

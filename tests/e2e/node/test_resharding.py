@@ -12,6 +12,7 @@ import redis
 
 import datasets
 from clocks import Clocks
+from disk_keys import new_key
 from harness import pontoon, wait_for
 from resp import Resp3, encode
 from shards import KEYS, Sharded
@@ -195,8 +196,10 @@ def test_a_full_cache_grows_under_writes_and_shrinks_only_with_eviction(launch):
 
 
 @pytest.mark.long
-def test_keys_of_100_mb_move_while_they_are_written(launch):
-    service = launch(Sharded, "business", 1, ["--unrestricted", "--memory", 2048])
+@pytest.mark.parametrize("is_encrypted", [False, True], ids=["no-key", "key"])
+def test_keys_of_100_mb_move_while_they_are_written(launch, tmp_path, is_encrypted):
+    key = ["--disk-key", new_key(tmp_path / "disk.key")] if is_encrypted else []
+    service = launch(Sharded, "business", 1, ["--unrestricted", "--memory", 2048, *key])
     client = service.client()
     for batch in range(100):
         client.hset("{a}hash", mapping={f"{batch}:{n}": os.urandom(1024) for n in range(1000)})

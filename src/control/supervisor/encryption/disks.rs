@@ -1,22 +1,25 @@
 //! Finds every disk of a cluster, including those of retired nodes, and maintains those on which no
 //! node runs.
 //!
-//! Invariant: only unencrypted data of retired nodes is deleted here, and only once every current
-//! node is encrypted.
+//! Invariants:
+//! - Only unencrypted data of retired nodes is deleted here, and only once every current node is
+//!   encrypted.
+//! - Data that may be the last copy of a write is not deleted.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::ensure;
 
 use pontoon_control::encryption::NodeDisk;
 use pontoon_disk_key::{Keys, key_id_of};
 
 use crate::cluster_dir::{held, is_lost};
 use crate::process::Identity;
-use crate::replaced::{self, ReplacedCluster, unless_missing};
+use crate::replaced::{self, ReplacedCluster};
 use crate::run::read_processes;
 use crate::spec::{Node, Spec};
-use crate::status_file::{node_dir, node_name};
+use crate::status_file::node_dir;
+use crate::unlisted;
 
 /// The file in a node's directory that says why the node cannot start with its key.
 pub(crate) const KEY_ERROR_FILE: &str = "disk-key-error";
@@ -59,7 +62,7 @@ pub fn list_disks(dir: &Path, spec: &Spec, shard: u16) -> anyhow::Result<Vec<Nod
         disks.extend(nodes.map(|node| describe(&old.dir, node, true)));
     }
 
-    for (node, data) in unlisted(dir, spec)? {
+    for (node, data) in unlisted::list(dir, spec)? {
         let key_id = key_id_of(&data).ok().flatten();
         disks.push(NodeDisk {
             shard,
@@ -77,29 +80,33 @@ fn has_data(old: &ReplacedCluster, node: &Node) -> bool {
     old.node_dir(node.id).join("data").exists() || node.home.is_some() && !old.is_archived()
 }
 
-/// The data directories that no `cluster.json` lists: those of nodes that a forced recovery has
-/// abandoned, or that are being removed.
-fn unlisted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<(u64, PathBuf)>> {
-    let mut replaced = replaced::list(dir)?;
-    replaced.retain(|old| !replaced::is_removed_shard(&old.dir));
-    let specs = replaced.iter().map(|old| &old.spec).chain([spec]);
-    let listed: Vec<u64> = specs.flat_map(|s| &s.nodes).map(|n| n.id).collect();
+fn are_nodes_encrypted(spec: &Spec) -> bool {
+    spec.disk_key.is_some() && super::mismatched(spec).is_empty()
+}
 
-    let mut found = Vec::new();
-    for entry in dir.read_dir().with_context(|| dir.display().to_string())? {
-        let name = entry?.file_name();
-        let id = name.to_str().and_then(|name| name.strip_prefix("node-"));
-        let Some(id) = id.and_then(|id| id.parse().ok()) else {
-            continue;
-        };
+/// Checks that the encryption of the cluster `spec` in `dir` can end without an operator.
+///
+/// # Errors
+/// Fails if all nodes are encrypted, but a forced recovery has left unencrypted data.
+pub fn check_abandoned(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
+    if !are_nodes_encrypted(spec) {
+        return Ok(());
+    }
 
-        // A higher ID belongs to a node that is being restored or added.
-        let data = node_dir(dir, id).join("data");
-        if id < spec.next_id && !listed.contains(&id) && data.exists() {
-            found.push((id, data));
+    let mut paths = Vec::new();
+    for (id, data) in unlisted::list(dir, spec)? {
+        if unlisted::is_abandoned(dir, spec, id) && key_id_of(&data)?.is_none() {
+            paths.push(node_dir(dir, id).display().to_string());
         }
     }
-    Ok(found)
+    paths.sort();
+    ensure!(
+        paths.is_empty(),
+        "a forced recovery has left unencrypted data, which may have writes that the service lost; \
+         to finish the encryption, move or delete {}",
+        paths.join(" and ")
+    );
+    Ok(())
 }
 
 /// Deletes the unencrypted data of retired nodes, once all nodes of the cluster `spec` in `dir` are
@@ -109,17 +116,11 @@ fn unlisted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<(u64, PathBuf)>> {
 /// # Errors
 /// Fails if a directory cannot be read or deleted.
 pub fn delete_unencrypted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<ReplacedCluster>> {
-    if spec.disk_key.is_none() || !super::mismatched(spec).is_empty() {
+    if !are_nodes_encrypted(spec) {
         return Ok(Vec::new());
     }
 
-    let processes = read_processes(dir);
-    for (id, data) in unlisted(dir, spec)? {
-        let process = processes.get(&node_name(id));
-        if !process.is_some_and(Identity::is_running) && key_id_of(&data)?.is_none() {
-            unless_missing(std::fs::remove_dir_all(&data), &data)?;
-        }
-    }
+    unlisted::remove_leftovers(dir, spec)?;
 
     let mut remaining = Vec::new();
     for old in replaced::list_nested(dir)? {
@@ -143,7 +144,10 @@ pub fn delete_unencrypted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<Replace
 /// Returns the last failure, such as a disk that none of `keys` opens.
 pub fn rewrap_idle(dir: &Path, spec: &Spec, keys: &Keys) -> anyhow::Result<()> {
     let data_of = |dir: &Path, node: &Node| node_dir(dir, node.id).join("data");
-    let mut idle: Vec<PathBuf> = unlisted(dir, spec)?.into_iter().map(|(_, d)| d).collect();
+    let mut idle: Vec<PathBuf> = unlisted::list(dir, spec)?
+        .into_iter()
+        .map(|(_, d)| d)
+        .collect();
     for old in replaced::list_nested(dir)? {
         idle.extend(old.spec.nodes.iter().map(|node| data_of(&old.dir, node)));
     }

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
 use pontoon_control::encryption::EncryptionStatus;
@@ -32,7 +32,7 @@ const PROGRESS_FILE: &str = "encryption-progress";
 /// Turn on encrypted disks, or move the key
 ///
 /// The nodes are replaced one at a time, and the service stays available. It ends with the nodes
-/// of its plan. Unencrypted data that a restore or a recovery has left is then deleted. If the
+/// of its plan. Unencrypted data that a restore has left is then archived and deleted. If the
 /// cluster is stopped, this happens after its next start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -64,6 +64,7 @@ pub(super) async fn change(target: &Target, key: Option<&DiskKey>) -> anyhow::Re
     }
 
     let key_id = key.map(current_id).transpose()?;
+    let was_running = Cluster::at(root).is_locked();
     let doing = RefCell::new(String::new());
     let waiting = async {
         loop {
@@ -75,12 +76,20 @@ pub(super) async fn change(target: &Target, key: Option<&DiskKey>) -> anyhow::Re
             if let Some(error) = status.error() {
                 bail!("{error}; the change continues once that is corrected");
             }
+            for dir in shards::dirs(root)? {
+                encryption::check_abandoned(&dir, &Cluster::at(&dir).spec()?)?;
+            }
 
             *doing.borrow_mut() = describe(root, &status);
             tokio::time::sleep(BUSY_INTERVAL).await;
         }
     };
     let status = reported("disks", || doing.borrow().clone(), waiting).await?;
+
+    ensure!(
+        !was_running || !status.is_changing(),
+        "the cluster has stopped ({status}); the change continues after its next start"
+    );
 
     let mut lines = vec![format!("disks: {status}")];
     if status.is_changing() {
@@ -206,6 +215,10 @@ async fn pass(
             let has_shards = shards::root_of(root).is_some();
             let shard = has_shards.then(|| format!("shard {number}: "));
             return Ok(Some(shard.unwrap_or_default() + &step));
+        }
+
+        if let Err(error) = encryption::check_abandoned(&dir, &spec) {
+            idle_result = Err(error);
         }
 
         let (unarchived, rewrapped) = tokio::task::spawn_blocking(move || {
