@@ -76,6 +76,8 @@ console:
     # Secrets in that namespace, as in a Cache's spec.backup.
     backupCredentialsSecret: ""
     backupMasterKeySecret: ""
+    # A Secret in that namespace with the entry disk.key. Without it, no disks can be encrypted.
+    diskKeySecret: ""
   # The text of a catalog.toml, which replaces the generated catalog. The console's rights in this
   # cluster still cover only region.namespace.
   catalog: ""

@@ -344,7 +344,7 @@ impl Forks {
             return self
                 .launcher
                 .kubernetes()?
-                .fork(&source, fork, &choice)
+                .fork(&source, fork, &choice, self.is_encrypted(job)?)
                 .await;
         }
 
@@ -448,15 +448,18 @@ impl Forks {
         })
     }
 
-    /// The key of a fork, which is encrypted if its source is.
-    fn disk_key_of(&self, job: &ForkJob) -> Result<Option<&DiskKey>, Error> {
-        let encryptions = &self.services.encryptions;
-        let is_encrypted = match &job.deleted {
-            Some(tombstone) => tombstone.encrypted_disks,
-            None => encryptions.is_wanted(&job.source)?,
-        };
+    /// A fork is encrypted if its source is.
+    fn is_encrypted(&self, job: &ForkJob) -> anyhow::Result<bool> {
+        match &job.deleted {
+            Some(tombstone) => Ok(tombstone.encrypted_disks),
+            None => self.services.encryptions.is_wanted(&job.source),
+        }
+    }
 
-        match encryptions.key() {
+    /// The key of a fork outside Kubernetes.
+    fn disk_key_of(&self, job: &ForkJob) -> Result<Option<&DiskKey>, Error> {
+        let is_encrypted = self.is_encrypted(job)?;
+        match self.services.encryptions.key() {
             None if is_encrypted => Err(Error::Conflict(
                 "the source has encrypted disks, but the console has no key; start the console \
                  with --disk-key"

@@ -40,6 +40,7 @@ pub trait Kubernetes: Send + Sync {
         source: &Service,
         fork: Service,
         choice: &RestoreChoice,
+        is_encrypted: bool,
     ) -> Result<Forked, Error>;
 
     /// Returns the progress message of a fork that is still being restored.

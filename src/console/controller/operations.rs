@@ -49,7 +49,7 @@ use pontoon_console_provisioning::names::{checked_name, member_name};
 use pontoon_console_service_admin::browser::{Keys, Slow};
 use pontoon_console_service_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
-use pontoon_control::encryption::EncryptionStatus;
+use pontoon_control::encryption::{EncryptionState, EncryptionStatus};
 use pontoon_control::http::HttpAccess;
 use pontoon_control::model::{DesiredState, Overview, Principal, Role, Service};
 use pontoon_control::shards::{self, service_of};
@@ -381,6 +381,17 @@ impl Operations {
         if found.voter && others().any(|n| !n.answers) {
             return Err(Error::Conflict(
                 "another node is unreachable, so restarting this one could lose the quorum".into(),
+            ));
+        }
+
+        let encryption = self.console.services.encryptions.shard_status(id);
+        if self.console.services.remotes.of(id).is_none()
+            && encryption
+                .is_some_and(|s| s.state == EncryptionState::Rotating && s.key_id.is_none())
+        {
+            return Err(Error::Conflict(
+                "the disk key cannot be read, so the node would not start again; correct that first"
+                    .into(),
             ));
         }
 

@@ -15,6 +15,7 @@
 
 mod api;
 mod cluster;
+mod encryption;
 mod events;
 mod health;
 mod manifest;

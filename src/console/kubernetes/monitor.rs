@@ -44,7 +44,7 @@ use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};
 use crate::nodes::Nodes;
 use crate::remote::{Observed, Remote};
-use crate::{events, health, resharding, restore};
+use crate::{encryption, events, health, resharding, restore};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failed request. It doubles with each further failure.
@@ -185,6 +185,7 @@ impl Monitor {
         has_changed |= self.cache.as_deref().map(summary) != Some(summary(&cache));
         self.note_archiving(&cache)?;
         self.remote.record_verification(&context.backups, &cache)?;
+        encryption::observe(&context.services.encryptions, &id, &cache)?;
         self.cache = Some(cache.clone());
         if has_changed {
             self.remote.secrets_are_stale.store(true, Ordering::Relaxed);
@@ -233,6 +234,8 @@ impl Monitor {
                     &self.service,
                 );
                 manifest::set_shards(&mut new, store.shards(id)?.len());
+                let is_encrypted = self.context.services.encryptions.is_wanted(id)?;
+                encryption::prepare(&mut new, cluster.config(), is_encrypted)?;
                 if let Some(list) = self.context.admin.workloads.initial_allow_list(id)? {
                     let annotations = &mut new["metadata"]["annotations"];
                     annotations[pontoon_kube::names::INITIAL_ALLOW_LIST] = list.into();
@@ -290,6 +293,15 @@ impl Monitor {
         }
         if let Some(cache) = restore::advance(context, cluster, service, &cache).await? {
             self.cache = Some(Arc::new(cache));
+        }
+
+        // This comes last, so that a region without a key blocks no other change.
+        if !self.is_derived() {
+            let requested = context.services.encryptions.requested(&service.id)?;
+            if let Some(patch) = encryption::patch(&cache, cluster.config(), requested)? {
+                let patched = cluster.api.patch_cache(&service.id, &patch).await?;
+                self.cache = Some(Arc::new(patched));
+            }
         }
         Ok(())
     }

@@ -64,9 +64,11 @@ impl Kubernetes for Clusters {
         source: &Service,
         fork: Service,
         choice: &RestoreChoice,
+        is_encrypted: bool,
     ) -> Result<Forked, Error> {
         let catalog = &self.context.services.catalog;
-        let forked = self.remote(source).fork(catalog, fork, choice).await?;
+        let source = self.remote(source);
+        let forked = source.fork(catalog, fork, choice, is_encrypted).await?;
         self.start_monitors(&forked.service.id)?;
         Ok(forked)
     }

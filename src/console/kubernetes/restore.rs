@@ -27,7 +27,7 @@ use crate::api::ApiError;
 use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};
 use crate::remote::Remote;
-use crate::requests;
+use crate::{encryption, requests};
 
 /// The annotation that marks `spec.restoreInPlace` as set by the console. Its value is the
 /// generation of the `Cache` before the request, which distinguishes this request's outcome from
@@ -263,6 +263,7 @@ impl Remote {
         catalog: &Catalog,
         fork: Service,
         choice: &RestoreChoice,
+        is_encrypted: bool,
     ) -> Result<Forked, Error> {
         let cluster = self.cluster()?;
         let shards = self.store.shard_ids(&self.id)?.len();
@@ -273,6 +274,7 @@ impl Remote {
             }
             let mut cache = manifest::new_cache(catalog, cluster.config(), &fork);
             manifest::set_shards(&mut cache, shards);
+            encryption::prepare(&mut cache, cluster.config(), is_encrypted)?;
             cache["spec"]["restore"] = point(choice);
             cache["spec"]["restore"]["cache"] = json!(self.id);
             cluster.api.create_cache(&cache).await?;

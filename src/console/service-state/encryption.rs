@@ -1,7 +1,7 @@
 //! Tracks which services should have encrypted disks, and which disks they have.
 //!
-//! Invariant: without a record in the database, a service's directory decides. Neither the loss of
-//! the database nor a console without a key ever turns encryption off.
+//! Invariant: without a record in the database, a service's directory or `Cache` decides. Neither
+//! the loss of the database nor a console without a key ever turns encryption off.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -15,17 +15,17 @@ use pontoon_supervisor::DiskKey;
 
 use crate::changes::Changes;
 
-/// What the reconciler of one shard has last seen.
+/// What the reconciler or the monitor of one shard has last seen.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ObservedDisks {
-    /// The key of new nodes.
-    pub key: Option<DiskKey>,
-    /// The fingerprint of its current master key, if that can be read.
+    /// Whether new nodes get a key.
+    pub has_key: bool,
+    /// The fingerprint of the current master key, if that is known.
     pub key_id: Option<String>,
     pub disks: Vec<NodeDisk>,
 }
 
-/// The desired and the observed encryption of all services outside Kubernetes.
+/// The desired and the observed encryption of all services.
 pub struct Encryptions {
     store: Arc<Store>,
     changes: Changes,
@@ -74,7 +74,7 @@ impl Encryptions {
         let has_key = || {
             let observed = self.observed.lock();
             let first = observed.get(service_of(id));
-            first.is_some_and(|first| first.key.is_some())
+            first.is_some_and(|first| first.has_key)
         };
         Ok(self.requested(id)?.unwrap_or_else(has_key))
     }

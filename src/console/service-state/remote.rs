@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::Backup;
-use pontoon_console_provisioning::catalog::kubernetes::Regions;
+use pontoon_console_provisioning::catalog::kubernetes::{RegionConfig, Regions};
 use pontoon_console_provisioning::provider::Deployment;
 use pontoon_console_provisioning::restore_target::PointInTime;
 use pontoon_control::model::Connection;
@@ -66,22 +66,31 @@ pub trait RemoteService: Send + Sync {
 
 /// The Kubernetes regions of the catalog, and the services that are monitored in Kubernetes.
 pub struct Remotes {
-    /// The cloud ID and the region ID of each region.
-    regions: Vec<(String, String)>,
+    regions: Regions,
     services: RwLock<HashMap<String, Arc<dyn RemoteService>>>,
 }
 
 impl Remotes {
     pub(crate) fn new(regions: &Regions) -> Remotes {
         Remotes {
-            regions: regions.keys().cloned().collect(),
+            regions: regions.clone(),
             services: RwLock::default(),
         }
     }
 
     /// Whether new services of this region are created in Kubernetes.
     pub fn has_region(&self, cloud: &str, region: &str) -> bool {
-        self.regions.iter().any(|(c, r)| c == cloud && r == region)
+        self.region(cloud, region).is_some()
+    }
+
+    pub fn region(&self, cloud: &str, region: &str) -> Option<&RegionConfig> {
+        self.regions.get(&(cloud.into(), region.into()))
+    }
+
+    /// Whether some region has a Secret for encrypted volumes.
+    pub(crate) fn has_disk_key(&self) -> bool {
+        let mut regions = self.regions.values();
+        regions.any(|region| region.disk_key_secret.is_some())
     }
 
     /// The service with this ID, if it is in Kubernetes.

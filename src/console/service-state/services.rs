@@ -108,6 +108,11 @@ impl Services {
         }))
     }
 
+    /// Whether the services of some region can have encrypted disks.
+    pub fn has_disk_key(&self) -> bool {
+        self.encryptions.key().is_some() || self.remotes.has_disk_key()
+    }
+
     /// The runtime of new services in this region.
     pub fn runtime(&self, cloud: &str, region: &str) -> Runtime {
         let found = self.catalog.region(cloud, region);

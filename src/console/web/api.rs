@@ -210,7 +210,7 @@ struct WorkloadOffer {
     settings: BTreeMap<String, String>,
     /// Whether a service for this workload can be created with `tiered`.
     can_be_tiered: bool,
-    /// Whether the console has a key for `encrypted_disks`.
+    /// Whether the console or a Kubernetes region has a key for `encrypted_disks`.
     #[schema(required = false)]
     can_be_encrypted: bool,
     /// The maximum value of `shards`.
@@ -226,7 +226,7 @@ async fn workloads(_: TokenUser, State(console): Shared) -> Json<Vec<WorkloadOff
         name: id.title(),
         settings: id.settings().into_iter().collect(),
         can_be_tiered: true,
-        can_be_encrypted: console.services.encryptions.key().is_some(),
+        can_be_encrypted: console.services.has_disk_key(),
         shards_max: pontoon_control::shards::SHARDS_MAX,
     };
     Json(Workload::ALL.map(offer).into())

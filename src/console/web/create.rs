@@ -78,9 +78,10 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                 (form.checkbox("tiered", "tiered", "Keep rarely used values on disk (data tiering)")
                     .hint("The service stores up to four times its memory in data. This pays for \
                            values of about 1 KiB or more, if most of them are rarely read."))
-                @if caller.console().services.encryptions.key().is_some() {
+                @if caller.console().services.has_disk_key() {
                     (form.checkbox("encrypted-disks", "encrypted_disks", "Encrypt the disks")
-                        .hint("Uses the console's disk key. You can change this later."))
+                        .hint("Uses the disk key of the console, or of a Kubernetes region. You \
+                               can change this later."))
                 }
                 (form.checkbox("http", http::SETTING, "Also serve Redis over HTTP")
                     .hint("For serverless and edge functions that use Upstash's SDKs."))

@@ -46,7 +46,7 @@ pub struct NodeDisk {
 pub struct EncryptionStatus {
     /// The overall state.
     pub state: EncryptionState,
-    /// Fingerprint of the current master key; null if there is none or it cannot be read.
+    /// Fingerprint of the current master key; null if there is none or it is not known.
     pub key_id: Option<String>,
     /// The disks.
     pub disks: Vec<NodeDisk>,
@@ -118,10 +118,14 @@ impl fmt::Display for EncryptionStatus {
                 let count = self.count(|disk| disk.encrypted && !disk.retired);
                 write!(f, "turning encryption off; {}", left(count))
             }
-            (_, None) => f.write_str("encrypted; the current key cannot be read"),
+            (_, None) => f.write_str("encrypted; the current key is not known"),
             (EncryptionState::Rotating, Some(id)) => {
                 let count = self.count(|disk| disk.key_id != self.key_id);
-                write!(f, "encrypted, changing to key {id}; {}", left(count))
+                write!(f, "encrypted, changing to key {id}; {}", left(count))?;
+                if self.count(|disk| disk.key_id != self.key_id && !disk.retired) == 0 {
+                    f.write_str(", only of nodes that a restore or a recovery has retired")?;
+                }
+                Ok(())
             }
             (EncryptionState::Encrypted, Some(id)) => write!(f, "encrypted with key {id}"),
         }
@@ -153,7 +157,8 @@ mod tests {
         assert_eq!(text(true, disk(None, true)), "encrypting; 1 disk remains");
         assert_eq!(
             text(true, disk(Some("old"), true)),
-            "encrypted, changing to key new; 1 disk remains"
+            "encrypted, changing to key new; 1 disk remains, only of nodes that a restore or a \
+             recovery has retired"
         );
         assert_eq!(
             text(true, disk(Some("new"), true)),

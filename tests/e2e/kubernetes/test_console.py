@@ -57,6 +57,7 @@ kubeconfig = "{kubeconfig}"
 context = "frankfurt"
 namespace = "{namespace}"
 backup_credentials_secret = "{credentialsSecret}"
+disk_key_secret = "disk-key"
 """
 
 
@@ -122,9 +123,9 @@ class Region:
         assert check or done.returncode != 0, done.stdout
         return json.loads(done.stdout) if check else done.stderr
 
-    def create(self, plan, region="eu-central-1", workload="database"):
+    def create(self, plan, region="eu-central-1", workload="database", flags=()):
         spec = ["--name", "Café <1>", "--plan", plan, "--cloud", "aws", "--region", region]
-        service = Service(self, self.cli("create", *spec, "--workload", workload)["id"])
+        service = Service(self, self.cli("create", *spec, "--workload", workload, *flags)["id"])
         service.wait_running()
         return service
 

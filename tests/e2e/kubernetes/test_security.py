@@ -14,6 +14,8 @@ from kube.caches import column
 from kube.cluster import TAGS
 from kube.images import PONTOON
 
+from .test_console import Region, Service
+
 pytestmark = pytest.mark.long
 
 MARKER = "marked-" + secrets.token_hex(8)
@@ -158,3 +160,35 @@ def test_an_encrypted_cache_is_restored_and_decrypted(namespace):
     status = cache.wait_ready(lambda status: not status["diskKeyIds"])
     assert "Encrypted" not in [condition["type"] for condition in status["conditions"]]
     assert cache.command("GET", MARKER) == MARKER
+
+
+def test_the_console_encrypts_shards_and_their_fork(namespace, new_console, tmp_path):
+    def wait_state(service, state):
+        service.wait(state, lambda overview: overview["encryption"]["state"] == state)
+        return service.wait_running()["encryption"]
+
+    region = Region(namespace, new_console, tmp_path)
+    put_keys(namespace, secrets.token_hex(32))
+    service = region.create("startup", flags=["--shards", 2])
+    keys = [f"{{{tag}}}{MARKER}" for tag in "ab"]
+    for key in keys:
+        service.do("SET", key, MARKER)
+    shards = [namespace.cache(cache["metadata"]["name"]) for cache in namespace.list("caches")]
+    wait_for("the markers", lambda: all(map(readable_volumes, shards)))
+
+    service.cli("encrypt", "on", "--wait")
+    status = wait_state(service, "encrypted")
+    assert [disk["shard"] for disk in status["disks"]] == [0, 1]
+    assert [status["key_id"]] == service.cache.status()["diskKeyIds"]
+    wait_for("the old pods to leave", lambda: not any(map(readable_volumes, shards)))
+
+    forked = service.cli("fork", "--name", "fork", "--plan", "startup", "--wait")
+    fork = Service(region, forked["service"]["id"])
+    wait_state(fork, "encrypted")
+    assert fork.do("MGET", *keys) == [MARKER] * 2
+    assert not readable_volumes(fork.cache)
+
+    service.cli("encrypt", "off", "--wait")
+    wait_state(service, "off")
+    assert service.do("MGET", *keys) == [MARKER] * 2
+    wait_state(region.create("startup", flags=["--encrypted-disks"]), "encrypted")

@@ -190,7 +190,8 @@ impl Operations {
         }
         let source = inherited.as_ref().and_then(|i| i.source.as_ref());
         if self.is_new_encrypted(options, source)? {
-            self.check_can_encrypt(runtime, self.release_of_new(options, source, runtime))?;
+            let release = self.release_of_new(options, source, runtime);
+            self.check_can_encrypt(runtime, (&cloud.id, &region.id), release)?;
         }
 
         let request = Create {

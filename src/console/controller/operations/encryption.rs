@@ -58,17 +58,25 @@ impl Operations {
             return Ok(());
         }
         let release = release.unwrap_or(&service.release);
-        self.check_can_encrypt(services.runtime_of(&overview), release)
+        let place = (service.cloud.as_str(), service.region.as_str());
+        self.check_can_encrypt(services.runtime_of(&overview), place, release)
     }
 
-    /// Checks that nodes of `release` can get the console's key on `runtime`.
-    pub(super) fn check_can_encrypt(&self, runtime: Runtime, release: &str) -> Result<(), Error> {
+    /// Checks that nodes of `release` can get a key on `runtime`, in this cloud and region.
+    pub(super) fn check_can_encrypt(
+        &self,
+        runtime: Runtime,
+        (cloud, region): (&str, &str),
+        release: &str,
+    ) -> Result<(), Error> {
         if runtime == Runtime::Kubernetes {
-            return Err(Error::Invalid(
-                "the console does not send its disk key to Kubernetes; use an encrypted storage \
-                 class in that region, or a Cache of your own with spec.diskEncryption"
-                    .into(),
-            ));
+            let config = self.console.services.remotes.region(cloud, region);
+            let config = config.ok_or_else(|| {
+                Error::Conflict(format!(
+                    "the catalog has no kubernetes table for the region {region}; add it again"
+                ))
+            })?;
+            return config.require_disk_key_secret().map(drop);
         }
         if self.console.services.encryptions.key().is_none() {
             return Err(Error::Invalid(

@@ -141,27 +141,32 @@ impl Reconciler {
         Ok(was_outdated)
     }
 
-    /// Publishes the disks. Fails if a node lacks its key, or the key cannot be read.
+    /// Publishes the disks. Fails if a key is unavailable, or an operator must delete data.
     async fn observe_disks(&self, dir: &Path, spec: Spec) -> anyhow::Result<()> {
         let services = &self.context.services;
         let encryptions = &services.encryptions;
         let id = &self.service.id;
-        let key = spec.disk_key.clone();
-        let (keys, unreadable) = match key.as_ref().and_then(DiskKey::latest) {
+        let has_key = spec.disk_key.is_some();
+        let (keys, unreadable) = match spec.disk_key.as_ref().and_then(DiskKey::latest) {
             Some(Ok(keys)) => (Some(keys), None),
             other => (None, other.and_then(Result::err)),
         };
 
         // The record lets an undeleted service be encrypted again.
         let is_own = service_of(id) == id && !services.provider.kept_elsewhere(id);
-        if is_own && key.is_some() && encryptions.requested(id)?.is_none() {
+        if is_own && has_key && encryptions.requested(id)?.is_none() {
             encryptions.request(id, true)?;
         }
 
         let disks = encryption::list_disks(dir, &spec, shards::split(id).1)?;
         let key_id = keys.as_ref().map(|keys| keys.current().id());
-        let status = EncryptionStatus::new(key.is_some(), key_id.clone(), disks.clone());
-        encryptions.observe(id, Some(ObservedDisks { key, key_id, disks }));
+        let status = EncryptionStatus::new(has_key, key_id.clone(), disks.clone());
+        let observed = ObservedDisks {
+            has_key,
+            key_id,
+            disks,
+        };
+        encryptions.observe(id, Some(observed));
 
         if let Some(error) = status.error() {
             return Err(anyhow!(error));
@@ -171,6 +176,7 @@ impl Reconciler {
                 "{error}; no node can start until that is corrected"
             ));
         }
+        encryption::check_abandoned(dir, &spec)?;
 
         // A service that is powered off has no supervisor to do this.
         let is_idle = self.service.wanted == DesiredState::Off;

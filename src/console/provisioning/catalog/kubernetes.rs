@@ -44,6 +44,8 @@ pub struct RegionConfig {
     pub backup_store: Option<String>,
     pub backup_credentials_secret: Option<String>,
     pub backup_master_key_secret: Option<String>,
+    /// The Secret with the keys of encrypted volumes. The console never reads it.
+    pub disk_key_secret: Option<String>,
 }
 
 /// Fails if the plan's resource limits or backup retention would not pass the `Cache` CRD's
@@ -124,6 +126,20 @@ fn is_dns_label(text: &str) -> bool {
 }
 
 impl RegionConfig {
+    /// The Secret for a cache's encrypted volumes.
+    ///
+    /// # Errors
+    /// Fails if the region has none.
+    pub fn require_disk_key_secret(&self) -> Result<&str, Error> {
+        self.disk_key_secret.as_deref().ok_or_else(|| {
+            Error::Invalid(format!(
+                "the region has no disk key; create a Secret with one in the namespace {}, and \
+                 set disk_key_secret in the catalog to its name",
+                self.namespace
+            ))
+        })
+    }
+
     fn validate(&self) -> anyhow::Result<()> {
         ensure!(
             is_dns_label(&self.namespace),
@@ -135,6 +151,7 @@ impl RegionConfig {
             ("domain", &self.domain),
             ("backup_credentials_secret", &self.backup_credentials_secret),
             ("backup_master_key_secret", &self.backup_master_key_secret),
+            ("disk_key_secret", &self.disk_key_secret),
         ] {
             let Some(name) = name else { continue };
             ensure!(

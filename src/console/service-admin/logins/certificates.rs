@@ -104,7 +104,8 @@ fn policy_changes(current: &Current, user: &str) -> Result<Changes, Error> {
     } else if field.eq_ignore_ascii_case("URI") && !is_uri(user) {
         return Err(Error::Conflict(format!(
             "{AUTH_CLIENTS_USER} is URI, and the user name {user:?} is not a URI; set it to CN, \
-             or choose a user such as spiffe://example.com/app"
+             or create a user such as spiffe://example.com/app with ACL SETUSER in `pontoon admin \
+             command`"
         )));
     }
     Ok(changes)

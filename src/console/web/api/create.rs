@@ -159,8 +159,8 @@ struct NewService {
     /// Whether requests to delete the service are refused.
     #[serde(default)]
     deletion_protection: bool,
-    /// Encrypts the nodes' disks with the console's `--disk-key`. A standby of a service on this
-    /// console follows that service by default.
+    /// Encrypts the nodes' disks with the console's `--disk-key`, or a Kubernetes region's key. A
+    /// standby of a service on this console follows that service by default.
     encrypted_disks: Option<bool>,
     /// Makes the service a standby region of the service with this ID.
     standby_of: Option<String>,

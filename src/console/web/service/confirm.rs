@@ -93,7 +93,7 @@ fn encryption_page(caller: &SessionUser, id: &str) -> Result<Response, Error> {
                 @if is_encrypted {
                     li { "Anyone who can read the new disks can read the data." }
                 } @else {
-                    li { "A node then cannot start without the console's disk key." }
+                    li { "A node then cannot start without the disk key." }
                 }
             }
         },

@@ -114,7 +114,7 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
     let encryptions = &console.services.encryptions;
     let encryption = encryptions.status(&service.id).ok();
     let encryption =
-        encryption.filter(|s| s.state != EncryptionState::Off || encryptions.key().is_some());
+        encryption.filter(|s| s.state != EncryptionState::Off || console.services.has_disk_key());
     let may_accept_loss = caller.operations.may(Role::Operator).is_ok()
         && console.deletions.blocker(&service.id).is_some();
 
