@@ -20,6 +20,8 @@ use crate::{Error, Keys, MasterKey};
 /// The file that makes a data directory an encrypted one.
 pub const DATA_KEY_FILE: &str = "data-key";
 const FORMAT: &str = "pontoon-data-key-1";
+/// What the formats of all releases start with.
+const FORMAT_PREFIX: &str = "pontoon-data-key-";
 const TAG_LEN: usize = 16;
 
 /// The key from which the keys of a directory's files are derived.
@@ -111,10 +113,14 @@ impl Wrapped {
     pub(crate) fn read(dir: &Path) -> Result<Option<Wrapped>, Error> {
         let path = dir.join(DATA_KEY_FILE);
         match std::fs::read(&path) {
-            Ok(bytes) => match Wrapped::parse(&String::from_utf8_lossy(&bytes)) {
-                Some(wrapped) => Ok(Some(wrapped)),
-                None => Err(Error::Unreadable { path }),
-            },
+            Ok(bytes) => {
+                let text = String::from_utf8_lossy(&bytes);
+                match Wrapped::parse(&text) {
+                    Some(wrapped) => Ok(Some(wrapped)),
+                    None if has_later_format(&text) => Err(Error::Unreadable { path }),
+                    None => Err(Error::Lost { path }),
+                }
+            }
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 Ok(None)
             }
@@ -129,23 +135,37 @@ impl Wrapped {
         fs::replace(&dir.join(DATA_KEY_FILE), line.as_bytes(), 0o600).map_err(io_error(dir))
     }
 
-    /// Decrypts the data key of `dir` with whichever of `keys` wrapped it.
+    /// Decrypts the data key of `dir` with whichever of `keys` wrapped it. All are tried, in case
+    /// the fingerprint is corrupt.
     pub(crate) fn open(&self, dir: &Path, keys: &Keys) -> Result<DataKey, Error> {
-        let master = keys.find(&self.key_id).ok_or_else(|| Error::Wrong {
+        let open_with = |master: &MasterKey| {
+            let mut sealed = self.sealed;
+            let nonce = Nonce::assume_unique_for_key(self.nonce);
+            let cipher = gcm(&master.wrapping_key());
+            let key = cipher.open_in_place(nonce, Aad::from(FORMAT), &mut sealed);
+            Some(DataKey((&*key.ok()?).try_into().ok()?))
+        };
+        if let Some(key) = keys.iter().find_map(open_with) {
+            return Ok(key);
+        }
+
+        let given = keys.ids();
+        if given.contains(&self.key_id) {
+            let path = dir.join(DATA_KEY_FILE);
+            return Err(Error::Lost { path });
+        }
+        Err(Error::Wrong {
             dir: dir.into(),
             key_id: self.key_id.clone(),
-            given: keys.ids(),
-        })?;
-
-        let mut sealed = self.sealed;
-        let nonce = Nonce::assume_unique_for_key(self.nonce);
-        match gcm(&master.wrapping_key()).open_in_place(nonce, Aad::from(FORMAT), &mut sealed) {
-            Ok(key) => Ok(DataKey((&*key).try_into().expect("a key without its tag"))),
-            Err(_) => Err(Error::Unreadable {
-                path: dir.join(DATA_KEY_FILE),
-            }),
-        }
+            given,
+        })
     }
+}
+
+fn has_later_format(text: &str) -> bool {
+    let format = text.split_whitespace().next().unwrap_or_default();
+    let version = format.strip_prefix(FORMAT_PREFIX).map(str::parse::<u32>);
+    matches!(version, Some(Ok(2..)))
 }
 
 pub(crate) fn io_error(dir: &Path) -> impl Fn(io::Error) -> Error {

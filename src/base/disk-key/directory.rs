@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use pontoon_common::{data_dir, fs};
 
 use crate::data_key::{Wrapped, io_error, lock};
-use crate::{DataKey, Error, Keys, Source, core_dumps};
+use crate::{DATA_KEY_FILE, DataKey, Error, Keys, Source, core_dumps, file};
 
 /// A directory with any of these entries holds data.
 const DATA_ENTRIES: [&str; 2] = ["log", "store"];
@@ -136,6 +136,7 @@ fn read_or_create(dir: &Path, keys: &Keys) -> Result<Wrapped, Error> {
         fs::sync_dir(dir).map_err(io_error(dir))?;
         return Ok(wrapped);
     }
+    refuse_encrypted(dir)?;
     if has_data(dir) {
         return Err(Error::Unencrypted { dir: dir.into() });
     }
@@ -143,6 +144,23 @@ fn read_or_create(dir: &Path, keys: &Keys) -> Result<Wrapped, Error> {
     let wrapped = Wrapped::new(&DataKey::random(), keys.current());
     wrapped.write(dir)?;
     Ok(wrapped)
+}
+
+/// The file `CURRENT` of each RocksDB database in the store of `dir`.
+pub fn current_files(dir: &Path) -> Vec<PathBuf> {
+    let databases = std::fs::read_dir(dir.join("store")).into_iter().flatten();
+    let files = databases.flatten().map(|db| db.path().join("CURRENT"));
+    files.filter(|path| path.exists()).collect()
+}
+
+/// Fails if `dir`, which has no data key, has an encrypted store.
+fn refuse_encrypted(dir: &Path) -> Result<(), Error> {
+    let mut contents = current_files(dir).into_iter().flat_map(std::fs::read);
+    if contents.any(|bytes| file::check_value_in(&bytes).is_some()) {
+        let path = dir.join(DATA_KEY_FILE);
+        return Err(Error::Lost { path });
+    }
+    Ok(())
 }
 
 fn has_data(dir: &Path) -> bool {
@@ -162,6 +180,7 @@ fn has_data(dir: &Path) -> bool {
 /// Fails if the directory is encrypted and the key is unavailable, missing or wrong.
 pub fn unlock_existing(dir: &Path, source: Option<&Source>) -> Result<Unlocked, Error> {
     let Some(wrapped) = Wrapped::read(dir)? else {
+        refuse_encrypted(dir)?;
         return Ok(Unlocked::new(dir, None, String::new()));
     };
     let Some(source) = source else {

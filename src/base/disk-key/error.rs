@@ -1,4 +1,4 @@
-//! The errors of disk keys. None of them means that a node's data is corrupt or lost.
+//! The errors of disk keys. Only [`Error::Lost`] means that a node's disk is corrupt.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,6 +14,8 @@ pub enum ParseError {
     Empty,
     #[error("line {0} is not a key; write one key of 64 hexadecimal digits on each line")]
     Line(usize),
+    #[error("it is not text; write one key of 64 hexadecimal digits on each line")]
+    NotText,
     #[error("it has more than {0} keys; remove those that no node uses")]
     TooMany(usize),
 }
@@ -49,15 +51,24 @@ pub enum Error {
     )]
     Unencrypted { dir: PathBuf },
     #[error(
-        "{} is not a data key that this release can read; restore the file, or replace the node",
+        "{} is not a data key that this release can read; start the release that wrote it",
         path.display()
     )]
     Unreadable { path: PathBuf },
+    #[error(
+        "the data is encrypted, but its key {} is missing or corrupt; put a copy of that file back, \
+         or replace the node",
+        path.display()
+    )]
+    Lost { path: PathBuf },
     #[error("cannot access the data key {}: {cause}", path.display())]
     Io { path: PathBuf, cause: io::Error },
 }
 
-/// Whether `error` or one of its causes is an [`Error`]. The process then exits with [`EXIT_CODE`].
+/// Whether `error` or one of its causes is an [`Error`] that leaves the data intact. The process then
+/// exits with [`EXIT_CODE`].
 pub fn is_key_error(error: &(dyn std::error::Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |error| error.source()).any(|error| error.is::<Error>())
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let mut own = causes.filter_map(|cause| cause.downcast_ref::<Error>());
+    own.any(|error| !matches!(error, Error::Lost { .. }))
 }

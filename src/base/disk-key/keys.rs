@@ -85,8 +85,8 @@ impl Keys {
         self.0.iter().map(|key| hex::encode(key.0) + "\n").collect()
     }
 
-    pub(crate) fn find(&self, id: &str) -> Option<&MasterKey> {
-        self.0.iter().find(|key| key.id() == id)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &MasterKey> {
+        self.0.iter()
     }
 }
 

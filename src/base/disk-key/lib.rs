@@ -43,7 +43,7 @@ mod watch;
 
 pub use data_key::{DATA_KEY_FILE, DataKey, check_key, key_id_of, rewrap};
 pub use directory::{
-    Unlocked, check, key_for, key_id_for, unlock, unlock_existing, unlock_scratch,
+    Unlocked, check, current_files, key_for, key_id_for, unlock, unlock_existing, unlock_scratch,
 };
 pub use error::{EXIT_CODE, Error, ParseError, is_key_error};
 pub use keys::{Keys, MasterKey};

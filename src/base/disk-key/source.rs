@@ -13,7 +13,7 @@ use std::{fmt, thread};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::{Error, Keys};
+use crate::{Error, Keys, ParseError};
 
 const TEXT_LEN_MAX: u64 = 64 * 1024;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,6 +49,10 @@ impl Source {
         let origin = self.to_string();
         match text {
             Ok(text) => Keys::parse(&text).map_err(|cause| Error::Invalid { origin, cause }),
+            Err(cause) if cause.kind() == io::ErrorKind::InvalidData => Err(Error::Invalid {
+                origin,
+                cause: ParseError::NotText,
+            }),
             Err(cause) => Err(Error::Unavailable { origin, cause }),
         }
     }

@@ -145,7 +145,7 @@ fn unencrypted_data_gets_no_key() {
 fn a_changed_data_key_file_never_yields_another_key() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path();
-    start(dir, &[A]).unwrap();
+    let key = start(dir, &[A]).unwrap();
     let keys = Keys::parse(A).unwrap();
     let intact = fs::read(dir.join(DATA_KEY_FILE)).unwrap();
 
@@ -155,12 +155,19 @@ fn a_changed_data_key_file_never_yields_another_key() {
         for changed in [&flipped[..], &intact[..at]] {
             fs::write(dir.join(DATA_KEY_FILE), changed).unwrap();
             let wrapped = data_key::Wrapped::read(dir).map(Option::unwrap);
-            assert!(
-                wrapped.and_then(|file| file.open(dir, &keys)).is_err(),
-                "byte {at}"
-            );
+            match wrapped.and_then(|file| file.open(dir, &keys)) {
+                Ok(opened) => assert_eq!(opened, key, "byte {at}"),
+                Err(error) => assert!(matches!(error, Error::Lost { .. }), "byte {at}: {error}"),
+            }
         }
     }
+}
+
+#[test]
+fn a_data_key_of_a_later_release_is_not_corruption() {
+    let temp = TempDir::new().unwrap();
+    fs::write(temp.path().join(DATA_KEY_FILE), "pontoon-data-key-2 00\n").unwrap();
+    assert!(is_key_error(&start(temp.path(), &[A]).unwrap_err()));
 }
 
 #[test]

@@ -22,7 +22,7 @@ use pontoon_wal::{self as wal, Log};
 /// The directory of the checkpoint that a scrub verifies.
 const CHECKPOINT_DIR: &str = "scrub";
 
-/// Returns the error's message if it reports corruption of the log or the store.
+/// Returns the error's message if it reports corruption of the log, the store or the data key.
 pub fn damage_in(error: &anyhow::Error) -> Option<String> {
     let found = error.chain().any(|cause| {
         matches!(
@@ -31,6 +31,9 @@ pub fn damage_in(error: &anyhow::Error) -> Option<String> {
         ) || matches!(
             cause.downcast_ref::<store::Error>(),
             Some(store::Error::Damage { .. })
+        ) || matches!(
+            cause.downcast_ref::<pontoon_disk_key::Error>(),
+            Some(pontoon_disk_key::Error::Lost { .. })
         )
     });
     found.then(|| format!("{error:#}"))

@@ -50,7 +50,8 @@ pub async fn run_with_extras(
     let data_dir = &config.data_dir;
     data_dir::make_folder(data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
-    let _encryption = encryption::unlock(data_dir, &extras).await?;
+    let unlocked = encryption::unlock(data_dir, &extras).await;
+    let _encryption = unlocked.inspect_err(|error| corruption::note(data_dir, error))?;
     corruption::refuse(data_dir)?;
 
     let result = serve(env, &config, &extras, shutdown).await;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: no command here removes a key from a file, or prints one.
 
+use std::fs::File;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
@@ -118,6 +119,11 @@ fn rotate(path: &Path) -> anyhow::Result<()> {
     // A link stays a link, and the nodes' user must still be able to read the file.
     let shown = path.display().to_string();
     let path = &path.canonicalize().context(shown.clone())?;
+
+    // Two rotations at once could each drop the other's key, which nodes may already use.
+    let directory = File::open(path.parent().unwrap_or(path)).context(shown.clone())?;
+    directory.lock().context(shown.clone())?;
+
     let before = path.metadata().context(shown.clone())?;
     let previous = input::read_text(path).context(shown.clone())?;
     Keys::parse(&previous).context(shown.clone())?;

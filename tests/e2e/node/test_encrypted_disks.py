@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from harness import BIN, connect, pontoon, stop_process, wait_for
+from inputs import needs_release, release_binary
 from ports import STEADY, free_port
 from resp import encode
 
@@ -333,3 +334,40 @@ def test_a_key_changes_online_and_a_wrong_one_harms_nothing(launch, tmp_path):
     assert nodes.key_ids()[0] not in ("", first_id, second_id)
     assert not any(place.startswith("c-1-1") for place in nodes.marked())
     assert "c-1-2/log" in nodes.marked()
+
+
+@pytest.mark.long
+@needs_release("0.4.0")
+def test_an_earlier_release_does_not_spoil_an_encrypted_node(launch, tmp_path):
+    key = write_keys(tmp_path / "disk.key", new_key())
+    nodes = Nodes(tmp_path, "c-1", [1])
+    node = nodes.start(launch, 1, disk_key=key)
+    wait_for("a write", lambda: nodes.client(1).set("first", 1))
+    fill(nodes.client(1), range(50))
+    node.stop()
+
+    def is_marked_by_old_release():
+        command = [release_binary("0.4.0"), "node"]
+        assert subprocess.run(command, env=nodes.variables(1), timeout=60).returncode == 1
+        return (nodes.data(1) / "damaged").exists()
+
+    # The log or the store may fail first, and only the store's error counts as corruption.
+    wait_for("the marker", is_marked_by_old_release)
+    nodes.start(launch, 1, disk_key=key)
+    wait_for("the data", lambda: nodes.client(1).dbsize() == 51)
+    assert_filled(nodes.client(1), range(50))
+
+
+def test_a_lost_data_key_is_corruption(launch, tmp_path):
+    key = {"disk_key": write_keys(tmp_path / "disk.key", new_key())}
+    nodes = Nodes(tmp_path, "c-1", [1])
+    node = nodes.start(launch, 1, **key)
+    wait_for("a write", lambda: nodes.client(1).set("first", 1))
+    node.stop()
+
+    (nodes.data(1) / "data-key").unlink()
+    for settings in key, {}:
+        done = pontoon("node", env=nodes.variables(1, **settings), check=False)
+        assert done.returncode == 1 and "data-key is missing or corrupt" in done.stderr, done.stderr
+    assert "data-key" in (nodes.data(1) / "damaged").read_text()
+    assert not (nodes.data(1) / "data-key").exists()
