@@ -14,25 +14,29 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 
+use pontoon_common::input;
 use pontoon_common::limits::LINE_LEN_MAX;
 use pontoon_common::secret::without_arguments;
 use pontoon_net::outbound::Policy;
 use pontoon_resp::Value;
-use pontoon_resp_client::{BlockingClient, info_field, is_read_timeout};
+use pontoon_resp_client::{BlockingClient, Error, info_field, is_read_timeout};
 
 use crate::limits::SOURCE_REPLY_LEN_MAX;
+use crate::renewal::{Renewal, SharedStream};
 use crate::{TlsOptions, Uri};
 
 /// The timeout for connecting and for each reply.
 pub const IO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A TCP or TLS stream.
-trait Stream: Read + Write + Send {}
+pub(crate) trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
 /// An authenticated connection.
 pub struct Conn {
-    client: BlockingClient<Box<dyn Stream>>,
+    client: BlockingClient<SharedStream>,
+    stream: SharedStream,
+    renewal: Option<Renewal>,
 }
 
 impl Conn {
@@ -111,8 +115,12 @@ impl Conn {
         };
 
         // Accept only short replies until the peer has proved to be a Redis server.
-        let client = BlockingClient::new(stream, LINE_LEN_MAX, IO_TIMEOUT, halt);
-        let mut conn = Conn { client };
+        let stream = SharedStream::new(stream);
+        let mut conn = Conn {
+            client: BlockingClient::new(stream.clone(), LINE_LEN_MAX, IO_TIMEOUT, halt),
+            stream,
+            renewal: None,
+        };
         if !uri.password.is_empty() {
             // A server that does not know AUTH quotes the arguments in its error. Remove them,
             // because they include the password.
@@ -140,6 +148,9 @@ impl Conn {
     /// Queues a request for the next [`Conn::send`].
     pub fn queue(&mut self, words: &[&[u8]]) {
         self.client.queue(words);
+        if let Some(renewal) = &mut self.renewal {
+            renewal.note_queued(words);
+        }
     }
 
     /// The size of the queued requests, in bytes.
@@ -152,14 +163,23 @@ impl Conn {
     /// # Errors
     /// Fails if the connection is lost.
     pub fn send(&mut self) -> anyhow::Result<()> {
-        Ok(self.client.send_queued()?)
+        let Some(renewal) = &self.renewal else {
+            return Ok(self.client.send_queued()?);
+        };
+        let sent = renewal.send(|| self.client.send_queued());
+        sent.with_context(|| renewal.advice())
     }
 
-    /// Sends raw bytes, bypassing the queue.
+    /// Sends raw bytes, bypassing the queue. No token is renewed afterwards.
     ///
     /// # Errors
     /// Fails if the connection is lost.
     pub fn send_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        if let Some(renewal) = &self.renewal {
+            renewal.pause();
+        }
+        self.discard_renewal_replies()?;
+        self.renewal = None;
         Ok(self.client.send_bytes(bytes)?)
     }
 
@@ -169,7 +189,28 @@ impl Conn {
     /// Fails if the connection is lost or times out, its `halt` flag is set, or the reply is
     /// invalid or too large.
     pub fn reply(&mut self) -> anyhow::Result<Value> {
-        Ok(self.client.read_reply()?)
+        let discarded = self.discard_renewal_replies();
+        let reply = discarded.and_then(|()| self.client.read_reply());
+        let Some(renewal) = &mut self.renewal else {
+            return Ok(reply?);
+        };
+        if let Err(Error::Closed | Error::Io(_)) = reply {
+            return reply.with_context(|| renewal.advice());
+        }
+
+        let reply = reply?;
+        renewal.note_answered();
+        // This leaves nothing foreign in the buffer. The next read would fail in the same way.
+        let _ = self.discard_renewal_replies();
+        Ok(reply)
+    }
+
+    /// A refused token is no error, because the session lasts as long as the previous one.
+    fn discard_renewal_replies(&mut self) -> Result<(), Error> {
+        while self.renewal.as_ref().is_some_and(Renewal::take_due) {
+            self.client.read_reply()?;
+        }
+        Ok(())
     }
 
     /// Sends a command and waits for its reply.
@@ -246,6 +287,28 @@ pub fn open_source(
     halt: Arc<AtomicBool>,
 ) -> anyhow::Result<Conn> {
     open_within(Policy::current(), uri, tls, tick, halt)
+}
+
+/// Like [`Conn::open_with`], with the token in the file `path` instead of the URI's password. The
+/// connection signs in again whenever the file changes.
+///
+/// # Errors
+/// Fails if the file cannot be read, or connecting or authenticating fails.
+pub fn open_with_token(
+    uri: &Uri,
+    path: &Path,
+    tls: &TlsOptions,
+    tick: Duration,
+    halt: Arc<AtomicBool>,
+) -> anyhow::Result<Conn> {
+    let mut uri = uri.clone();
+    uri.password = input::read_token(path)
+        .with_context(|| format!("cannot read the token in {}", path.display()))?;
+
+    let mut conn = Conn::open_with(&uri, tls, tick, halt)?;
+    let stream = conn.stream.clone();
+    conn.renewal = Some(Renewal::start(stream, path, &uri.user, &uri.password)?);
+    Ok(conn)
 }
 
 fn open_within(

@@ -11,13 +11,14 @@ mod conn;
 pub mod import_lease;
 pub mod join;
 pub mod limits;
+mod renewal;
 mod rewrite;
 mod source;
 mod tls;
 mod uri;
 
 pub use checkpoint::{Checkpoint, ImportCheckpoint};
-pub use conn::{Conn, IO_TIMEOUT, open_source};
+pub use conn::{Conn, IO_TIMEOUT, open_source, open_with_token};
 pub use rewrite::{dropped, has_no_effect, rewrite};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply, unparsed_len};
 pub use tls::{TlsOptions, Verify};

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use pontoon_common::input;
 use pontoon_net::tls::files::Pair;
-use pontoon_psync::{Conn, TlsOptions, Uri};
+use pontoon_psync::{Conn, TlsOptions, Uri, open_with_token};
 use pontoon_resp::Value;
 
 pub(crate) const ONLY_DATABASE_0: &str = "with shards or `redirect`, there is only database 0";
@@ -52,27 +51,24 @@ impl Service {
 
     /// Like [`Service::open_until`], for any address of the service.
     pub(crate) fn open_at(&self, uri: &Uri, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
-        let mut uri = uri.clone();
+        let (identity, token_file) = match self {
+            Service::Uri {
+                identity,
+                token_file,
+                ..
+            } => (identity.clone(), token_file.as_deref()),
+            Service::Directory(dir) => (admin_certificate(dir), None),
+            Service::Unspecified => (None, None),
+        };
         let mut tls = TlsOptions::default();
         tls.ca = self.endpoint()?.1;
-        if let Service::Directory(dir) = self {
-            tls.identity = admin_certificate(dir);
-        }
-        if let Service::Uri {
-            identity,
-            token_file,
-            ..
-        } = self
-        {
-            tls.identity.clone_from(identity);
-            // The file is replaced before its token expires, so each connection reads it again.
-            if let Some(path) = token_file {
-                let token = input::read_token(path);
-                uri.password = token.with_context(|| format!("--token-file {}", path.display()))?;
-            }
-        }
+        tls.identity = identity;
 
-        let conn = Conn::open_with(&uri, &tls, Duration::from_secs(1), halt);
+        let tick = Duration::from_secs(1);
+        let conn = match token_file {
+            Some(path) => open_with_token(uri, path, &tls, tick, halt),
+            None => Conn::open_with(uri, &tls, tick, halt),
+        };
         let mut conn = conn.map_err(with_certificate_advice)?;
         request_sync(&mut conn).context("CLIENT DURABILITY")?;
         Ok(conn)
