@@ -171,6 +171,11 @@ pub enum Refusal {
     ClusterAuthority,
     #[error("the certificate chain is empty, or larger than 16 KiB")]
     Size,
+    #[error(
+        "the certificate's signature algorithm is not supported; sign it with RSA PKCS #1, P-256 \
+         or P-384 and with SHA-256 or SHA-384, or with Ed25519"
+    )]
+    Algorithm,
     #[error("the certificate is not a valid X.509 version 3 client certificate ({0})")]
     Invalid(webpki::Error),
 }
@@ -180,6 +185,10 @@ impl From<webpki::Error> for Refusal {
         match error {
             webpki::Error::CertExpired { .. } => Refusal::Expired,
             webpki::Error::UnknownIssuer => Refusal::UnknownIssuer,
+            webpki::Error::UnsupportedSignatureAlgorithmContext(_)
+            | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+                Refusal::Algorithm
+            }
             error => Refusal::Invalid(error),
         }
     }
@@ -192,6 +201,7 @@ impl From<Refusal> for rustls::Error {
             Refusal::Revoked => CertificateError::Revoked,
             Refusal::Expired => CertificateError::Expired,
             Refusal::UnknownIssuer | Refusal::ClusterAuthority => CertificateError::UnknownIssuer,
+            Refusal::Algorithm => CertificateError::BadSignature,
             Refusal::Size | Refusal::Invalid(_) => CertificateError::BadEncoding,
         })
     }

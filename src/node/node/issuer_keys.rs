@@ -59,7 +59,14 @@ async fn get(url: &str, source: &KeySource) -> anyhow::Result<Value> {
     let ca = source.ca.clone();
     let roots = background::blocking(move || roots(ca.as_deref())).await??;
     let client = builder(roots)?.resolve_to_addrs(host, &allowed).build()?;
-    read_json(client.get(url)).await
+    read_json(client.get(url)).await.map_err(with_advice)
+}
+
+fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    if !format!("{error:#}").contains("CaUsedAsEndEntity") {
+        return error;
+    }
+    error.context("the issuer's server presents a CA's certificate; give it one with CA:FALSE")
 }
 
 fn roots(ca: Option<&str>) -> anyhow::Result<RootCertStore> {

@@ -26,6 +26,7 @@ use pontoon_settings::Setting;
 
 use crate::Server;
 use crate::dispatch::wall_us;
+pub(crate) use expiry::end_subscriber_grace;
 pub use keys::Fetch;
 
 pub(crate) const AUTH_CLIENTS: &Setting = Setting::declared("tls-auth-clients");

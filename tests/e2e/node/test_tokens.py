@@ -3,6 +3,7 @@
 import contextlib
 import hmac
 import json
+import socket
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +19,8 @@ from redis.auth.token import JWToken
 from redis.credentials import StreamingCredentialProvider
 
 from chromium import node_modules
-from harness import pontoon, wait_for
+from disk_keys import replace_text
+from harness import BIN, pontoon, wait_for
 from http_clients import HttpClient
 from logins import PEM, Issuer, new_key, open_connection
 from regions import dev, start_standby
@@ -199,8 +201,59 @@ def test_subscribers_that_cannot_renew_may_be_given_longer(new_cluster, issuer):
     assert idle.reply() == CLOSED
     assert cluster.client().publish("news", "late") == 1
     assert subscriber.reply() == ["message", "news", "late"]
-    subscriber.call("UNSUBSCRIBE")
-    assert subscriber.reply() == CLOSED
+    subscriber.write(
+        encode("UNSUBSCRIBE") + encode("SET", "key", "late") + encode("SUBSCRIBE", "a")
+    )
+    assert [subscriber.reply(), subscriber.reply()] == [["unsubscribe", "news", ":0"], CLOSED]
+    assert cluster.client().get("key") is None
+
+
+@pytest.mark.long
+def test_an_issuer_that_hangs_delays_no_other(new_cluster, issuer):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        hung = {**issuer.rule("other"), "issuer": f"https://127.0.0.1:{silent.getsockname()[1]}"}
+        set_rules(cluster, issuer.rule(), hung)
+        for _ in range(4):
+            issuer.add_key("ES256")
+            assert sign_in(cluster, "app", issuer.token()) == "app"
+
+
+@pytest.mark.long_lease
+@pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_an_import_outlasts_its_tokens(launch, new_peer, issuer, tmp_path, shards):
+    service = launch(Sharded, "hobbyist", shards, ["--unrestricted"])
+    set_rules(service, issuer.rule())
+    source = new_peer("redis-7.2")
+    token = tmp_path / "token"
+
+    def renew():
+        replace_text(token, issuer.token(6))
+        return time.time() + 6
+
+    expiry = renew()
+    target = ["--service", f"rediss://app@localhost:{service.port()}", "--token-file", token]
+    target += ["--ca", service.status()["ca"]]
+    command = [BIN, "import", f"redis://127.0.0.1:{source.port}", "--follow", *target]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            # The import is busy with transactions for one token's life, and idle for another.
+            count = 0
+            for is_busy in (True, False):
+                while time.time() < expiry + 2:
+                    renew()
+                    for _ in range(5 * is_busy):
+                        count, _ = source.client().pipeline().incr("a").incr("b").execute()
+                    time.sleep(0.2)
+                expiry = renew()
+
+            source.client().incr("a")
+            expected = [b"%d" % (count + 1), b"%d" % count]
+            wait_for("the writes", lambda: renew() and service.client().mget("a", "b") == expected)
+            errors = process.communicate(timeout=60)[1]
+            assert f"{token} must get a valid one before each expiry" in errors
+        finally:
+            process.kill()
 
 
 class Provider(StreamingCredentialProvider):

@@ -184,6 +184,8 @@ fn unsubscribe(
         out.bulk(&name);
         out.int(subscription_count(exec, kind));
     }
+
+    crate::logins::end_subscriber_grace(exec.server, exec.session);
     Ok(())
 }
 

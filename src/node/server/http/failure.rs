@@ -16,6 +16,11 @@ pub(super) enum Failure {
     NoToken,
     #[error("WRONGPASS invalid token; use the default user's password, or USER:PASSWORD")]
     WrongToken,
+    #[error(
+        "WRONGPASS `Bearer certificate` needs a client certificate that names an enabled user, on \
+         a connection that has sent no other token"
+    )]
+    NoCertificate,
     /// A signed token is authentic, and AUTH has named the reason for refusing it.
     #[error("{0}")]
     RefusedToken(String),
@@ -47,9 +52,10 @@ impl Failure {
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Failure::Invalid(_) | Failure::BrokenBody => StatusCode::BAD_REQUEST,
-            Failure::NoToken | Failure::WrongToken | Failure::RefusedToken(_) => {
-                StatusCode::UNAUTHORIZED
-            }
+            Failure::NoToken
+            | Failure::WrongToken
+            | Failure::NoCertificate
+            | Failure::RefusedToken(_) => StatusCode::UNAUTHORIZED,
             Failure::TurnedOff | Failure::Redirects => StatusCode::FORBIDDEN,
             Failure::Method => StatusCode::METHOD_NOT_ALLOWED,
             Failure::TooSlow => StatusCode::REQUEST_TIMEOUT,

@@ -39,7 +39,7 @@ pub(super) async fn authenticate(connection: &Connection, head: &Parts) -> Resul
     {
         let is_enabled = server.users.load().get(&user).is_some_and(|u| u.enabled);
         let is_valid = is_enabled && !connection.has_sent_auth.get();
-        return is_valid.then_some(()).ok_or(Failure::WrongToken);
+        return is_valid.then_some(()).ok_or(Failure::NoCertificate);
     }
 
     let policy_version = server.live.policy_version.load(Relaxed);
@@ -73,7 +73,10 @@ async fn log_in(connection: &Connection, token: &[u8]) -> Result<(), Failure> {
         Some(error) if error.starts_with("-WRONGPASS the token") => {
             Err(Failure::RefusedToken(error[1..].into()))
         }
-        Some(error) if error.starts_with("-WRONGPASS") => Err(Failure::WrongToken),
+        Some(error) if error.starts_with("-WRONGPASS") => Err(match token {
+            CERTIFICATE_TOKEN => Failure::NoCertificate,
+            _ => Failure::WrongToken,
+        }),
         Some(error) => Err(Failure::Login(error.trim_start_matches('-').into())),
         None => Err(Failure::NotStarted),
     }

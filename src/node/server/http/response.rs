@@ -164,7 +164,9 @@ pub(super) fn of_failure(connection: &Connection, failure: &Failure) -> Response
     set(headers, header::CONTENT_TYPE, "application/json");
     match failure {
         Failure::Method => set(headers, header::ALLOW, "GET, HEAD, POST, PUT"),
-        Failure::NoToken | Failure::WrongToken => set(headers, header::WWW_AUTHENTICATE, "Bearer"),
+        Failure::NoToken | Failure::WrongToken | Failure::NoCertificate => {
+            set(headers, header::WWW_AUTHENTICATE, "Bearer")
+        }
         _ => {}
     }
     // Every other failure leaves a body or a reply unread.

@@ -13,8 +13,8 @@ use pontoon_common::background;
 use super::certificates::{Policy, Presented};
 use super::now_s;
 use super::tokens::Validity;
-use crate::Server;
 use crate::clients::Client;
+use crate::{Server, Session};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The seconds for which a session outlives its token, so that a renewal under way still counts.
@@ -39,6 +39,18 @@ fn close(server: &Server, client: &Client, reason: &dyn std::fmt::Display) {
     tracing::debug!(addr = client.addr, "connection closed: {reason}");
     server.live.logins.closed_sessions.fetch_add(1, Relaxed);
     server.clients.disconnect(client);
+}
+
+/// Closes a session that has outlived its token as a subscriber, once it no longer is one. The next
+/// check would come too late for the commands that follow in the same pipeline.
+pub(crate) fn end_subscriber_grace(server: &Server, session: &mut Session) {
+    if let Validity::Token { expires_s, .. } = session.client.credentials.validity()
+        && session.subscriptions.count() == 0
+        && now_s() >= expires_s.saturating_add(GRACE_S)
+    {
+        server.live.logins.closed_sessions.fetch_add(1, Relaxed);
+        session.closing = true;
+    }
 }
 
 fn close_invalid_tokens(server: &Server) {

@@ -4,9 +4,9 @@
 //! stores them with the service's settings, so that a node which starts during an issuer's outage,
 //! or cannot reach the issuer, has them too.
 //!
-//! Invariant: a failed fetch never removes a key.
+//! Invariants: a failed fetch never removes a key, and a slow issuer delays no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +15,8 @@ use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use pontoon_engine::region;
 use pontoon_login::keys::KeySet;
@@ -57,6 +58,10 @@ struct State {
     stored: BTreeMap<String, KeySet>,
     /// For each source, the keys that this node has fetched or seen stored most recently.
     current: FetchedKeys,
+    /// The sources with a fetch under way.
+    fetching: BTreeSet<String>,
+    /// Why the last fetch from a source has failed.
+    errors: BTreeMap<String, String>,
 }
 
 impl Keys {
@@ -76,6 +81,7 @@ impl Keys {
         let sources = state.rules.key_sources();
         let is_needed = |name: &str| sources.iter().any(|source| source.name() == name);
         state.current.retain(|name, _| is_needed(name));
+        state.errors.retain(|name, _| is_needed(name));
 
         let verifier = Verifier::new(&state.rules, &state.current);
         self.verifier.store(Arc::new(verifier));
@@ -113,65 +119,72 @@ pub(super) fn adopt(server: &Server, settings: &Settings) {
 
 /// Fetches the keys until the server stops.
 pub(super) async fn refresh(server: Weak<Server>, fetch: Fetch) {
-    let mut errors = BTreeMap::new();
     while let Some(server) = server.upgrade() {
         let keys = &server.live.logins.keys;
         let round = keys.rounds_started.fetch_add(1, Relaxed) + 1;
-        let sources = keys.state.lock().rules.key_sources();
-        let spacing = if sources.is_empty() {
+        let fetches = start_fetches(&server, fetch);
+        let spacing = if fetches.is_empty() {
             Duration::ZERO
         } else {
             ROUND_SPACING
         };
 
-        let fetches = sources
-            .iter()
-            .map(|source| fetch_one(&server, source, fetch));
-        let failed = join_all(fetches).await.into_iter().flatten().collect();
-        keys.rounds_finished.store(round, Relaxed);
-        report(&mut errors, failed);
+        // A fetch that takes longer continues beside the next rounds.
+        let next_round = Instant::now() + spacing;
+        let _ = timeout_at(next_round, join_all(fetches)).await;
+        let is_finished = keys.state.lock().fetching.is_empty();
+        if is_finished {
+            keys.rounds_finished.store(round, Relaxed);
+        }
 
-        let is_settled = store(&server).await && errors.is_empty();
-        let interval = if is_settled {
+        let is_stored = store(&server).await;
+        let interval = if is_finished && is_stored && keys.state.lock().errors.is_empty() {
             REFRESH_INTERVAL
         } else {
             RETRY_INTERVAL
         };
         let wanted = keys.wanted.clone();
         drop(server);
-        sleep(spacing).await;
+        sleep_until(next_round).await;
         let _ = timeout(interval, wanted.notified()).await;
     }
 }
 
-/// Fetches and adopts one source's keys. Returns the source's name and the error if that fails.
-async fn fetch_one(server: &Server, source: &KeySource, fetch: Fetch) -> Option<(String, String)> {
-    let logins = &server.live.logins;
-    let name = source.name().to_string();
-    let fetched = timeout(FETCH_TIMEOUT, fetch(source.clone())).await;
-    let keys = match fetched.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
-        Ok(keys) => Arc::new(keys),
-        Err(error) => {
-            logins.fetch_errors.fetch_add(1, Relaxed);
-            return Some((name, format!("{error:#}")));
-        }
-    };
+/// Starts a fetch from each source that has none under way.
+fn start_fetches(server: &Arc<Server>, fetch: Fetch) -> Vec<JoinHandle<()>> {
+    let state = &mut *server.live.logins.keys.state.lock();
+    let mut sources = state.rules.key_sources();
+    sources.retain(|source| state.fetching.insert(source.name().into()));
 
-    let state = &mut *logins.keys.state.lock();
-    if state.current.insert(name, keys.clone()) != Some(keys) {
-        logins.keys.publish(state);
-    }
-    None
+    let start = |source| tokio::spawn(fetch_one(server.clone(), source, fetch));
+    sources.into_iter().map(start).collect()
 }
 
-/// Logs how the errors of a round differ from the `known` ones.
-fn report(known: &mut BTreeMap<String, String>, errors: BTreeMap<String, String>) {
-    for (source, error) in &errors {
-        if known.get(source) != Some(error) {
-            tracing::warn!(source, "cannot fetch the keys for tokens: {error}");
+/// Fetches and adopts one source's keys. An error is logged unless it repeats the previous one.
+async fn fetch_one(server: Arc<Server>, source: KeySource, fetch: Fetch) {
+    let logins = &server.live.logins;
+    let name = source.name().to_string();
+    let fetched = timeout(FETCH_TIMEOUT, fetch(source)).await;
+
+    let state = &mut *logins.keys.state.lock();
+    state.fetching.remove(&name);
+    let previous_error = state.errors.remove(&name);
+    match fetched.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
+        Ok(keys) => {
+            let keys = Arc::new(keys);
+            if state.current.insert(name, keys.clone()) != Some(keys) {
+                logins.keys.publish(state);
+            }
+        }
+        Err(error) => {
+            logins.fetch_errors.fetch_add(1, Relaxed);
+            let error = format!("{error:#}");
+            if previous_error.as_ref() != Some(&error) {
+                tracing::warn!(source = name, "cannot fetch the keys for tokens: {error}");
+            }
+            state.errors.insert(name, error);
         }
     }
-    *known = errors;
 }
 
 /// Stores the current keys if this node may change the settings. Returns whether they were stored
