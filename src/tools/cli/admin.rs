@@ -89,7 +89,7 @@ enum Action {
     #[command(
         about = exec::ABOUT,
         long_about = exec::long_about(),
-        after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST"
+        after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST\n  pontoon admin command --dir ./cluster --last-from clients.crl \\\n      CONFIG SET tls-client-crl"
     )]
     Command(exec::Command),
     /// Form a new cluster from one stopped node after the permanent loss of a majority

@@ -1,8 +1,11 @@
 //! `pontoon admin command`: runs a Redis command in an admin session and prints the reply.
 
-use anyhow::bail;
+use std::path::PathBuf;
+
+use anyhow::{Context, bail};
 use serde_json::{Value as Json, json};
 
+use pontoon_common::input;
 use pontoon_resp::Value;
 use pontoon_settings::SETTINGS;
 use pontoon_term::{ExitStatus, Output, print};
@@ -30,6 +33,9 @@ pub(super) struct Command {
     /// Id of the node that runs the command [default: the primary]
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
+    /// Append this text file's content as the last argument
+    #[arg(long, value_name = "FILE")]
+    last_from: Option<PathBuf>,
     /// The Redis command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
@@ -41,6 +47,12 @@ pub(super) async fn command(
     command: &Command,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
+    let mut words = command.words.clone();
+    if let Some(path) = &command.last_from {
+        let text = input::read_text(path);
+        words.push(text.with_context(|| format!("--last-from {}", path.display()))?);
+    }
+
     let node = match command.node {
         Some(id) => cluster.node(id).await?,
         None => cluster.leader().await?,
@@ -50,7 +62,7 @@ pub(super) async fn command(
     // After REPLICAOF NO ONE, any of the source's changes that the service failed to apply are lost
     // for good. Read their count first, so that the loss can be reported.
     let is_cut_over = matches!(
-        &command.words.join(" ").to_ascii_lowercase()[..],
+        &words.join(" ").to_ascii_lowercase()[..],
         "replicaof no one" | "slaveof no one"
     );
     let before = if is_cut_over {
@@ -59,7 +71,7 @@ pub(super) async fn command(
         Modes::default()
     };
 
-    let reply = session.ask(&command.words).await?;
+    let reply = session.ask(&words).await?;
     if let Value::Error(text) = &reply {
         bail!("{text}");
     }

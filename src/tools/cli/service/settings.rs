@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
+
+use pontoon_common::input;
 
 use super::lookup::ServiceSelector;
 use super::text::{items, str_field, titled_table};
@@ -21,6 +24,7 @@ Examples:
       --set timeout=300 --dir ./console
   pontoon service settings sessions --set timeout=10m --expect timeout=300 \\
       --dir ./console
+  pontoon service settings sessions --set-file token-rules=rules.json --dir ./console
   pontoon service settings sessions --describe --dir ./console")]
     Settings {
         #[command(flatten)]
@@ -28,6 +32,9 @@ Examples:
         /// Setting to change; repeat for more
         #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
         set: Vec<(String, String)>,
+        /// Setting to change to the content of a text file; repeat for more
+        #[arg(long, value_name = "NAME=FILE", value_parser = parse_setting)]
+        set_file: Vec<(String, String)>,
         /// Confirm an allow-list that excludes your own address
         #[arg(long, requires = "set")]
         confirm: bool,
@@ -51,12 +58,18 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
         Action::Settings {
             one,
             set,
+            set_file,
             confirm,
             expect,
             describe,
         } => {
+            let mut settings: BTreeMap<String, String> = set.into_iter().collect();
+            for (name, path) in set_file {
+                let text = input::read_text(&path).with_context(|| format!("--set-file {path}"))?;
+                settings.insert(name, text);
+            }
+
             let service = one.find().await?;
-            let settings: BTreeMap<String, String> = set.into_iter().collect();
             let all = if settings.is_empty() {
                 service.get("/settings").await?
             } else {
