@@ -3,12 +3,11 @@
     tests/e2e/run --encryption-bench [MIB]
 
 PONTOON_BIN should be a release build. The two take turns, and a ratio is the median of five pairs,
-with the lowest and the highest. MIB is the nodes' memory, 1024 by default. They are tiered, and
-hold twice that in data, so the files are mostly in the page cache and decryption is not hidden.
+with the lowest and the highest. MIB is the nodes' memory, 256 by default. They are tiered, and
+hold three times that in data. The files fit in the page cache, so no disk hides the decryption.
 """
 
 import contextlib
-import random
 import sys
 import tempfile
 import time
@@ -19,33 +18,37 @@ from region_bench import commands, pipelined_sets
 
 from disk_keys import new_key
 from harness import Cluster, pontoon, wait_for
-from tiered_data import content, fill, keys_for, name, wait_tiered
+from tiered_data import batches, content, keys_for, wait_tiered
 
 PAIRS = 5
 TURN_SECONDS = 4
-READS_PER_BATCH = 64
 
 
-def set_rate(cluster):
+def name(number):
+    """A key as valkey-benchmark writes its random numbers."""
+    return f"cold:{number:012}"
+
+
+def fill(client, count):
+    for numbers in batches(count):
+        client.mset({name(number): content(number) for number in numbers})
+
+
+def rate(cluster, load):
     client = cluster.client()
-    with pipelined_sets(cluster):
+    with load:
         before = commands(client)
         time.sleep(TURN_SECONDS)
         return (commands(client) - before) / TURN_SECONDS
 
 
+def set_rate(cluster):
+    return rate(cluster, pipelined_sets(cluster))
+
+
 def get_rate(cluster, count):
     """Reads keys at random. Most of their values are only on disk."""
-    client = cluster.client()
-    reads = 0
-    started = time.monotonic()
-    while time.monotonic() < started + TURN_SECONDS:
-        batch = client.pipeline(transaction=False)
-        for number in random.sample(range(count), READS_PER_BATCH):
-            batch.get(name(number))
-        assert all(batch.execute())
-        reads += READS_PER_BATCH
-    return reads / (time.monotonic() - started)
+    return rate(cluster, pipelined_sets(cluster, "-r", count, "GET", "cold:__rand_int__"))
 
 
 def restart_seconds(cluster):
@@ -62,12 +65,13 @@ def compare(what, clusters, measure):
         order = clusters if pair % 2 else clusters[::-1]
         figures = {cluster: measure(cluster) for cluster in order}
         ratios.append(figures[clusters[0]] / figures[clusters[1]])
+        print(f"{what}:", *(f"{figures[cluster]:.2f}" for cluster in clusters), file=sys.stderr)
     print(f"{what}, encrypted ÷ unencrypted: {spread(ratios)}", flush=True)
 
 
 def main():
-    memory_mib = int(sys.argv[1]) if sys.argv[1:] else 1024
-    count = keys_for(2 * memory_mib)
+    memory_mib = int(sys.argv[1]) if sys.argv[1:] else 256
+    count = keys_for(3 * memory_mib)
     with contextlib.ExitStack() as stack:
         top = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
         key = ["--disk-key", new_key(top / "disk.key")]

@@ -10,17 +10,23 @@ import contextlib
 import json
 import multiprocessing
 import resource
+import sys
 import tempfile
 import time
 from pathlib import Path
 from statistics import median
 
-from harness import Cluster, wait_for
+from harness import Cluster
 from logins import Ca, Issuer, open_connection
 from resp import CLOSED
 
 TURNS = 5
+TURN_SECONDS = 2
 CLIENTS = 2000
+
+
+def progress(text):
+    print(text, file=sys.stderr, flush=True)
 
 
 def measure_gets(cluster, is_ready, is_done, longest):
@@ -33,8 +39,9 @@ def measure_gets(cluster, is_ready, is_done, longest):
         longest.value = max(longest.value, time.perf_counter() - started)
 
 
-def longest_get(cluster, secrets):
-    """The longest GET while a client connects and signs in for each secret."""
+def longest_get(cluster, connections, secrets):
+    """The longest GET while each connection signs in with its secret."""
+    assert {connection.call("RESET") for connection in connections} == {"+RESET"}
     is_ready, is_done = multiprocessing.Event(), multiprocessing.Event()
     longest = multiprocessing.Value("d", 0)
     args = (cluster, is_ready, is_done, longest)
@@ -42,18 +49,18 @@ def longest_get(cluster, secrets):
     process.start()
     is_ready.wait()
 
-    # All AUTHs arrive together, so that the handshakes do not spread them out.
-    connections = [open_connection(cluster) for _ in secrets]
+    started = time.monotonic()
     for connection, secret in zip(connections, secrets, strict=True):
         connection.send("AUTH", "app", secret)
     replies = {connection.reply() for connection in connections}
     assert replies == {"+OK"}, replies
+    elapsed = time.monotonic() - started
 
+    # A longer turn would have a longer maximum by chance alone.
+    time.sleep(max(0, TURN_SECONDS - elapsed))
     is_done.set()
     process.join()
-    for connection in connections:
-        connection.close()
-    wait_for("the clients to leave", lambda: cluster.client().info()["connected_clients"] < 10)
+    progress(f"signed in after {elapsed:.2f} s; longest GET {1000 * longest.value:.1f} ms")
     return longest.value
 
 
@@ -69,6 +76,7 @@ def time_to_close(cluster, connections, setting, value):
     elapsed = time.perf_counter() - started
     for connection in connections:
         connection.close()
+    progress(f"closed {elapsed:.2f} s after a change of {setting}")
     return elapsed
 
 
@@ -78,10 +86,20 @@ def report(name, values):
 
 def compare_logins(cluster, issuer):
     tokens = [issuer.token(jti=str(number)) for number in range(CLIENTS)]
+
+    # The clients connect first, because the handshakes would spread the logins out.
+    progress(f"opening {CLIENTS} connections")
+    connections = []
+    for _ in range(CLIENTS):
+        connections.append(open_connection(cluster))
+        connections[-1].call("AUTH", "app", "secret")
     turns = [
-        (longest_get(cluster, tokens), longest_get(cluster, ["secret"] * CLIENTS))
+        [longest_get(cluster, connections, secrets) for secrets in (tokens, ["secret"] * CLIENTS)]
         for _ in range(TURNS)
     ]
+    for connection in connections:
+        connection.close()
+
     report("longest GET by token, ms", [1000 * token for token, _ in turns])
     report("longest GET by password, ms", [1000 * password for _, password in turns])
     report("longest GET, token / password", [token / password for token, password in turns])
@@ -98,8 +116,10 @@ def measure_closing(cluster, issuer, ca):
     for _ in range(TURNS):
         client.config_set("token-rules", json.dumps([issuer.rule()]))
         token = issuer.token()
-        connections = [open_connection(cluster, node) for node in nodes]
-        assert {connection.call("AUTH", "app", token) for connection in connections} == {"+OK"}
+        connections = []
+        for node in nodes:
+            connections.append(open_connection(cluster, node))
+            assert connections[-1].call("AUTH", "app", token) == "+OK"
         removals.append(time_to_close(cluster, connections, "token-rules", ""))
 
         certificates = [ca.issue("app") for _ in nodes]
