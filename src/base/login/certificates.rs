@@ -72,13 +72,29 @@ fn expiry_s(der: &[u8]) -> u64 {
     u64::try_from(time).unwrap_or(0)
 }
 
+/// How a revocation list names a certificate.
+#[derive(Clone)]
+struct Serial {
+    issuer: Vec<u8>,
+    number: Vec<u8>,
+}
+
+impl Serial {
+    fn of(der: &[u8]) -> Option<Serial> {
+        parse_certificate(der).map(|certificate| Serial {
+            issuer: certificate.issuer().as_raw().to_vec(),
+            number: certificate.serial.to_bytes_be(),
+        })
+    }
+}
+
 /// A list of trusted CAs.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Authorities(Vec<Authority>);
 
 #[derive(Clone)]
 struct Authority {
-    der: CertificateDer<'static>,
+    serial: Option<Serial>,
     anchor: TrustAnchor<'static>,
     expires_s: u64,
 }
@@ -97,7 +113,7 @@ impl Authorities {
             let anchor = anchor.map_err(|_| InvalidPem::Corrupt(number))?.to_owned();
             authorities.push(Authority {
                 expires_s: expiry_s(&der),
-                der,
+                serial: Serial::of(&der),
                 anchor,
             });
         }
@@ -128,7 +144,7 @@ impl Authorities {
 ///
 /// The lists' signatures and dates are not checked: whoever can set a list can also set the CAs,
 /// and a list that has become outdated must not lock every client out.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Revocations(HashMap<Vec<u8>, HashSet<Vec<u8>>>);
 
 impl Revocations {
@@ -150,10 +166,10 @@ impl Revocations {
         Ok(revocations)
     }
 
-    fn contains(&self, der: &[u8]) -> bool {
-        parse_certificate(der).is_some_and(|certificate| {
-            let serials = self.0.get(certificate.issuer().as_raw());
-            serials.is_some_and(|serials| serials.contains(&certificate.serial.to_bytes_be()))
+    fn contains(&self, serial: Option<&Serial>) -> bool {
+        serial.is_some_and(|serial| {
+            let numbers = self.0.get(&serial.issuer);
+            numbers.is_some_and(|numbers| numbers.contains(&serial.number))
         })
     }
 }
@@ -221,7 +237,9 @@ impl Trust {
         revocations: Revocations,
         cluster: &Authorities,
     ) -> Trust {
-        authorities.0.retain(|ca| !revocations.contains(&ca.der));
+        authorities
+            .0
+            .retain(|ca| !revocations.contains(ca.serial.as_ref()));
         Trust {
             authorities,
             revocations,
@@ -237,7 +255,9 @@ impl Trust {
 
     /// The part of [`Trust::verify`] that checks no signature, and so is fast.
     pub fn is_revoked(&self, chain: &[CertificateDer<'_>]) -> bool {
-        chain.iter().any(|der| self.revocations.contains(der))
+        let is_listed =
+            |der: &CertificateDer<'_>| self.revocations.contains(Serial::of(der).as_ref());
+        !self.revocations.0.is_empty() && chain.iter().any(is_listed)
     }
 
     /// Whether the cluster's own CA has issued a chain that is valid for a client.

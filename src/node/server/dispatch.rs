@@ -324,6 +324,7 @@ impl Request<'_> {
         if queues {
             return Ok(Action::Queue(flags));
         }
+        self.await_documents()?;
 
         let sleep_end = commands::debug::start_or_continue_sleep(server, self.session, spec, args);
         postpone(Delay::DebugSleep, sleep_end)?;

@@ -1,13 +1,15 @@
 //! Logins without a password: by a client certificate, or by a signed token in AUTH.
 //!
 //! Both end in an ordinary ACL user. This file keeps the policy that the service's settings
-//! describe. `certificates` and `tokens` sign clients in, `verifier` checks tokens on its own
-//! thread, `keys` fetches the issuers' keys, and `expiry` closes connections.
+//! describe, and `documents` parses those. `certificates` and `tokens` sign clients in, `verifier`
+//! checks tokens on its own thread, `keys` fetches the issuers' keys, and `expiry` closes
+//! connections.
 //!
 //! Invariant: a session that has signed in this way is closed once its certificate or token would
 //! no longer be accepted.
 
 pub(crate) mod certificates;
+pub(crate) mod documents;
 mod expiry;
 mod keys;
 pub(crate) mod tokens;
@@ -86,7 +88,8 @@ impl Logins {
         }
 
         let cluster = Authorities::from_der(self.sources.lock().cluster_ca.clone()).ok()?;
-        let is_shared = Authorities::parse(authorities).ok()?.overlaps(&cluster);
+        let parsed = documents::AUTHORITIES.parse(authorities);
+        let is_shared = (*parsed).as_ref().ok()?.overlaps(&cluster);
         is_shared.then_some(
             "tls-client-ca contains the cluster's own CA, whose certificates belong to the nodes; \
              use a separate CA for clients",

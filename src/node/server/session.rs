@@ -231,6 +231,8 @@ pub struct Attempts {
     pub(crate) lock_wait_start: Option<Instant>,
     /// When the request first lacked memory that the store had borrowed.
     pub(crate) loan_wait_start: Option<Instant>,
+    /// When CONFIG SET first looked for values that another thread should parse.
+    pub(crate) parse_wait_start: Option<Instant>,
     /// The other shards have been asked for the scripts that the request names.
     pub(crate) has_fetched_scripts: bool,
     /// A script of the request has reached a key of another shard, and was undone.

@@ -88,7 +88,7 @@ pub enum Delay {
     ShardExchange,
     /// A transaction across shards has locked a key.
     Lock,
-    /// The token of a login is being verified.
+    /// The token of a login is being verified, or a setting for logins parsed.
     Token,
 }
 

@@ -1,11 +1,17 @@
-//! Postpones AUTH and HELLO until their token has been verified, which takes too long for the
-//! engine's lock.
+//! Postpones AUTH and HELLO until their token has been verified, and CONFIG SET until its settings
+//! for logins have been parsed. Both take too long for the engine's lock.
 
-use pontoon_engine::command::table::Flags;
+use std::time::{Duration, Instant};
+
+use pontoon_engine::command::table::{Flags, Properties};
 
 use super::{Delay, Request, Stop, postpone};
 use crate::commands::connection::{self, TOKEN_IN_MULTI};
-use crate::logins::tokens;
+use crate::logins::{documents, tokens};
+
+const PARSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// After this time CONFIG SET parses the values itself, because others may have displaced the results.
+const PARSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Request<'_> {
     #[inline]
@@ -28,6 +34,23 @@ impl Request<'_> {
             Delay::Token,
             tokens::verify(self.server, self.session, name, secret),
         )
+    }
+
+    #[inline]
+    pub(super) fn await_documents(&mut self) -> Result<(), Stop> {
+        if !self.spec.has_property(Properties::CHANGES_RULES) {
+            return Ok(());
+        }
+
+        let now = Instant::now();
+        let start = &mut self.session.attempts.parse_wait_start;
+        let is_first = start.is_none();
+        let is_in_time = now < *start.get_or_insert(now) + PARSE_TIMEOUT;
+
+        let pairs = self.args.chunks_exact(2).skip(1);
+        let pending = pairs.filter(|pair| documents::is_pending(pair[0], pair[1], is_first));
+        let waits = pending.count() > 0 && is_in_time;
+        postpone(Delay::Token, waits.then(|| now + PARSE_POLL_INTERVAL))
     }
 
     /// Whether the request is a login that this node's users and rules refuse.

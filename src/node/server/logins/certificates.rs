@@ -16,9 +16,10 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 
 use pontoon_common::background;
-use pontoon_login::certificates::{Authorities, Refusal, Revocations, Trust, UserField};
+use pontoon_login::certificates::{Authorities, Refusal, Trust, UserField};
 use pontoon_net::tls::{Identity, files, provider};
 
+use super::documents::{AUTHORITIES, REVOCATIONS};
 use super::{AUTH_CLIENTS, CLIENT_CA, CLIENT_CRL, Settings, USER_FIELD, now_s};
 use crate::clients::Client;
 use crate::{Server, Session, authorize, staleness};
@@ -61,9 +62,12 @@ pub(crate) struct Policy {
 impl Policy {
     fn new(sources: &Sources, version: u64) -> Policy {
         // CONFIG SET has validated the texts. If one is unreadable even so, trust no CA.
-        let lists = Authorities::parse(&sources.authorities)
-            .and_then(|authorities| Ok((authorities, Revocations::parse(&sources.revocations)?)));
-        let (authorities, revocations) = lists.unwrap_or_default();
+        let authorities = AUTHORITIES.parse(&sources.authorities);
+        let revocations = REVOCATIONS.parse(&sources.revocations);
+        let (authorities, revocations) = match (&*authorities, &*revocations) {
+            (Ok(authorities), Ok(revocations)) => (authorities.clone(), revocations.clone()),
+            _ => Default::default(),
+        };
         let cluster = Authorities::from_der(sources.cluster_ca.clone()).unwrap_or_default();
         let trust = Trust::new(authorities, revocations, &cluster);
 

@@ -23,6 +23,7 @@ use pontoon_login::keys::KeySet;
 use pontoon_login::token::{FetchedKeys, Verifier};
 use pontoon_login::{KeySource, Rules};
 
+use super::documents::RULES;
 use super::{Settings, TOKEN_RULES};
 use crate::commands::config;
 use crate::{Server, shards};
@@ -98,7 +99,8 @@ pub(super) fn adopt(server: &Server, settings: &Settings) {
     }
 
     if rules_text != state.rules_text {
-        state.rules = Rules::parse(&rules_text).unwrap_or_default();
+        let parsed = RULES.parse(&rules_text);
+        state.rules = (*parsed).as_ref().cloned().unwrap_or_default();
         state.rules_text = rules_text;
         logins.keys.request_round();
     }

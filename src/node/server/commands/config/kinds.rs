@@ -8,12 +8,11 @@ use std::borrow::Cow;
 use pontoon_common::input;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::table;
-use pontoon_login::Rules;
-use pontoon_login::certificates::{Authorities, Revocations};
 use pontoon_net::allowlist::Allow;
 use pontoon_resp::number;
 use pontoon_settings::{DOCUMENT_LEN_MAX, Format, Kind, Unit};
 
+use crate::logins::documents::{AUTHORITIES, REVOCATIONS, RULES};
 use crate::tls_policy::Versions;
 
 /// The reason for rejecting a value, in Redis's wording.
@@ -75,11 +74,15 @@ fn parse_document(value: &[u8], format: Format) -> Result<String, ParseError> {
     }
 
     let problem = match format {
-        Format::Certificates => Authorities::parse(text).err().map(|e| e.to_string()),
-        Format::RevocationLists => Revocations::parse(text).err().map(|e| e.to_string()),
-        Format::TokenRules => Rules::parse(text).err().map(|e| e.to_string()),
+        Format::Certificates => problem_of(&AUTHORITIES.parse(text)),
+        Format::RevocationLists => problem_of(&REVOCATIONS.parse(text)),
+        Format::TokenRules => problem_of(&RULES.parse(text)),
     };
     problem.map_or_else(|| Ok(text.into()), |problem| Err(problem.into()))
+}
+
+fn problem_of<T, E: ToString>(parsed: &Result<T, E>) -> Option<String> {
+    parsed.as_ref().err().map(E::to_string)
 }
 
 fn one_of(words: &[&str]) -> ParseError {
