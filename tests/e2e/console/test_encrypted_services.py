@@ -142,6 +142,31 @@ def test_a_wrong_key_causes_no_repair(new_console, key, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.broken_disk
+def test_a_node_that_has_lost_its_data_key_is_replaced(new_console, key):
+    console = new_console("--disk-key", key)
+    service_id = console.create("business", encrypted_disks=True)
+    service = console.service(service_id)
+    with MarkedWriter(service) as writer:
+        standby = service.standby()
+
+    # A running node would write the file again.
+    os.kill(standby["pid"], signal.SIGSTOP)
+    (service.dir / f"node-{standby['id']}/data/data-key").unlink()
+    os.kill(standby["pid"], signal.SIGKILL)
+    wait_for("its replacement", lambda: service.standby()["id"] != standby["id"], 120)
+    console.wait_running(service_id)
+    wait_encrypted(console, service_id, key)
+    writer.assert_nothing_lost()
+
+    key.unlink()
+    wait_for("the problem", lambda: overview(console, service_id)["encryption"]["key_id"] is None)
+    node = ["--node", service.standby()["id"], "--dir", console.dir]
+    refused = pontoon("service", "restart-node", service_id, *node, check=False)
+    assert "the disk key cannot be read" in refused.stderr
+
+
+@pytest.mark.long
 def test_shards_forks_and_undeleted_services_stay_encrypted(new_console, key, tmp_path):
     console = new_console("--disk-key", key)
     service_id = console.create("hobbyist", shards=2)

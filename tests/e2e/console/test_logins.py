@@ -11,7 +11,7 @@ import redis
 from test_pages import HOSTILE, Session
 from test_settings_form import Form
 
-from harness import Console, wait_for
+from harness import Console, pontoon, wait_for
 from kube.certificates import Authority
 
 ISSUER = "https://id.test"
@@ -243,3 +243,8 @@ def test_token_rules_in_the_forms(logins, tmp_path):
 
         logins.api("DELETE", "/users/job", 204)
     assert json.loads(logins.settings()["token-rules"]) == rules[1:]
+
+    (file := tmp_path / "rules.json").write_text(text, encoding="utf-8-sig")
+    change = ["--set-file", f"token-rules={file}", "--dir", logins.console.dir]
+    pontoon("service", "settings", logins.path.split("/")[-1], *change)
+    assert logins.settings()["token-rules"] == text

@@ -226,7 +226,9 @@ def test_certificates_work_with_shards_and_imports(launch, tmp_path):
     assert client.dbsize() == 3
     pontoon("export", tmp_path / "second.rdb", "--dir", service.dir)
 
-    client.config_set("tls-client-crl", ca.revoke(certificate))
+    (revoked := tmp_path / "clients.crl").write_text(ca.revoke(certificate), newline="\r\n")
+    command = ["--last-from", revoked, "CONFIG", "SET", "tls-client-crl"]
+    pontoon("admin", "command", "--dir", service.dir, *command)
     assert [connection.reply() for connection in connections] == [CLOSED] * 3
 
 

@@ -24,8 +24,10 @@ Examples:
       --set timeout=300 --dir ./console
   pontoon service settings sessions --set timeout=10m --expect timeout=300 \\
       --dir ./console
-  pontoon service settings sessions --set-file token-rules=rules.json --dir ./console
+  pontoon service settings sessions --set-file token-rules=rules.json \\
+      --dir ./console
   pontoon service settings sessions --describe --dir ./console")]
+    #[command(group(clap::ArgGroup::new("change").args(["set", "set_file"]).multiple(true)))]
     Settings {
         #[command(flatten)]
         one: ServiceSelector,
@@ -36,10 +38,10 @@ Examples:
         #[arg(long, value_name = "NAME=FILE", value_parser = parse_setting)]
         set_file: Vec<(String, String)>,
         /// Confirm an allow-list that excludes your own address
-        #[arg(long, requires = "set")]
+        #[arg(long, requires = "change")]
         confirm: bool,
         /// Change nothing if a setting given with --set no longer has this value; repeat for more
-        #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting, requires = "set")]
+        #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting, requires = "change")]
         expect: Vec<(String, String)>,
         /// Show the settings in groups, with their labels, descriptions and choices
         #[arg(long)]
