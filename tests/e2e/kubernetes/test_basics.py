@@ -73,7 +73,9 @@ def test_the_quick_start_leads_to_a_first_write(kube, bare_namespace, tmp_path):
     variables = [f"KUBECONFIG={tmp_path / 'config'}", f"REPOSITORY={PONTOON}"]
     done = kube.run(*variables, "bash", "-e", "-o", "pipefail", "-c", script, cwd=REPOSITORY)
     assert "hello" in done.stdout.split()
-    assert "Warning" not in done.stderr
+    # Helm sometimes reports the end of a watch that it has cancelled itself.
+    errors = re.sub(".*watch ended with error.*context canceled.*", "", done.stderr)
+    assert "Warning" not in errors
 
     cache = bare_namespace.cache("sessions")
     status = cache.wait_ready()
