@@ -1,4 +1,4 @@
-//! Crash-safe file operations: directory fsync and atomic replacement.
+//! Crash-safe file operations: directory fsync, atomic replacement, and tests for missing files.
 //!
 //! Invariant: when [`sync_dir`] returns, the directory's entries are on disk. It does not sync the
 //! files' contents: the caller must do that, unless it wrote them with [`replace`].
@@ -7,6 +7,36 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+/// Whether `error` proves that a file does not exist. A lack of permissions or of file descriptors
+/// does not, and neither does an I/O error.
+pub fn proves_absence(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}
+
+/// Whether `path` exists. Unlike [`Path::exists`], this does not report a failure as a missing
+/// file, so it suits the decision to delete or create something.
+///
+/// # Errors
+/// Fails if the answer is unknown. The message names the path.
+pub fn exists(path: &Path) -> io::Result<bool> {
+    match fs::metadata(path) {
+        Ok(_) => Ok(true),
+        Err(error) if proves_absence(&error) => Ok(false),
+        Err(error) => {
+            let message = format!("cannot access {}: {error}", path.display());
+            Err(io::Error::new(error.kind(), message))
+        }
+    }
+}
+
+/// Like [`exists`], for a caller that cannot fail: true unless `path` is known to be missing.
+pub fn may_exist(path: &Path) -> bool {
+    exists(path).unwrap_or(true)
+}
 
 /// Makes the creation, renaming or deletion of a file in `dir` durable.
 ///
@@ -112,6 +142,23 @@ mod tests {
             sync_name(missing).unwrap_err().kind(),
             io::ErrorKind::NotFound
         );
+    }
+
+    #[test]
+    fn a_failure_is_not_a_missing_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        assert!(!may_exist(&path));
+
+        fs::write(&path, "").unwrap();
+        assert!(exists(&path).unwrap());
+        assert!(!may_exist(&path.join("below")));
+
+        // Unlike missing permissions, a loop of links also fails for root.
+        let link = dir.path().join("loop");
+        std::os::unix::fs::symlink(&link, &link).unwrap();
+        assert!(exists(&link).unwrap_err().to_string().contains("/loop"));
+        assert!(may_exist(&link));
     }
 
     #[test]
