@@ -23,6 +23,7 @@ pub mod lock_file;
 pub mod memory;
 pub mod prefetch;
 pub mod preflight;
+pub mod printable;
 pub mod rlimit;
 pub mod secret;
 pub mod suggest;

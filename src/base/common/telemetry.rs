@@ -14,11 +14,14 @@ use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::{EnvFilter, reload};
 
 use crate::limits;
+use crate::printable::printable;
 
 /// The environment variable that holds the filter.
 pub const FILTER: &str = "PONTOON_LOG";
@@ -127,6 +130,22 @@ impl<W: Write> Write for Redacted<W> {
     }
 }
 
+/// Escapes the control characters in the fields of a text line, which may come from a client or
+/// another server. The default formatter escapes only some of them, and only in the message.
+struct PrintableFields;
+
+impl<'writer> FormatFields<'writer> for PrintableFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable(&text))
+    }
+}
+
 /// Starts logging to `log_file`, or to standard error. `level` is the filter unless `PONTOON_LOG`
 /// is set. Only the first call has an effect.
 ///
@@ -165,7 +184,8 @@ pub fn start(format: Format, level: &str, log_file: Option<&Path>) -> Result<(),
             builder.try_init().map(|()| level)
         }
         Format::Text => {
-            let builder = builder.with_ansi(colour).with_filter_reloading();
+            let builder = builder.fmt_fields(PrintableFields).with_ansi(colour);
+            let builder = builder.with_filter_reloading();
             let level = LevelControl::new(text, builder.reload_handle());
             builder.try_init().map(|()| level)
         }
@@ -188,6 +208,21 @@ pub fn start(format: Format, level: &str, log_file: Option<&Path>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn control_characters_in_fields_are_escaped() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt()
+            .fmt_fields(PrintableFields)
+            .with_ansi(false)
+            .with_writer(file.reopen().unwrap())
+            .finish();
+        let name = "\x1b[2J";
+        tracing::subscriber::with_default(subscriber, || tracing::warn!(%name, "one\rtwo"));
+
+        let line = std::fs::read_to_string(file.path()).unwrap();
+        assert!(line.ends_with("one\\x0dtwo name=\\x1b[2J\n"), "{line:?}");
+    }
 
     #[test]
     fn each_name_of_a_level_has_its_filter() {
