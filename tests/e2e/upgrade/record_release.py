@@ -18,8 +18,9 @@ from datetime import UTC, datetime
 import pytest
 
 import surface
-from harness import BIN, pontoon, wait_for
+from harness import BIN, Cluster, pontoon, wait_for
 from opentofu import Workspace, tofu_binary
+from regions import dev, wait_equal
 from release_data import (
     API_TOKEN,
     RELEASES,
@@ -31,11 +32,13 @@ from release_data import (
     read_data,
     read_history,
     read_rules,
+    use_disk_key,
     write_data,
     write_documents,
     write_expiring_fields,
 )
-from shards import Sharded
+from resp import Resp3, encode
+from shards import KEYS, Sharded
 from suspension import suspend
 from tiered_data import wait_tiered
 
@@ -237,6 +240,81 @@ def test_record_moving_shards_and_their_backups(release, launch, tmp_path):
     save(release, "shards-backups", tmp_path / "archive", points, [])
 
 
+def test_record_a_prepared_transaction(release, launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted", *SMALL_FILES, NO_FLUSH])
+    coordinator, participant, decider = service.shards
+    _, prepared, decided = KEYS
+    transaction = [["RPUSH", prepared, "second"], ["HSET", f"{{{prepared}}}:new", "f", "v"]]
+    service.client().pipeline().rpush(prepared, "first").incr(decided).execute()
+    assert participant.client().llen(prepared) == 1
+
+    own_view = participant.client(single_connection_client=True)
+    own_view.execute_command("CLIENT", "CAPA", "SHARDS")
+    participant_pid = participant.primary()["pid"]
+    decider_pid = decider.primary()["pid"]
+
+    # Shard 2 commits the transaction, while shard 1 has only prepared its part.
+    with Resp3(coordinator) as connection:
+        connection.call("EXISTS", decided)
+        suspend(decider_pid)
+        commands = [["MULTI"], *transaction, ["INCR", decided], ["EXEC"]]
+        connection.write(b"".join(encode(*words) for words in commands))
+        wait_for("the intent", lambda: own_view.info("everything")["cluster_locked_keys"])
+
+        # This write commits after the intent, whose reply has therefore been sent.
+        own_view.set(f"{{{prepared}}}:neighbor", 1)
+        suspend(participant_pid)
+        os.kill(decider_pid, signal.SIGCONT)
+        wait_for("the decision", lambda: decider.client().get(decided) == b"2")
+        crash(service, participant, decider)
+
+    save(release, "transaction", service.dir, {"prepared": prepared, "decided": decided})
+
+
+def test_record_an_encrypted_cluster(release, new_cluster, tmp_path, monkeypatch):
+    _, key_flag = use_disk_key(tmp_path, monkeypatch)
+    cluster = new_cluster("business", key_flag, *SMALL_FILES, NO_FLUSH)
+
+    # Encrypted files do not compress, so this has no long values.
+    write_expiring_fields(cluster, "stored")
+    write_documents(cluster, "stored")
+    cluster.stop()
+    cluster.start()
+    write_expiring_fields(cluster, "logged")
+    edit_documents(cluster, "stored", 2)
+    cluster.command("ACL", "SETUSER", "logged", "on", ">password", "~logged:*", "+get")
+
+    expected = {"data": read_data(cluster), "rules": read_rules(cluster)}
+    crash(cluster)
+    save(release, "encrypted", cluster.dir, expected)
+
+
+def test_record_a_pair_of_regions(release, launch, new_cluster, tmp_path):
+    flags = [*SMALL_FILES, NO_FLUSH]
+    first = new_cluster("hobbyist", *flags)
+    write_data(first, "copied")
+    second = launch(Cluster, "hobbyist", ["--standby-of", first.dir, *flags])
+    wait_equal(first, second)
+
+    # After a planned promotion, the first service follows the second.
+    dev("promote", second)
+    write_data(second, "followed")
+    wait_equal(second, first)
+    followed = read_data(second)
+    crash(first)
+
+    # The source keeps these writes for its standby.
+    write_documents(second, "pending")
+    edit_long_values(second, "copied", 2)
+    expected = {"data": read_data(second), "rules": read_rules(second)}
+    crash(second)
+
+    # A standby has its source's password, and cannot set another.
+    left_out = [pattern for pattern in LEFT_OUT if pattern != "password"]
+    save(release, "source", second.dir, expected, left_out)
+    save(release, "standby", first.dir, {"data": followed}, left_out)
+
+
 def test_record_a_console(release, new_console, tmp_path):
     directory = tmp_path / "console"
     directory.mkdir()
@@ -257,6 +335,7 @@ def test_record_a_console(release, new_console, tmp_path):
     for method, route, body in [
         ("POST", "/members", {"name": "viewer", "role": "viewer"}),
         ("POST", "/tokens", {"name": "monitoring", "role": "viewer"}),
+        ("POST", f"/services/{service_id}/client-certificates", {"user": "saved"}),
         ("PATCH", f"/services/{service_id}", {"power": "off"}),
     ]:
         status, reply = console.api(method, route, body)

@@ -11,6 +11,7 @@ from harness import wait_for
 RELEASES = Path(__file__).parents[1] / "releases"
 # These protect nothing but the fixtures.
 MASTER_KEY = "0f" * 32
+DISK_KEY = "1e" * 32
 API_TOKEN = "token-of-the-release-fixtures"
 YEAR_2100_MS = 4_102_444_800_000
 # The cluster version that added documents, filters and indexes.
@@ -275,6 +276,14 @@ def archive_flags(directory):
     """The flags of `pontoon backup` for the subdirectory `archive`, with the fixtures' key."""
     (directory / "master.key").write_text(MASTER_KEY)
     return ["--store", directory / "archive", "--master-key", directory / "master.key"]
+
+
+def use_disk_key(directory, monkeypatch):
+    """Writes the fixtures' key file, and returns it and a flag that names no path."""
+    file = directory / "disk.key"
+    file.write_text(DISK_KEY)
+    monkeypatch.setenv("FIXTURE_DISK_KEY", str(file))
+    return file, '--disk-key-command=cat "$FIXTURE_DISK_KEY"'
 
 
 def unpack(release, name, directory):
