@@ -69,6 +69,7 @@ def script(step, command, markers="", minutes=15):
 # The gate's seeds are fixed, so that a fault found by chance does not fail an unrelated change. The
 # long chaos runs choose a seed and print it.
 DIFFERENTIAL = "differential/run --seed 11 --commands"
+REGIONS = "chaos/run regions --seed 11 --setups"
 
 SCRIPTS = [
     script("walk", "e2e/node/walk"),
@@ -137,6 +138,9 @@ SCRIPTS = [
     script(
         "storm", "chaos/run storm --minutes 1 --business", "alone long root broken_disk full_disk"
     ),
+    script("storm", f"{REGIONS} single --faults wrong-key,roll-back-source", "ci broken_disk"),
+    script("storm", f"{REGIONS} console --faults disks-lost-console-down", "ci broken_disk"),
+    script("storm", "chaos/run regions --minutes 20", "heavy long broken_disk", minutes=35),
 ]
 
 

@@ -1,0 +1,114 @@
+"""A region starts from an older copy of its directory, as after the rollback of a disk snapshot.
+
+The discarded history has values that take several log entries, so that an index in the log and the
+number of a batch do not advance together.
+"""
+
+import time
+
+from ..findings import NoEffect
+from ..load import write_large_values
+from .promotions import Takeover, promote
+
+
+def save(pair, site):
+    """Stops a region to copy its directory, and starts it again."""
+    site.stop()
+    copy = site.save()
+    pair.start(site)
+    return copy
+
+
+def write_history(pair):
+    """Lets both regions get writes that a copy from before lacks."""
+    pair.wait_writes(pair.source)
+    client = pair.source.service.client()
+    pair.wait("the large values", lambda: write_large_values(client))
+    pair.wait_replicated()
+
+
+def roll_back(pair, site, copy):
+    """Restarts a region from a copy while the link is cut. Returns the writes that it has lost."""
+    pair.link.cut()
+    before = pair.history(site)
+    site.stop()
+    site.roll_back(copy)
+    pair.start(site)
+
+    discarded = set(before) - set(pair.history(site))
+    if not discarded:
+        raise NoEffect(f"{site} has lost no write in its rollback")
+    return discarded
+
+
+def wait_advice(pair, site, advice):
+    def is_given():
+        region = site.region()
+        assert advice in region["problem"] and not region["link_up"], region
+        return True
+
+    pair.wait(f"{site} to advise `{advice}`", is_given)
+
+
+def source(pair, rng):
+    """The standby must refuse to follow. The operator then chooses one of the two histories."""
+    keeps_standby = rng.random() < 0.5
+    old = pair.source
+    since = time.monotonic()
+    copy = save(pair, old)
+    write_history(pair)
+    discarded = roll_back(pair, old, copy)
+
+    # The standby's position must exist in the new log too, or it would notice from that alone.
+    pair.wait_writes(old, 2 * len(discarded) + 50)
+    pair.link.heal()
+    wait_advice(pair, pair.standby, "resync")
+
+    kept = set(pair.history(old))
+    gone = [number for number in pair.ledger.acknowledged(old, since) if number not in kept]
+    what = f"{old} lost {len(discarded)} writes"
+    if not keeps_standby:
+        # Writes that were acknowledged during the read above are not gone, and stay required.
+        pair.ledger.excuse(number for number in gone if number < max(kept))
+        pair.insist("a new copy", pair.standby.resync)
+        return f"{what}, and {pair.standby} took a new copy"
+
+    received = set(pair.history(pair.standby))
+    pair.ledger.excuse(number for number in gone if number < max(kept) and number not in received)
+    takeover = Takeover(pair)
+    promote(pair, is_forced=True)
+    return f"{what}, and {pair.source} was promoted; {takeover.finish()}"
+
+
+def standby(pair, rng):
+    """The standby must catch up again, or ask for a new copy if the source has purged its log."""
+    site = pair.standby
+    copy = save(pair, site)
+    write_history(pair)
+    discarded = roll_back(pair, site, copy)
+    pair.link.heal()
+
+    def reaction():
+        region = site.region()
+        assert region["link_up"] or "resync" in region["problem"], region
+        return region
+
+    if pair.wait(f"{site} to follow, or to ask for a new copy", reaction)["link_up"]:
+        return f"{site} lost {len(discarded)} writes, and followed again"
+    pair.insist("a new copy", site.resync)
+    return f"{site} lost {len(discarded)} writes, and needed a new copy"
+
+
+def across_promotion(pair, rng):
+    """The old source returns to a time before it handed over, so both regions are sources."""
+    old = pair.source
+    copy = save(pair, old)
+    pair.wait_replicated()
+    promote(pair)
+    write_history(pair)
+
+    takeover = Takeover(pair, old)
+    discarded = roll_back(pair, old, copy)
+    pair.wait_writes(old)
+    pair.link.heal()
+    return f"{old} lost {len(discarded)} writes, and was a source again; {takeover.finish()}"
