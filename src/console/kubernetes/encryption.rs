@@ -12,6 +12,7 @@ use pontoon_console_provisioning::catalog::kubernetes::RegionConfig;
 use pontoon_console_service_state::encryption::{Encryptions, ObservedDisks};
 use pontoon_control::encryption::NodeDisk;
 use pontoon_control::shards;
+use pontoon_kube::names::DECRYPT;
 use pontoon_kube::status::{NodeReport, condition};
 
 use crate::manifest::Resource;
@@ -46,13 +47,26 @@ pub(crate) fn patch(
     config: &RegionConfig,
     requested: Option<bool>,
 ) -> Result<Option<Value>, Error> {
-    let Some(is_encrypted) = requested.filter(|wanted| *wanted != has_key(cache)) else {
-        return Ok(None);
-    };
+    let is_confirmed = cache.annotation(DECRYPT) == "true";
+    let confirmation = |value: Option<&str>| json!({ "annotations": { DECRYPT: value } });
+    let mut conditions = cache.status.conditions.iter();
+    let has_encrypted_volumes = conditions.any(|c| c.type_ == condition::ENCRYPTED);
 
-    let mut patch = json!({ "spec": { FIELD: null } });
-    prepare(&mut patch, config, is_encrypted)?;
-    Ok(Some(patch))
+    match requested {
+        Some(true) if !has_key(cache) => {
+            let mut patch = json!({ "metadata": confirmation(None) });
+            prepare(&mut patch, config, true)?;
+            Ok(Some(patch))
+        }
+        Some(true) if is_confirmed => Ok(Some(json!({ "metadata": confirmation(None) }))),
+        Some(false) if has_key(cache) || has_encrypted_volumes && !is_confirmed => {
+            let metadata = confirmation(Some("true"));
+            Ok(Some(
+                json!({ "metadata": metadata, "spec": { FIELD: null } }),
+            ))
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Publishes the volumes of the `cache` that runs the shard `id`.
@@ -61,6 +75,11 @@ pub(crate) fn observe(encryptions: &Encryptions, id: &str, cache: &Resource) -> 
     // The record lets an undeleted service be encrypted again.
     if service == id && has_key(cache) && encryptions.requested(id)?.is_none() {
         encryptions.request(id, true)?;
+    }
+    // Without the fingerprints in the status, every disk would look unencrypted.
+    let mut nodes = cache.status.nodes.iter();
+    if cache.is_pruned && has_key(cache) && nodes.all(|node| node.disk_key_id.is_empty()) {
+        return Ok(());
     }
 
     let disk_of = |node: &NodeReport| NodeDisk {
@@ -109,6 +128,15 @@ mod tests {
         assert_eq!(spec(&encrypted, Some(false)), Some(json!({ FIELD: null })));
         assert_eq!(spec(&encrypted, Some(true)), None);
         assert_eq!(spec(&encrypted, None), None);
+        assert_eq!(spec(&plain, Some(false)), None);
+
+        let metadata = |cache, requested| {
+            patch(cache, &region, Some(requested)).unwrap().unwrap()["metadata"].take()
+        };
+        let confirmed = json!({ "annotations": { DECRYPT: "true" } });
+        assert_eq!(metadata(&encrypted, false), confirmed);
+        let withdrawn = json!({ "annotations": { DECRYPT: null } });
+        assert_eq!(metadata(&plain, true), withdrawn);
 
         let error = patch(&plain, &RegionConfig::default(), Some(true)).unwrap_err();
         assert!(error.to_string().contains("set disk_key_secret"), "{error}");

@@ -21,7 +21,7 @@ use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_control::plan::Plan as Tier;
 use pontoon_kube::names::deletion::FINALIZER;
 use pontoon_kube::quantity::Quantity;
-use pontoon_kube::{Cache, CacheSpec, CacheStatus};
+use pontoon_kube::{Cache, CacheSpec, CacheStatus, pruning};
 
 /// The label of every `Cache` that a console created.
 pub(crate) const LABEL: &str = pontoon_kube::names::label::CONSOLE;
@@ -47,6 +47,8 @@ pub(crate) struct Resource {
     /// Whether the operator archives the last writes when the `Cache` is deleted.
     pub has_finalizer: bool,
     pub is_deleted: bool,
+    /// Whether an older definition has pruned the `Cache`. `spec` is complete, but not `status`.
+    pub is_pruned: bool,
     pub annotations: Value,
     pub spec: Value,
     pub status: CacheStatus,
@@ -56,6 +58,9 @@ impl Resource {
     pub(crate) fn parse(mut object: Value) -> Option<Resource> {
         let mut metadata = object.get_mut("metadata")?.take();
         let created = millis(metadata["creationTimestamp"].as_str()?).ok()?;
+        let mut spec = object["spec"].take();
+        let pruning = pruning::restore(&metadata, &mut spec, &object["status"]);
+
         Some(Resource {
             name: metadata["name"].as_str()?.into(),
             generation: metadata["generation"].as_i64()?,
@@ -64,8 +69,9 @@ impl Resource {
                 .as_array()
                 .is_some_and(|all| all.contains(&json!(FINALIZER))),
             is_deleted: metadata["deletionTimestamp"].is_string(),
+            is_pruned: pruning.has_lost_seal(),
             annotations: metadata["annotations"].take(),
-            spec: object["spec"].take(),
+            spec,
             // Each shard has a monitor of its own.
             status: Option::<CacheStatus>::deserialize(&object["status"])
                 .ok()?
@@ -428,6 +434,20 @@ mod tests {
             let patch = patch(&catalog(), &config(), &service(), held_days, &cache).unwrap();
             assert_eq!(patch["spec"]["backup"]["retentionDays"], expected);
         }
+    }
+
+    #[test]
+    fn a_field_that_an_older_definition_hides_still_counts() {
+        let record = pruning::record("u-1", &json!({ "shards": 3 }));
+        let mut object = new_cache(&catalog(), &config(), &service());
+        object["metadata"]["uid"] = json!("u-1");
+        object["metadata"]["generation"] = json!(1);
+        object["metadata"]["creationTimestamp"] = json!("1970-01-01T00:00:01Z");
+        object["metadata"]["annotations"][pruning::RECORD] = json!(record);
+
+        let cache = Resource::parse(object).unwrap();
+        assert!(cache.is_pruned);
+        assert_eq!(cache.shard_count(), 3);
     }
 
     #[test]

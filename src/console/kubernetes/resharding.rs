@@ -28,7 +28,9 @@ pub(crate) async fn advance(
     }
 
     let count = cache.status.shards.len().max(1);
-    if !cache.is_observed() || count != usize::from(change.goal) {
+    // An older definition may hide the shards that still exist.
+    let are_hidden = cache.is_pruned && cache.status.shards.is_empty();
+    if are_hidden || !cache.is_observed() || count != usize::from(change.goal) {
         return Ok(());
     }
     // The operator retains the archives.

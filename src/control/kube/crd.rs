@@ -13,6 +13,7 @@ use pontoon_control::plan::Plan;
 use pontoon_control::shards::SHARDS_MAX;
 
 use crate::names::{NAME_LEN_MAX, RESERVED_SUFFIXES};
+use crate::pruning::{ALL_SEALS, RESTORING, SEALS};
 use crate::{Cache, shards};
 
 /// Maximum number of entries in a list of strings in the spec, such as `allowList`.
@@ -32,6 +33,7 @@ fn definition() -> Value {
 
     let mut schema = Schema(&mut version["schema"]["openAPIV3Schema"]);
     simplify(schema.0, false);
+    define_seals(&mut schema);
     restrict_name(&mut schema);
     restrict_nodes(&mut schema);
     restrict_pods(&mut schema);
@@ -191,6 +193,24 @@ impl Schema<'_> {
     }
 }
 
+/// Adds the seals to the status. `CacheStatus` lacks them, so that writing it never sets one.
+fn define_seals(schema: &mut Schema) {
+    let mut seals = json!({
+        "type": "object",
+        "description": "Shows the operator whether an older definition has pruned this resource.",
+    });
+    for name in ALL_SEALS.into_iter().chain([RESTORING]) {
+        seals["properties"][name] = json!({ "type": "string" });
+    }
+    schema.at("status")["properties"][SEALS] = seals;
+}
+
+/// Extends a rule against a change, so that the operator can write a pruned field back.
+fn unless_restoring(rule: &str) -> String {
+    let seals = format!("oldSelf.status.{SEALS}");
+    format!("{rule} || has(oldSelf.status) && has({seals}) && has({seals}.{RESTORING})")
+}
+
 fn restrict_name(schema: &mut Schema) {
     let longest = NAME_LEN_MAX - 2;
     schema.rule(
@@ -286,9 +306,9 @@ fn restrict_shards(schema: &mut Schema) {
     schema.range("spec.shards", 1, SHARDS_MAX.into());
     schema.name("spec.shardOf", "the name of a Cache");
     schema.rule(
-        "spec",
-        "has(self.shardOf) == has(oldSelf.shardOf)",
-        "shardOf cannot be changed",
+        "",
+        &unless_restoring("has(self.spec.shardOf) == has(oldSelf.spec.shardOf)"),
+        "spec.shardOf cannot be changed",
     );
     schema.rule(
         "",
@@ -405,9 +425,11 @@ fn restrict_backups(schema: &mut Schema) {
     // corrected.
     schema.rule(
         "",
-        "!has(self.spec.restore) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || \
-         oldSelf.status.clusterId == '' || \
-         (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)",
+        &unless_restoring(
+            "!has(self.spec.restore) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || \
+             oldSelf.status.clusterId == '' || \
+             (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)",
+        ),
         "spec.restore cannot be added or changed once the cache has started; use \
          spec.restoreInPlace, or create another Cache",
     );
@@ -439,13 +461,13 @@ fn restrict_region(schema: &mut Schema) {
     // A cache that has been paired may get the field back, as when a manifest is reverted.
     schema.rule(
         "",
-        &format!(
+        &unless_restoring(&format!(
             "!({}) || {} || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || \
              oldSelf.status.clusterId == '' || has(oldSelf.status.region) && \
              has(oldSelf.status.region.role) && oldSelf.status.region.role != 'none'",
             is_standby("self.spec"),
             is_standby("oldSelf.spec")
-        ),
+        )),
         "spec.region.invitationSecret cannot be added once the cache has started; create another \
          Cache as the standby",
     );

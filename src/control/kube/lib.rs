@@ -8,6 +8,7 @@ pub mod crd;
 pub mod image;
 pub mod launch;
 pub mod names;
+pub mod pruning;
 pub mod quantity;
 pub mod region;
 pub mod settings;

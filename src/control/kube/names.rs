@@ -89,6 +89,13 @@ pub const INITIAL_ALLOW_LIST: &str = "pontoon.dev/initial-allow-list";
 /// of the spec, it can be set before an upgrade from release 0.4.0.
 pub const SPREAD_CLIENTS: &str = "pontoon.dev/spread-clients";
 
+/// The annotation of a `Cache` whose value `true` confirms that its volumes are to be decrypted
+/// once it has no `spec.diskEncryption`.
+pub const DECRYPT: &str = "pontoon.dev/decrypt";
+
+/// The annotation that the operator keeps on the source of a standby region.
+pub const SOURCE_MARK: &str = "pontoon.dev/is-source";
+
 /// Annotations on the EndpointSlices of the primary and replica Services. They determine which node
 /// may write a slice.
 pub mod slice {
@@ -173,6 +180,8 @@ pub mod reason {
     pub const OUTAGE: &str = "Outage";
     /// The cache accepts writes again after an outage.
     pub const OUTAGE_ENDED: &str = "OutageEnded";
+    /// Fields that an older CustomResourceDefinition had erased are in the spec again.
+    pub const FIELDS_RESTORED: &str = "FieldsRestored";
     /// Something needs attention.
     pub const PROBLEM: &str = "Problem";
 }

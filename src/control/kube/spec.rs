@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use pontoon_control::plan::Plan;
 
 use crate::launch::{Target, path};
+use crate::pruning::Pruning;
 use crate::quantity::Quantity;
 use crate::region::RegionOptions;
 use crate::settings::{ALLOW_LIST, Settings};
@@ -68,7 +69,8 @@ pub struct CacheSpec {
     /// The storage class of the volumes. A change replaces the nodes one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
-    /// Encrypts the data on the volumes. Adding or removing this replaces the nodes one at a time.
+    /// Encrypts the data on the volumes. Adding this replaces the nodes one at a time. To decrypt
+    /// them, remove it and set the annotation pontoon.dev/decrypt=true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_encryption: Option<DiskEncryption>,
     /// The tag of the Pontoon image that the nodes run, a digest (sha256:...), or TAG@DIGEST. The
@@ -131,9 +133,12 @@ pub struct CacheSpec {
     /// is in status.region.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<RegionOptions>,
-    /// Why the operator could not deserialize the stored spec. The other fields are then empty.
+    /// Why the operator cannot use the stored spec. The other fields are then incomplete.
     #[serde(skip)]
     pub unreadable: Option<String>,
+    /// What an older definition may have pruned from the stored spec.
+    #[serde(skip)]
+    pub pruning: Pruning,
 }
 
 /// The size of each node, with the defaults applied.

@@ -4,6 +4,7 @@
 //!
 //! Invariants:
 //! - A cache that is created with `spec.diskEncryption` never gets an unencrypted volume.
+//! - The absence of that field decrypts nothing, unless the annotation [`DECRYPT`] confirms it.
 //! - The pods switch to another Secret only if it opens their volumes.
 //! - While the Secret is unusable, a restart, a restore in place and the encryption of further
 //!   volumes wait, because the nodes could not start.
@@ -18,7 +19,8 @@ use serde_json::json;
 
 use pontoon_control::planner::DiskStatus;
 use pontoon_disk_key::Keys;
-use pontoon_kube::names::reason;
+use pontoon_kube::Cache;
+use pontoon_kube::names::{DECRYPT, reason};
 use pontoon_kube::spec::DiskEncryption;
 
 use crate::owned::Kind;
@@ -53,6 +55,43 @@ pub(crate) struct Observation {
     key_ids: Vec<String>,
     /// Why that Secret, or the one that should replace it, cannot be used.
     problem: Option<String>,
+    /// Whether a node was encrypted at the start of the pass. A restore removes the nodes.
+    was_encrypted: bool,
+}
+
+impl Observation {
+    pub(crate) fn of(state: &State) -> Observation {
+        Observation {
+            was_encrypted: state.nodes.iter().any(|node| node.volume.is_encrypted),
+            ..Observation::default()
+        }
+    }
+}
+
+/// What a `Cache` asks of its volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Encrypted,
+    /// The volumes are encrypted, and nobody has confirmed that this should end.
+    StillEncrypted,
+    Unencrypted,
+}
+
+fn is_decryption_confirmed(cache: &Cache) -> bool {
+    let value = cache.annotations().get(DECRYPT);
+    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+impl Goal {
+    fn of(cache: &Cache, is_encrypted: bool) -> Goal {
+        if cache.spec.disk_encryption.is_some() {
+            Goal::Encrypted
+        } else if is_encrypted && !is_decryption_confirmed(cache) {
+            Goal::StillEncrypted
+        } else {
+            Goal::Unencrypted
+        }
+    }
 }
 
 impl State {
@@ -70,9 +109,15 @@ impl State {
 }
 
 impl Pass<'_> {
+    fn encryption_goal(&self) -> Goal {
+        Goal::of(self.cache, self.encryption.was_encrypted)
+    }
+
     /// Whether a new volume is encrypted.
     pub(crate) fn encrypts(&self) -> bool {
-        self.cache.spec.disk_encryption.is_some() && self.state.encryption.secret.is_some()
+        // A state that was rebuilt from the claims has encrypted volumes and perhaps no Secret.
+        let has_begun = self.state.encryption.secret.is_some() || self.encryption.was_encrypted;
+        has_begun && self.encryption_goal() != Goal::Unencrypted
     }
 
     /// Whether a node's volume is encrypted and should not be, or the reverse.
@@ -138,7 +183,23 @@ impl Pass<'_> {
         };
         self.encryption.problem = self.encryption.problem.take().or(problem);
         self.problems.extend(self.encryption.problem.clone());
+        self.problems.extend(self.unclear_goal());
         Ok(())
+    }
+
+    /// Asks the user to resolve a disagreement between the spec and the annotation.
+    fn unclear_goal(&self) -> Option<String> {
+        match self.encryption_goal() {
+            Goal::StillEncrypted => Some(format!(
+                "spec.diskEncryption is missing, and the volumes stay encrypted; set it again, or \
+                 set the annotation {DECRYPT}=true to decrypt them"
+            )),
+            Goal::Encrypted if is_decryption_confirmed(self.cache) => Some(format!(
+                "the annotation {DECRYPT} contradicts spec.diskEncryption, and the volumes stay \
+                 encrypted; remove one of the two"
+            )),
+            _ => None,
+        }
     }
 
     async fn note_disk_keys(&mut self) -> anyhow::Result<()> {
@@ -228,7 +289,7 @@ impl Pass<'_> {
             .iter()
             .filter(|node| !node.volume.is_encrypted)
             .count();
-        let is_wanted = self.cache.spec.disk_encryption.is_some();
+        let is_wanted = self.encryption_goal() != Goal::Unencrypted;
         if !is_wanted && plain == nodes.len() {
             return None;
         }
@@ -257,5 +318,28 @@ impl Pass<'_> {
             )
         };
         Some((false, reason, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encryption_ends_only_without_the_field_and_with_the_annotation() {
+        let goal = |has_field: bool, annotation: &str, is_encrypted: bool| {
+            let mut cache = Cache::new("shop", Default::default());
+            cache.spec.disk_encryption = has_field.then(DiskEncryption::default);
+            let annotations = cache.annotations_mut();
+            annotations.insert(DECRYPT.into(), annotation.into());
+            annotations.retain(|_, value| !value.is_empty());
+            Goal::of(&cache, is_encrypted)
+        };
+
+        assert_eq!(goal(false, "", true), Goal::StillEncrypted);
+        assert_eq!(goal(false, "false", true), Goal::StillEncrypted);
+        assert_eq!(goal(true, "true", true), Goal::Encrypted);
+        assert_eq!(goal(false, "True", true), Goal::Unencrypted);
+        assert_eq!(goal(false, "", false), Goal::Unencrypted);
     }
 }

@@ -13,6 +13,7 @@ mod configure;
 mod context;
 mod copies;
 mod creation;
+mod definition;
 mod deletion;
 mod durability;
 mod encryption;

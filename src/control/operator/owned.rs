@@ -143,7 +143,7 @@ fn drop_nulls(value: &mut Value) {
 
 /// Adds `context` to an API error, and keeps only the server's message instead of the whole
 /// response. A conflict keeps its type, so that [`is_conflict`] can recognize it.
-fn api_error(error: kube::Error, context: String) -> anyhow::Error {
+pub(crate) fn api_error(error: kube::Error, context: String) -> anyhow::Error {
     match &error {
         kube::Error::Api(status) if status.code != 409 => {
             anyhow::anyhow!("{context}: {}", status.message)
@@ -153,7 +153,7 @@ fn api_error(error: kube::Error, context: String) -> anyhow::Error {
 }
 
 impl Context {
-    fn dynamic(&self, cache: &Cache, kind: Kind) -> Api<DynamicObject> {
+    pub(crate) fn dynamic(&self, cache: &Cache, kind: Kind) -> Api<DynamicObject> {
         let namespace = names(cache).namespace;
         Api::namespaced_with(self.client.clone(), namespace, &kind.resource())
     }

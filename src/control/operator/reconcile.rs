@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,13 +21,14 @@ use kube::runtime::controller::Action;
 use pontoon_common::backoff::doubling;
 use pontoon_control::plan::Plan;
 use pontoon_kube::launch::Origin;
-use pontoon_kube::names::{reason, request};
+use pontoon_kube::names::{Names, reason, request};
 use pontoon_kube::{Cache, CacheStatus};
 
 use crate::actions::History;
 use crate::backups::Backups;
 use crate::certificates::AdminCredentials;
 use crate::context::{Context, names};
+use crate::definition::{self, Outcome};
 use crate::deletion::{self, Deletion};
 use crate::machines::MachinePin;
 use crate::observe::NodeObjects;
@@ -70,6 +72,8 @@ pub(crate) struct Memory {
     pub deletion: Deletion,
     pub resharding: shards::Memory,
     pub region: region::Memory,
+    /// When an event last reported that an older definition keeps the passes from running.
+    pause_warned_at: Option<Instant>,
     /// The status as last written, and when.
     pub status: Option<(CacheStatus, Instant)>,
 }
@@ -97,6 +101,8 @@ pub(crate) struct Pass<'a> {
     pub is_busy: bool,
     /// Whether this pass has changed the spec of another shard.
     pub has_changed_shards: bool,
+    /// Whether the installed CustomResourceDefinition is older than the operator.
+    pub is_definition_outdated: bool,
     /// The problems that need a user's attention.
     pub problems: Vec<String>,
 }
@@ -110,6 +116,16 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
     ctx.metrics.reconciles.inc();
     let memory = ctx.memory(&cache);
     let mut memory = memory.lock().await;
+    let (cache, definition_problem) = match check_definition(&ctx, cache, &mut memory).await {
+        ControlFlow::Continue(checked) => checked,
+        ControlFlow::Break(delay) => return Ok(Action::requeue(delay)),
+    };
+
+    // The record comes first, so that the pass acts on no field that could vanish without a trace.
+    let api = ctx.dynamic(&cache, Kind::Cache);
+    let recorded = run_isolated("recording the spec", definition::record(&api, &cache)).await;
+    let record_problem = recorded.err().map(|error| format!("{error:#}"));
+
     let wanted_shards = cache.spec.shards.unwrap_or(1);
     let cache = shards::as_it_exists(cache, memory.stored.as_ref().map(|stored| &stored.state));
     let mut pass = Pass {
@@ -127,7 +143,11 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
         doing: None,
         is_busy: false,
         has_changed_shards: false,
-        problems: Vec::new(),
+        is_definition_outdated: definition_problem.is_some(),
+        problems: definition_problem
+            .into_iter()
+            .chain(record_problem)
+            .collect(),
     };
 
     let converged = run_isolated("the pass", pass.converge()).await;
@@ -144,22 +164,7 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
         return Ok(Action::requeue(interval));
     };
 
-    let names = names(&cache);
-    if owned::is_conflict(&error) {
-        tracing::debug!(
-            namespace = names.namespace,
-            cache = names.cache,
-            "{error:#}"
-        );
-    } else {
-        tracing::warn!(
-            namespace = names.namespace,
-            cache = names.cache,
-            "{error:#}"
-        );
-        ctx.metrics.reconcile_errors.inc();
-    }
-
+    log_failure(&ctx, &cache, &error);
     memory.failures += 1;
     let delay = doubling(
         BUSY_INTERVAL,
@@ -169,11 +174,53 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
     Ok(Action::requeue(delay))
 }
 
+/// Returns the cache for a pass and the problem with its definition, or else when to try again.
+async fn check_definition(
+    ctx: &Context,
+    cache: Arc<Cache>,
+    memory: &mut Memory,
+) -> ControlFlow<Duration, (Arc<Cache>, Option<String>)> {
+    let api = ctx.dynamic(&cache, Kind::Cache);
+    let check = definition::check(&api, cache.clone());
+    match run_isolated("checking the definition", check).await {
+        Ok(Outcome::Current(cache)) => ControlFlow::Continue((cache, None)),
+        Ok(Outcome::Outdated(cache, problem)) => ControlFlow::Continue((cache, Some(problem))),
+        Ok(Outcome::Paused(problem)) => {
+            definition::report_pause(ctx, &cache, problem, &mut memory.pause_warned_at).await;
+            ControlFlow::Break(POLL_INTERVAL)
+        }
+        Ok(Outcome::Changed(fields)) => {
+            if !fields.is_empty() {
+                definition::report_repair(ctx, &cache, &fields).await;
+            }
+            // The stored status may have been pruned too.
+            memory.status = None;
+            memory.pause_warned_at = None;
+            ControlFlow::Break(BUSY_INTERVAL)
+        }
+        Err(error) if owned::is_conflict(&error) => ControlFlow::Break(BUSY_INTERVAL),
+        Err(error) => {
+            log_failure(ctx, &cache, &error);
+            ControlFlow::Break(POLL_INTERVAL)
+        }
+    }
+}
+
+fn log_failure(ctx: &Context, cache: &Cache, error: &anyhow::Error) {
+    let Names { namespace, cache } = names(cache);
+    if owned::is_conflict(error) {
+        tracing::debug!(namespace, cache, "{error:#}");
+    } else {
+        tracing::warn!(namespace, cache, "{error:#}");
+        ctx.metrics.reconcile_errors.inc();
+    }
+}
+
 /// Runs a part of a pass so that neither a hang nor a panic affects the other caches.
-async fn run_isolated(
+async fn run_isolated<T>(
     what: &str,
-    part: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<()> {
+    part: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let part = AssertUnwindSafe(Box::pin(part)).catch_unwind();
     match tokio::time::timeout(limits::PASS_TIMEOUT, part).await {
         Ok(Ok(result)) => result,
@@ -397,6 +444,7 @@ impl Pass<'_> {
             self.state.layout = shards::Layout::of_new(cache);
             self.ignore_earlier_requests();
         }
+        self.encryption = encryption::Observation::of(&self.state);
         self.locate_cluster().await?;
 
         if let Some(restart) = cache.annotations().get(request::RESTART) {

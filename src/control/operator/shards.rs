@@ -28,7 +28,7 @@ use kube::runtime::reflector::ObjectRef;
 use serde_json::{Value, json};
 
 use pontoon_kube::Cache;
-use pontoon_kube::names::{INITIAL_ALLOW_LIST, Names, SPREAD_CLIENTS, label, request};
+use pontoon_kube::names::{DECRYPT, INITIAL_ALLOW_LIST, Names, SPREAD_CLIENTS, label, request};
 
 pub(crate) use self::coverage::SlotCheck;
 pub(crate) use self::legacy_restore::ShardRestore;
@@ -40,13 +40,14 @@ use crate::reconcile::Pass;
 use crate::{certificates, passwords};
 
 /// The annotations that the other shards get from shard 0.
-const INHERITED: [&str; 6] = [
+const INHERITED: [&str; 7] = [
     request::BACKUP,
     request::ARCHIVE,
     request::RESTART,
     request::RENEW_CERTIFICATES,
     INITIAL_ALLOW_LIST,
     SPREAD_CLIENTS,
+    DECRYPT,
 ];
 
 impl Context {

@@ -23,6 +23,7 @@ use pontoon_kube::{Cache, CacheStatus};
 
 use crate::backups::Archiving;
 use crate::context::{Context, names};
+use crate::definition::OUTDATED;
 use crate::machines::ZONE;
 use crate::pods::MEMORY;
 use crate::reconcile::Pass;
@@ -76,6 +77,9 @@ impl Pass<'_> {
             None => self.memory.backups.reconcile(ctx, cache, cluster).await,
         };
 
+        if let Err(error) = self.mark_source().await {
+            self.problems.push(format!("{error:#}"));
+        }
         self.problems
             .extend(error.map(|error| format!("{error:#}")));
         let own_old = old.clone().of_own_shard();
@@ -331,6 +335,7 @@ impl Pass<'_> {
             && !["NoBackupStore", "FirstBackupPending", "Stopped"].contains(&archiving.1);
         let degraded = match phase {
             _ if self.cache.spec.unreadable.is_some() => (true, INVALID_SPEC, problems),
+            _ if self.is_definition_outdated => (true, OUTDATED, problems),
             _ if !problems.is_empty() => (true, "NeedsAttention", problems),
             "Down" => (true, "NoPrimary", node_problems),
             "Degraded" => (true, "NodeUnavailable", node_problems),
@@ -340,7 +345,7 @@ impl Pass<'_> {
         };
 
         let message = match degraded {
-            (true, "NeedsAttention" | INVALID_SPEC, _) => degraded.2.clone(),
+            (true, "NeedsAttention" | INVALID_SPEC | OUTDATED, _) => degraded.2.clone(),
             _ if activity.is_empty() => degraded.2.clone(),
             _ => activity.clone(),
         };

@@ -23,11 +23,13 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use tokio::sync::mpsc;
 
 use pontoon_kube::Cache;
 use pontoon_kube::CacheSpec;
 use pontoon_kube::names::{OPERATOR, label};
+use pontoon_kube::pruning;
 
 use crate::owned::Kind;
 use crate::readiness::Readiness;
@@ -167,16 +169,20 @@ fn untyped(client: &Client, namespace: Option<&str>, kind: &ApiResource) -> Api<
 }
 
 /// Converts an untyped object into a `Cache`. An invalid spec is recorded in `spec.unreadable`
-/// instead of causing an error, which would stop the watch for all caches.
-fn decode(mut object: DynamicObject) -> Cache {
-    let spec = serde_path_to_error::deserialize(object.data["spec"].take());
+/// instead of causing an error, which would stop the watch for all caches. Fields that an
+/// older definition has pruned are put back, so that no part of the operator sees them as removed.
+pub(crate) fn decode(mut object: DynamicObject) -> Cache {
+    let mut spec = object.data["spec"].take();
+    let pruning = pruning::restore(&json!(object.metadata), &mut spec, &object.data["status"]);
+
+    let spec = serde_path_to_error::deserialize(spec);
     let spec = spec.unwrap_or_else(|error| CacheSpec {
         unreadable: Some(format!("spec.{error}")),
         ..CacheSpec::default()
     });
     Cache {
         metadata: object.metadata,
-        spec,
+        spec: CacheSpec { pruning, ..spec },
         status: serde_json::from_value(object.data["status"].take()).ok(),
     }
 }
@@ -191,12 +197,13 @@ fn owner<K: Resource>(_: Option<&K>, object: &K) -> Affected {
     }
 }
 
-/// Returns the cache as affected if it is new or its spec or annotations changed. A change to its
-/// status alone affects only shard 0, if it is another shard.
+/// Returns the cache as affected if it is new or its spec, seal or annotations changed. Any other
+/// change to its status affects only shard 0, if it is another shard.
 fn edited(old: Option<&Cache>, new: &Cache) -> Affected {
     let is_same = old.is_some_and(|old| {
         (old.uid(), old.metadata.generation) == (new.uid(), new.metadata.generation)
             && old.annotations() == new.annotations()
+            && old.spec.pruning == new.spec.pruning
     });
     match (is_same, &new.spec.shard_of, new.namespace()) {
         (false, ..) => Affected::One(ObjectRef::from_obj(new)),

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.long
 
 MARKER = "marked-" + secrets.token_hex(8)
 ENCRYPTION = {"secretName": "disk-key"}
+DECRYPT = "pontoon.dev/decrypt"
 
 
 def test_a_pod_signs_in_with_its_projected_token(kube, namespace):
@@ -157,6 +158,7 @@ def test_an_encrypted_cache_is_restored_and_decrypted(namespace):
     assert "may lack the last writes" not in " ".join(cache.events("Problem"))
 
     cache.change(diskEncryption=None)
+    namespace.patch("caches", "shop", {"metadata": {"annotations": {DECRYPT: "true"}}})
     status = cache.wait_ready(lambda status: not status["diskKeyIds"])
     assert "Encrypted" not in [condition["type"] for condition in status["conditions"]]
     assert cache.command("GET", MARKER) == MARKER

@@ -3,6 +3,8 @@ Refuses to delete a Cache that is the source of a standby region. A finalizer co
 deletion, which cannot be taken back. The deletion of a namespace is let through, because it
 destroys the pods and volumes regardless, and would otherwise never finish.
 
+An older definition of Cache prunes status.region, so the operator also annotates a source.
+
 An upgrade with --reuse-values lacks the value, which then counts as true.
 */}}
 {{- if ne (toString .Values.protectSources) "false" }}
@@ -25,7 +27,8 @@ spec:
         operations: [DELETE]
   validations:
     - expression: >-
-        oldObject.?status.?region.?role.orValue('') != 'source' ||
+        (oldObject.?status.?region.?role.hasValue() ? oldObject.status.region.role != 'source' :
+        !oldObject.metadata.?annotations[?'pontoon.dev/is-source'].hasValue()) ||
         oldObject.metadata.?annotations[?'pontoon.dev/allow-deletion'].orValue('') == 'true' ||
         has(oldObject.metadata.deletionTimestamp) ||
         has(namespaceObject.metadata.deletionTimestamp)

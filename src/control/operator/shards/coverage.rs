@@ -11,6 +11,7 @@ use pontoon_kube::names::reason;
 use pontoon_kube::status::RestoreReport;
 
 use crate::reconcile::Pass;
+use crate::state::State;
 
 /// A check that has not succeeded.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -73,10 +74,18 @@ impl Pass<'_> {
 
         let mut reports = vec![self.state.restore.clone().unwrap_or_default()];
         for shard in self.ctx.shards_of(self.cache).iter().skip(1) {
-            let status = shard.as_ref()?.status.as_ref()?;
-            let report = status.restore.clone().unwrap_or_default();
+            let shard = shard.as_ref()?;
+            let status = shard.status.as_ref()?;
+            let mut report = status.restore.clone().unwrap_or_default();
             if report.index.is_none() && status.phase != "Running" {
                 return None;
+            }
+
+            // An older definition prunes the slots from the status, which would skip the check.
+            if report.slots.is_none() {
+                report.slots = State::watched(self.ctx, shard)?
+                    .restore
+                    .and_then(|r| r.slots);
             }
             reports.push(report);
         }
