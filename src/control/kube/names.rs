@@ -7,7 +7,7 @@
 pub const CLIENT_PORT: u16 = 6379;
 /// The port for other nodes and admin clients.
 pub const PEER_PORT: u16 = 7379;
-/// The port at which the other shards accept the clients of the Service of shard 0.
+/// The port at which all shards accept the clients of the Service of shard 0.
 pub const GUEST_PORT: u16 = 7380;
 /// The port of `/metrics`.
 pub const METRICS_PORT: u16 = 9121;
@@ -109,6 +109,9 @@ pub mod slice {
     /// A standby that is about to leave the cluster, and that the primary leaves out of the replica
     /// slice. The operator sets this.
     pub const RETIRING: &str = "pontoon.dev/retiring";
+    /// Lets the primary of shard 0 give its slice [`GUEST_PORT`](super::GUEST_PORT), like the other
+    /// slices of its Service. The operator sets this.
+    pub const SHARED_PORT: &str = "pontoon.dev/shared-port";
     /// The progress of a restore, as text.
     pub const PROGRESS: &str = "pontoon.dev/progress";
     /// The [`Restored`](crate::launch::Restored) point, as JSON.

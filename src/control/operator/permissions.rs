@@ -95,7 +95,7 @@ impl Pass<'_> {
         });
 
         let mut client_ports = vec![json!({ "port": CLIENT_PORT })];
-        if shards::is_derived(self.cache) {
+        if self.cache.shard().is_some() || self.state.layout.has_had_shards() {
             client_ports.push(json!({ "port": GUEST_PORT }));
         }
 

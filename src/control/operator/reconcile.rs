@@ -312,6 +312,7 @@ impl Pass<'_> {
             .as_ref()
             .is_err_and(|error| !owned::is_conflict(error));
         result = result.and(self.guard_volumes().await);
+        result = result.and(self.share_port().await);
         result = result.and(self.withdraw_failed_shard().await);
         result = result.and(self.record_releases().await);
         if restore.is_some() {

@@ -55,7 +55,7 @@ fn min_available(voters: usize) -> usize {
     }
 }
 
-fn port(name: &str, port: u16) -> Value {
+pub(crate) fn port(name: &str, port: u16) -> Value {
     json!({ "name": name, "port": port })
 }
 

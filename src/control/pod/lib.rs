@@ -20,6 +20,7 @@ mod probes;
 mod restore;
 mod slices;
 mod termination;
+mod uri_port;
 mod volume;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -36,6 +37,6 @@ struct Shared {
     health: Arc<probes::Health>,
     slices: slices::Slices,
     addresses: addresses::AddressBook,
-    /// Set once the node listens for guests.
+    /// Set once the node listens at the guests' port.
     guest_server: Arc<OnceLock<Weak<Server>>>,
 }

@@ -20,12 +20,11 @@ use pontoon_server::shards::guests;
 
 use crate::probes::{self, Ready};
 use crate::slices::Backend;
-use crate::{Shared, volume};
+use crate::{Shared, uri_port, volume};
 
 /// How often the role, readiness and standbys are checked. A promotion is noticed immediately.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a standby that does not answer its probes stays in the replica Service.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node keeps its guests without a majority. An ordinary failover is shorter.
@@ -60,6 +59,7 @@ async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
             shared.health.note_caught_up();
             outage_start = None;
         } else if outage_start.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MIN
+            && shared.pod.takes_guests()
             && let Some(server) = shared.guest_server.get().and_then(Weak::upgrade)
         {
             guests::close_all(&server);
@@ -86,8 +86,13 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
             next_check().await;
             continue;
         };
-        let own = Backend::of(&shared.pod);
-        shared.slices.claim_primary(term, own, restored.clone());
+        let claim = |port| {
+            let own = Backend::of(&shared.pod);
+            shared
+                .slices
+                .claim_primary(term, own, port, restored.clone());
+        };
+        claim(uri_port::initial(shared));
         shared.health.note_caught_up();
 
         let deposed = async {
@@ -95,8 +100,16 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
                 next_check().await;
             }
         };
+        let publish_port = async {
+            loop {
+                // Wait first, because a new claim would cancel the write of the address.
+                sleep(CHECK_INTERVAL).await;
+                claim(uri_port::current(shared, group).await);
+            }
+        };
         tokio::select! {
             () = deposed => {}
+            () = publish_port => {}
             () = publish_standbys(shared, group, term) => {}
             () = publish_offer(shared, term) => {}
         }
@@ -178,7 +191,7 @@ async fn probe(shared: &Shared, id: u64) -> Probed {
     // Check which node answered: Kubernetes may have given the IP address to another pod.
     let is_expected = |ready: &Ready| ready.id == id && ready.cluster == shared.pod.launch.cluster;
     let probe = probes::probe(SocketAddr::new(ip, PROBE_PORT));
-    match timeout(PROBE_TIMEOUT, probe).await {
+    match timeout(probes::TIMEOUT, probe).await {
         Ok(Ok(Some(ready))) if is_expected(&ready) => {
             let machine = ready.machine;
             Probed::Ready(Backend { id, ip, machine })

@@ -84,7 +84,7 @@ async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> 
     let signal = pontoon_term::shutdown_signal();
     let pod = &shared.pod;
     let env = PodEnv {
-        guest_addr: pod.takes_guests().then(|| pod.listen_addr(GUEST_PORT)),
+        guest_addr: pod.launch.is_shard.then(|| pod.listen_addr(GUEST_PORT)),
         guest_server: shared.guest_server.clone(),
         system: SystemEnv::default(),
         addresses: shared.addresses.clone(),

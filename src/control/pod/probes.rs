@@ -27,6 +27,10 @@ const HUNG_AFTER: Duration = Duration::from_secs(300);
 const CONNECTIONS_MAX: usize = 64;
 /// Maximum number of bytes that are read from a standby's response to a readiness probe.
 const RESPONSE_LEN_MAX: u64 = 4096;
+/// How long another pod may take to answer a probe.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(500);
+/// The path by which a pod shows that it would choose its slice's port; see `uri_port`.
+const CHOOSES_PORT: &str = "/chooses-port";
 
 /// The body of a successful readiness probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,26 +119,40 @@ async fn livez(State(health): State<Arc<Health>>) -> (StatusCode, &'static str) 
     }
 }
 
-/// Serves `/readyz` and `/livez`.
+/// Serves the probes.
 pub(crate) async fn serve(listener: TcpListener, health: Arc<Health>) {
     let routes = Router::new()
         .route("/readyz", get(readyz))
-        .route("/livez", get(livez));
+        .route("/livez", get(livez))
+        .route(CHOOSES_PORT, get(|| async { "yes" }));
     pontoon_net::http::serve(listener, routes.with_state(health), CONNECTIONS_MAX).await;
 }
 
 /// Requests `/readyz` from another pod, and returns `None` if that pod is not ready. The caller
 /// must apply a timeout.
 pub(crate) async fn probe(addr: SocketAddr) -> std::io::Result<Option<Ready>> {
+    let body = fetch(addr, "/readyz").await?;
+    Ok(body.and_then(|body| serde_json::from_str(&body).ok()))
+}
+
+/// Whether another pod would choose its slice's port as the primary. The caller must apply a
+/// timeout.
+pub(crate) async fn chooses_port(addr: SocketAddr) -> std::io::Result<bool> {
+    Ok(fetch(addr, CHOOSES_PORT).await?.is_some())
+}
+
+/// Returns the body of the response, if its status is 200.
+async fn fetch(addr: SocketAddr, path: &str) -> std::io::Result<Option<String>> {
     let mut tcp = TcpStream::connect(addr).await?;
-    tcp.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await?;
+    let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+    tcp.write_all(request.as_bytes()).await?;
     let mut response = String::new();
     let mut limited = tcp.take(RESPONSE_LEN_MAX);
     limited.read_to_string(&mut response).await?;
 
     let is_ok = |(head, _): &(&str, &str)| head.split(' ').nth(1) == Some("200");
     let parts = response.split_once("\r\n\r\n").filter(is_ok);
-    Ok(parts.and_then(|(_, body)| serde_json::from_str(body).ok()))
+    Ok(parts.map(|(_, body)| body.into()))
 }
 
 #[cfg(test)]
@@ -169,6 +187,7 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, health.clone()));
         assert_eq!(probe(addr).await.unwrap(), None);
+        assert!(chooses_port(addr).await.unwrap());
 
         health.note_caught_up();
         assert_eq!(probe(addr).await.unwrap().unwrap().machine, "m1");

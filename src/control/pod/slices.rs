@@ -21,6 +21,7 @@ use self::decision::Claim;
 pub(crate) use self::decision::{Backend, HELD_PROGRESS};
 use self::writer::{Observed, Writer};
 use crate::pod::Pod;
+use crate::uri_port::Choice;
 
 #[derive(Default)]
 struct Slice {
@@ -118,10 +119,17 @@ impl Slices {
     }
 
     /// Routes the primary Service to `own`, which is the primary in `term`.
-    pub(crate) fn claim_primary(&self, term: u64, own: Backend, restored: Option<Restored>) {
+    pub(crate) fn claim_primary(
+        &self,
+        term: u64,
+        own: Backend,
+        port: Choice,
+        restored: Option<Restored>,
+    ) {
         self.primary.set(Claim::Primary {
             term,
             backends: vec![own],
+            port,
             restored,
         });
     }
@@ -131,6 +139,7 @@ impl Slices {
         self.replica.set(Claim::Primary {
             term,
             backends,
+            port: Choice::ClientPort,
             restored: None,
         });
     }
@@ -140,6 +149,7 @@ impl Slices {
         self.guests.set(Claim::Primary {
             term,
             backends: own.into_iter().collect(),
+            port: Choice::Unchanged,
             restored: None,
         });
     }

@@ -22,6 +22,7 @@ from .test_restores import timestamp
 
 # A key of each of two shards.
 KEYS = ["b", "a"]
+GUEST_PORT = 7380
 
 
 def shards_of(cache):
@@ -60,6 +61,12 @@ def assert_messages_cross(cache):
         assert wait_for("a message", arrives)["data"] == cache.name
 
 
+def target_ports(cache):
+    """The ports of all slices of the cache's Service. OVN-Kubernetes supports only one."""
+    slices = cache.namespace.list("endpointslices", f"kubernetes.io/service-name={cache.name}")
+    return {port["port"] for item in slices for port in item["ports"] or []}
+
+
 def assert_uri_is_spread(cache):
     def shards_seen():
         """The shard of a new connection, as a plain client and then as a cluster client."""
@@ -68,6 +75,7 @@ def assert_uri_is_spread(cache):
             client.execute_command("CLIENT", "CAPA", "SHARDS")
             return plain, shard_of(client)
 
+    wait_for("a single target port", lambda: target_ports(cache) == {GUEST_PORT})
     harness.wait_for("a client of shard 0", lambda: shards_seen() == (0, 0))
     harness.wait_for("a guest of shard 1", lambda: shards_seen() == (1, 0))
 
@@ -133,6 +141,7 @@ def test_shards_share_their_settings_and_are_restored_to_one_time(kube, namespac
     annotations = {"pontoon.dev/spread-clients": "false"}
     namespace.patch("caches", "wide", {"metadata": {"annotations": annotations}})
     wait_for("the URI to leave shard 1", lambda: not second.endpoints(".guests"))
+    wait_for("the client port", lambda: target_ports(cache) == {CLIENT_PORT})
 
     namespace.delete("caches", "wide")
     wait_for("the shards to be deleted", lambda: not namespace.list("caches"))

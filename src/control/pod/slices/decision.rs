@@ -11,9 +11,13 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlic
 use kube::ResourceExt as _;
 
 use pontoon_kube::launch::Restored;
-use pontoon_kube::names::slice::{CLUSTER, HOLD, HOLD_LOADED, PRIMARY, PROGRESS, RESTORED, TERM};
+use pontoon_kube::names::slice::{
+    CLUSTER, HOLD, HOLD_LOADED, PRIMARY, PROGRESS, RESTORED, SHARED_PORT, TERM,
+};
+use pontoon_kube::names::{CLIENT_PORT, GUEST_PORT};
 
 use crate::pod::Pod;
+use crate::uri_port::Choice;
 
 /// The progress that a pod reports while its slice has [`HOLD`].
 pub(crate) const HELD_PROGRESS: &str = "waiting for the other shards";
@@ -44,6 +48,7 @@ pub(super) enum Claim {
     Primary {
         term: u64,
         backends: Vec<Backend>,
+        port: Choice,
         restored: Option<Restored>,
     },
 }
@@ -135,9 +140,12 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
         Claim::Primary {
             term,
             backends,
+            port,
             restored,
         } if *term >= published => {
             next.endpoints = backends.iter().map(|b| b.endpoint(pod)).collect();
+            set_port(&mut next, *port);
+
             let annotations = next.annotations_mut();
             annotations.insert(TERM.into(), term.to_string());
             annotations.insert(PRIMARY.into(), id);
@@ -150,6 +158,20 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
     }
 
     (next != *slice).then_some(next)
+}
+
+/// Changes the port, together with the address, of a slice whose operator has allowed that. The
+/// operator decides the port of any other slice.
+fn set_port(slice: &mut EndpointSlice, choice: Choice) {
+    let number = match choice {
+        _ if !slice.annotations().contains_key(SHARED_PORT) => return,
+        Choice::Unchanged => return,
+        Choice::ClientPort => CLIENT_PORT,
+        Choice::GuestPort => GUEST_PORT,
+    };
+    for port in slice.ports.iter_mut().flatten() {
+        port.port = Some(number.into());
+    }
 }
 
 #[cfg(test)]
@@ -179,6 +201,7 @@ pub(super) mod testing {
         Claim::Primary {
             term,
             backends: vec![Backend::of(pod)],
+            port: Choice::ClientPort,
             restored: None,
         }
     }
@@ -204,6 +227,33 @@ mod tests {
         assert_eq!(slice.endpoints[0].node_name.as_deref(), Some("m1"));
         assert_eq!(slice.resource_version().as_deref(), Some("1"));
         assert_eq!(decide(&slice, &new, &primary(&new, 4)), None);
+    }
+
+    #[test]
+    fn the_primary_of_shard_0_uses_the_port_of_the_other_shards_if_it_may() {
+        let pod = node(1);
+        let write = |slice: &mut EndpointSlice, port| {
+            let claim = Claim::Primary {
+                term: 3,
+                backends: vec![Backend::of(&pod)],
+                port,
+                restored: None,
+            };
+            if let Some(next) = decide(slice, &pod, &claim) {
+                *slice = next;
+            }
+            slice.ports.as_ref().unwrap()[0].port.unwrap()
+        };
+
+        let mut slice = empty("c-1");
+        slice.ports = serde_json::from_str(r#"[{ "port": 6379 }]"#).unwrap();
+        assert_eq!(write(&mut slice, Choice::GuestPort), 6379);
+
+        let annotations = slice.annotations_mut();
+        annotations.insert(SHARED_PORT.into(), "true".into());
+        assert_eq!(write(&mut slice, Choice::GuestPort), 7380);
+        assert_eq!(write(&mut slice, Choice::Unchanged), 7380);
+        assert_eq!(write(&mut slice, Choice::ClientPort), 6379);
     }
 
     #[test]
@@ -262,6 +312,7 @@ mod tests {
         let standbys = Claim::Primary {
             term: 3,
             backends: vec![Backend::of(&node(2))],
+            port: Choice::ClientPort,
             restored: None,
         };
         let replicas = decide(&before, &pod, &standbys).unwrap();
@@ -292,6 +343,7 @@ mod tests {
         let claim = Claim::Primary {
             term: 5,
             backends: vec![Backend::of(&pod)],
+            port: Choice::ClientPort,
             restored: Some(Restored {
                 index: 7,
                 time_ms: 8,

@@ -253,7 +253,8 @@ class Cache:
 
         def is_routed():
             address = self.pods()[self.primary()]["status"]["podIP"]
-            rule = f"{self.namespace.name}/{self.name}:redis -> {address}:{CLIENT_PORT}"
+            port = self.slice()["ports"][0]["port"]
+            rule = f"{self.namespace.name}/{self.name}:redis -> {address}:{port}"
             cluster = self.namespace.cluster
             return all(rule in cluster.routes(machine) for machine in cluster.machines)
 
