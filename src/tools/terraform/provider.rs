@@ -31,6 +31,7 @@ type Reply<T> = Result<Response<T>, Status>;
 pub(crate) struct Pontoon {
     /// Unset while the provider's configuration has unknown values.
     api: OnceLock<Api>,
+    terraform_version: OnceLock<String>,
 }
 
 impl Pontoon {
@@ -39,6 +40,10 @@ impl Pontoon {
             "the provider's configuration is not known yet; apply the resources that it depends \
              on first",
         )
+    }
+
+    fn version_warning(&self, state: &Json) -> Option<Diagnostic> {
+        protection::warn_of_version(self.terraform_version.get()?, state).map(Diagnostic::from)
     }
 
     async fn refresh(&self, resource: &dyn Resource, state: &Json) -> anyhow::Result<Json> {
@@ -126,6 +131,9 @@ impl Provider for Pontoon {
     }
 
     async fn configure_provider(&self, request: Request<ProviderConfig>) -> Reply<Findings> {
+        let version = request.get_ref().terraform_version.clone();
+        let _ = self.terraform_version.set(version);
+
         let config = decode(&request.get_ref().config)?;
         let mut diagnostics = Vec::new();
         match is_known(&config).then(|| Api::new(&config)) {
@@ -181,7 +189,9 @@ impl Provider for Pontoon {
         let (state, diagnostics) = match self.refresh(resource, &state).await {
             Ok(actual) => {
                 resource.note_stage(&state, Stage::Refreshed(actual.clone()));
-                (actual, Vec::new())
+                // The refresh is all that such a version asks for before a destruction.
+                let warning = self.version_warning(&actual);
+                (actual, Vec::from_iter(warning))
             }
             Err(error) => (state, vec![failure("Cannot read the resource", &error)]),
         };
@@ -214,11 +224,15 @@ impl Provider for Pontoon {
             Err(error) => (Vec::new(), Some(failure("Cannot plan the change", &error))),
         };
 
+        // The refresh has warned of a service that is protected already.
+        let is_protected = prior["deletion_protection"] == true;
+        let warning = self.version_warning(&state).filter(|_| !is_protected);
+
         Ok(Response::new(Planned {
             state: encode(&state),
             requires_replace: replacing.into_iter().map(path_of).collect(),
             private,
-            diagnostics: diagnostic.into_iter().collect(),
+            diagnostics: diagnostic.into_iter().chain(warning).collect(),
         }))
     }
 
@@ -313,5 +327,47 @@ fn failure(summary: &str, error: &anyhow::Error) -> Diagnostic {
         summary: summary.into(),
         detail: format!("{error:#}"),
         attribute: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Plans a new service while the provider's own configuration is unknown.
+    async fn warnings(terraform_version: &str, is_protected: bool) -> Vec<String> {
+        let provider = Pontoon::default();
+        let config = ProviderConfig {
+            terraform_version: terraform_version.into(),
+            config: encode(&json!({ "console": value::unknown() })),
+        };
+        provider
+            .configure_provider(Request::new(config))
+            .await
+            .unwrap();
+
+        let change = Change {
+            type_name: "pontoon_service".into(),
+            config: encode(&json!({ "name": "shop", "deletion_protection": is_protected })),
+            ..Change::default()
+        };
+        let planned = provider.plan_resource_change(Request::new(change)).await;
+        let diagnostics = planned.unwrap().into_inner().diagnostics;
+        diagnostics.into_iter().map(|found| found.summary).collect()
+    }
+
+    #[tokio::test]
+    async fn a_version_that_cannot_protect_a_service_gets_a_warning() {
+        let expected = ["Deletion protection needs Terraform 1.3"];
+        assert_eq!(warnings("1.2.9", true).await, expected);
+
+        for (version, is_protected) in [("1.2.9", false), ("1.3.0", true), ("1.11.5", true)] {
+            assert!(
+                warnings(version, is_protected).await.is_empty(),
+                "{version}"
+            );
+        }
     }
 }

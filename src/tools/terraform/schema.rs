@@ -22,6 +22,8 @@ enum Source {
     Required,
     Nowhere,
     Default(Json),
+    /// The state, or this value for a new resource.
+    Initial(Json),
     /// The state, so that an argument of the creation can be removed afterwards.
     State,
     /// The console chooses it, and later changes outside Terraform are not undone.
@@ -66,6 +68,12 @@ impl Attribute {
 
     pub(crate) fn or(mut self, default: Json) -> Attribute {
         self.source = Source::Default(default);
+        self
+    }
+
+    /// For a protection, which must not end because the configuration does not mention it.
+    pub(crate) fn or_initially(mut self, initial: Json) -> Attribute {
+        self.source = Source::Initial(initial);
         self
     }
 
@@ -169,6 +177,8 @@ pub(crate) fn plan(
         let old = &prior[attribute.name];
         match (&config[attribute.name], &attribute.source) {
             (Json::Null, Source::Default(default)) => attribute.updated(old, default),
+            (Json::Null, Source::Initial(initial)) if old.is_null() => initial.clone(),
+            (Json::Null, Source::Initial(_)) => old.clone(),
             (Json::Null, Source::Console | Source::Output) if prior.is_null() => unknown(),
             (Json::Null, Source::State | Source::Console | Source::Output) => old.clone(),
             (new, _) => attribute.updated(old, new),
@@ -207,6 +217,19 @@ mod tests {
     fn a_new_resource_has_defaults_and_unknown_outputs() {
         let expected = json!({ "plan": "small", "region": unknown(), "uri": unknown() });
         assert_eq!(planned(Json::Null, json!({})), (expected, vec![]));
+    }
+
+    #[test]
+    fn a_protection_ends_only_if_the_configuration_says_so() {
+        let attributes = [Attribute::new("on", Type::Bool, "").or_initially(json!(false))];
+        let is_on = |prior, config| plan(&attributes, &prior, &config).0["on"].as_bool();
+
+        assert_eq!(is_on(Json::Null, json!({})), Some(false));
+        assert_eq!(is_on(json!({ "on": true }), json!({})), Some(true));
+        assert_eq!(
+            is_on(json!({ "on": true }), json!({ "on": false })),
+            Some(false)
+        );
     }
 
     #[test]

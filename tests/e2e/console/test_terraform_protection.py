@@ -76,6 +76,14 @@ def test_a_tainted_service_keeps_its_dependents(tofu):
     tofu.assert_settled()
 
 
+def test_a_protection_that_the_configuration_omits_is_kept(tofu):
+    tofu.write(SERVICE.replace("true", 'true\nallow_list = ["127.0.0.0/8", "::1"]') + PARTS)
+    tofu.apply()
+
+    tofu.write(SERVICE.replace("deletion_protection = true", "") + PARTS)
+    tofu.assert_settled()
+
+
 @pytest.mark.long
 def test_a_tainted_service_is_replaced_only_without_protection(console, tofu):
     before = service_ids(console)

@@ -17,7 +17,7 @@ use anyhow::{bail, ensure};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
-use super::{is_same_word, status};
+use super::{Warning, is_same_word, status};
 use crate::api::Api;
 use crate::value::{is_known, text};
 
@@ -57,6 +57,25 @@ pub(super) fn note_stage(id: &str, stage: Stage) {
 
 pub(super) fn is_in_state(id: &str) -> bool {
     STAGES.lock().contains_key(id)
+}
+
+/// Warns of a protected service in `state` if this `version` of Terraform does not let a provider
+/// check the plan of a destruction.
+pub(crate) fn warn_of_version(version: &str, state: &Json) -> Option<Warning> {
+    let mut numbers = version.split('.').map(str::parse::<u32>);
+    let major = numbers.next()?.ok()?;
+    let minor = numbers.next()?.ok()?;
+
+    let is_weakened = (major, minor) < (1, 3) && state["deletion_protection"] == true;
+    is_weakened.then(|| Warning {
+        summary: "Deletion protection needs Terraform 1.3",
+        detail: format!(
+            "Terraform {version} does not let the provider refuse a plan that destroys this \
+             service. The console would refuse its deletion, but only after Terraform has \
+             destroyed its users, its alerts and all other resources that depend on it. Upgrade \
+             to Terraform 1.3 or later, or set prevent_destroy in its lifecycle block."
+        ),
+    })
 }
 
 /// Checks the plan of a service, and returns its private data, which is the service's ID.

@@ -96,11 +96,11 @@ impl Resource for Service {
                 Type::TextSet,
                 "Who may connect; [] admits all.",
             )
-            .or(json!([]))
+            .or_initially(json!([]))
             .compared_by(settings::is_same_allow_list)
             .checked_by(settings::check_allow_list),
             Attribute::new("deletion_protection", Type::Bool, "Refuses a deletion.")
-                .or(json!(false)),
+                .or_initially(json!(false)),
             // Without a default, importing an encrypted service cannot lead to its decryption.
             Attribute::new(
                 "encrypted_disks",
