@@ -69,7 +69,9 @@ def test_an_older_definition_ends_no_protection(kube, operator, namespace, tmp_p
 
     try:
         hide("0.4.0")
-        wait_for("the report", lambda: cache.condition("Degraded")["reason"] == "OutdatedDefinition")
+        wait_for(
+            "the report", lambda: cache.condition("Degraded")["reason"] == "OutdatedDefinition"
+        )
         wait_for("its event", lambda: "spec.diskEncryption" in " ".join(cache.events("Problem")))
         assert "kubectl apply" in cache.condition("Degraded")["message"]
         assert_unchanged()

@@ -150,8 +150,8 @@ spec:
                     >= 0 && quantity(string(self)).compareTo(quantity('1Pi')) <= 0
               diskEncryption:
                 description: >-
-                  Encrypts the data on the volumes. Adding or removing this replaces the nodes
-                  one at a time.
+                  Encrypts the data on the volumes. Adding this replaces the nodes one at a time.
+                  To decrypt them, remove it and set the annotation pontoon.dev/decrypt=true.
                 properties:
                   secretKey:
                     description: The entry of that Secret. The default is disk.key.
@@ -1402,8 +1402,6 @@ spec:
             - plan
             type: object
             x-kubernetes-validations:
-            - message: shardOf cannot be changed
-              rule: has(self.shardOf) == has(oldSelf.shardOf)
             - message: >-
                 a standby gets its data from its source; remove restore or
                 region.invitationSecret
@@ -1546,6 +1544,14 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              definition:
+                description: Shows the operator whether an older definition has pruned this resource.
+                properties:
+                  restoring:
+                    type: string
+                  v0_6:
+                    type: string
+                type: object
               diskKeyIds:
                 description: >-
                   The fingerprints of the disk keys that the volumes of all shards need,
@@ -1811,7 +1817,11 @@ spec:
         - message: >-
             spec.restore cannot be added or changed once the cache has started; use
             spec.restoreInPlace, or create another Cache
-          rule: "!has(self.spec.restore) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || oldSelf.status.clusterId == '' || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)"
+          rule: "!has(self.spec.restore) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || oldSelf.status.clusterId == '' || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore) || has(oldSelf.status) && has(oldSelf.status.definition) && has(oldSelf.status.definition.restoring)"
+        - message: spec.shardOf cannot be changed
+          rule: >-
+            has(self.spec.shardOf) == has(oldSelf.spec.shardOf) || has(oldSelf.status) &&
+            has(oldSelf.status.definition) && has(oldSelf.status.definition.restoring)
         - message: only the operator sets spec.shardOf; set spec.shards instead
           rule: "!has(self.spec.shardOf) || self.metadata.name.startsWith(self.spec.shardOf) && self.metadata.name.matches('-shard-([1-9]|1[0-5])$')"
         - message: with shards, metadata.name must have at most 31 characters
@@ -1829,7 +1839,7 @@ spec:
         - message: >-
             spec.region.invitationSecret cannot be added once the cache has started; create
             another Cache as the standby
-          rule: "!(has(self.spec.region) && has(self.spec.region.invitationSecret)) || has(oldSelf.spec.region) && has(oldSelf.spec.region.invitationSecret) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || oldSelf.status.clusterId == '' || has(oldSelf.status.region) && has(oldSelf.status.region.role) && oldSelf.status.region.role != 'none'"
+          rule: "!(has(self.spec.region) && has(self.spec.region.invitationSecret)) || has(oldSelf.spec.region) && has(oldSelf.spec.region.invitationSecret) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || oldSelf.status.clusterId == '' || has(oldSelf.status.region) && has(oldSelf.status.region.role) && oldSelf.status.region.role != 'none' || has(oldSelf.status) && has(oldSelf.status.definition) && has(oldSelf.status.definition.restoring)"
     served: true
     storage: true
     subresources:
