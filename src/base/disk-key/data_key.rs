@@ -3,8 +3,7 @@
 //! The file is one line: `pontoon-data-key-1 MASTER_KEY_ID WRAPPED`. The last field is a random
 //! nonce, the key encrypted with AES-256-GCM and the tag, in hexadecimal.
 //!
-//! Invariant: the file is only ever replaced atomically, and by one with the same data key. After a
-//! crash it opens with the previous master key or with the current one.
+//! Invariant: the file is only ever replaced atomically, and by one with the same data key.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -12,10 +11,8 @@ use std::path::Path;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-use pontoon_common::fs;
-
-use crate::keys::{ID_LEN, KEY_LEN, derive};
-use crate::{Error, Keys, MasterKey};
+use crate::keys::{KEY_LEN, derive, parse_id};
+use crate::{Error, MasterKey};
 
 /// The file that makes a data directory an encrypted one.
 pub const DATA_KEY_FILE: &str = "data-key";
@@ -67,7 +64,8 @@ pub(crate) fn gcm(key: &[u8; KEY_LEN]) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("the key has the right length"))
 }
 
-/// The contents of [`DATA_KEY_FILE`].
+/// A data key that one master key has encrypted, as in [`DATA_KEY_FILE`].
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wrapped {
     pub key_id: String,
     nonce: [u8; NONCE_LEN],
@@ -98,73 +96,68 @@ impl Wrapped {
         let [FORMAT, key_id, wrapped] = fields[..] else {
             return None;
         };
+        Wrapped::from_fields(key_id, wrapped)
+    }
 
-        let key_id = hex::decode(key_id).ok().filter(|id| id.len() == ID_LEN)?;
+    pub(crate) fn from_fields(key_id: &str, wrapped: &str) -> Option<Wrapped> {
         let wrapped = hex::decode(wrapped).ok()?;
         let (nonce, sealed) = wrapped.split_first_chunk()?;
         Some(Wrapped {
-            key_id: hex::encode(key_id),
+            key_id: parse_id(key_id)?,
             nonce: *nonce,
             sealed: sealed.try_into().ok()?,
         })
     }
 
+    pub(crate) fn to_fields(&self) -> String {
+        let wrapped = hex::encode([&self.nonce[..], &self.sealed].concat());
+        format!("{} {wrapped}", self.key_id)
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        format!("{FORMAT} {}\n", self.to_fields())
+    }
+
     /// Reads the file of `dir`, if it has one.
     pub(crate) fn read(dir: &Path) -> Result<Option<Wrapped>, Error> {
         let path = dir.join(DATA_KEY_FILE);
-        match std::fs::read(&path) {
-            Ok(bytes) => {
-                let text = String::from_utf8_lossy(&bytes);
-                match Wrapped::parse(&text) {
-                    Some(wrapped) => Ok(Some(wrapped)),
-                    None if has_later_format(&text) => Err(Error::Unreadable { path }),
-                    None => Err(Error::Lost { path }),
-                }
-            }
-            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                Ok(None)
-            }
-            Err(cause) => Err(Error::Io { path, cause }),
-        }
-    }
-
-    /// Durably replaces the file of `dir`. The caller holds [`lock`].
-    pub(crate) fn write(&self, dir: &Path) -> Result<(), Error> {
-        let wrapped = hex::encode([&self.nonce[..], &self.sealed].concat());
-        let line = format!("{FORMAT} {} {wrapped}\n", self.key_id);
-        fs::replace(&dir.join(DATA_KEY_FILE), line.as_bytes(), 0o600).map_err(io_error(dir))
-    }
-
-    /// Decrypts the data key of `dir` with whichever of `keys` wrapped it. All are tried, in case
-    /// the fingerprint is corrupt.
-    pub(crate) fn open(&self, dir: &Path, keys: &Keys) -> Result<DataKey, Error> {
-        let open_with = |master: &MasterKey| {
-            let mut sealed = self.sealed;
-            let nonce = Nonce::assume_unique_for_key(self.nonce);
-            let cipher = gcm(&master.wrapping_key());
-            let key = cipher.open_in_place(nonce, Aad::from(FORMAT), &mut sealed);
-            Some(DataKey((&*key.ok()?).try_into().ok()?))
+        let Some(text) = read_text(&path)? else {
+            return Ok(None);
         };
-        if let Some(key) = keys.iter().find_map(open_with) {
-            return Ok(key);
-        }
 
-        let given = keys.ids();
-        if given.contains(&self.key_id) {
-            let path = dir.join(DATA_KEY_FILE);
-            return Err(Error::Lost { path });
+        match Wrapped::parse(&text) {
+            Some(wrapped) => Ok(Some(wrapped)),
+            None if has_later_format(&text, FORMAT_PREFIX) => Err(Error::Unreadable { path }),
+            None => Err(Error::Lost { path }),
         }
-        Err(Error::Wrong {
-            dir: dir.into(),
-            key_id: self.key_id.clone(),
-            given,
-        })
+    }
+
+    /// Decrypts the data key, if `master` has wrapped it.
+    pub(crate) fn open(&self, master: &MasterKey) -> Option<DataKey> {
+        let mut sealed = self.sealed;
+        let nonce = Nonce::assume_unique_for_key(self.nonce);
+        let cipher = gcm(&master.wrapping_key());
+        let key = cipher.open_in_place(nonce, Aad::from(FORMAT), &mut sealed);
+        Some(DataKey((&*key.ok()?).try_into().ok()?))
     }
 }
 
-fn has_later_format(text: &str) -> bool {
+/// Reads a file that may be corrupt, if it exists.
+pub(crate) fn read_text(path: &Path) -> Result<Option<String>, Error> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into())),
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(cause) => Err(Error::Io {
+            path: path.into(),
+            cause,
+        }),
+    }
+}
+
+/// Whether the first word of `text` is `prefix` with a version above 1.
+pub(crate) fn has_later_format(text: &str, prefix: &str) -> bool {
     let format = text.split_whitespace().next().unwrap_or_default();
-    let version = format.strip_prefix(FORMAT_PREFIX).map(str::parse::<u32>);
+    let version = format.strip_prefix(prefix).map(str::parse::<u32>);
     matches!(version, Some(Ok(2..)))
 }
 
@@ -180,30 +173,4 @@ pub(crate) fn lock(dir: &Path) -> Result<File, Error> {
     let directory = File::open(dir).map_err(io_error(dir))?;
     directory.lock().map_err(io_error(dir))?;
     Ok(directory)
-}
-
-/// Returns the fingerprint of the master key that `dir` needs, or `None` if it is not encrypted.
-///
-/// # Errors
-/// Fails if the directory's data key file is unreadable.
-pub fn key_id_of(dir: &Path) -> Result<Option<String>, Error> {
-    Ok(Wrapped::read(dir)?.map(|wrapped| wrapped.key_id))
-}
-
-/// Wraps the data key of `dir` with the current key, if a previous one wraps it. Returns whether it
-/// did. An unencrypted directory is left alone.
-///
-/// # Errors
-/// Fails if none of `keys` is the directory's, or if the disk fails.
-pub fn rewrap(dir: &Path, keys: &Keys) -> Result<bool, Error> {
-    if key_id_of(dir)?.is_none_or(|id| id == keys.current().id()) {
-        return Ok(false);
-    }
-
-    let _lock = lock(dir)?;
-    let Some(wrapped) = Wrapped::read(dir)? else {
-        return Ok(false);
-    };
-    Wrapped::new(&wrapped.open(dir, keys)?, keys.current()).write(dir)?;
-    Ok(true)
 }

@@ -18,6 +18,17 @@ pub enum ParseError {
     NotText,
     #[error("it has more than {0} keys; remove those that no node uses")]
     TooMany(usize),
+    #[error(
+        "line {0} retires no key; write one fingerprint of 16 hexadecimal digits after the colon"
+    )]
+    Fingerprint(usize),
+    #[error("it retires more than {0} keys; remove the lines of those that open no disk any more")]
+    TooManyRetired(usize),
+    #[error(
+        "its first key is retired; put another key first, or remove the line `# retired-key:` with \
+         that key's fingerprint"
+    )]
+    CurrentRetired,
 }
 
 /// Why a directory cannot be unlocked, or its key cannot be changed.
@@ -27,6 +38,13 @@ pub enum Error {
     Unavailable { origin: String, cause: io::Error },
     #[error("the disk key from {origin} is invalid: {cause}")]
     Invalid { origin: String, cause: ParseError },
+    /// The text names no fingerprint, so that it stays the same and is reported only once.
+    #[error(
+        "the disk key from {origin} is unstable: three reads in a row returned different keys, so \
+         data that is encrypted with one of them could not be read again; it must return a stored \
+         key, and not generate a new one"
+    )]
+    Unstable { origin: String },
     #[error(
         "the disk key is missing: {} is encrypted with key {key_id}; pass that key with \
          --disk-key or --disk-key-command",

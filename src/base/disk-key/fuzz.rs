@@ -1,12 +1,11 @@
 //! The fuzz target for this crate's parsers.
 
-use std::path::Path;
-
 use crate::data_key::Wrapped;
+use crate::key_ring::KeyRing;
 use crate::record::Opener;
 use crate::{DataKey, Keys, file};
 
-/// Reads `data` as a key file, a data key file, a file header and a sealed record.
+/// Reads `data` as a key file, both files of a data key, a file header and a sealed record.
 pub fn formats(data: &[u8]) {
     let text = pontoon_common::input::decode(data).unwrap_or_default();
     if let Ok(keys) = Keys::parse(&text) {
@@ -14,14 +13,20 @@ pub fn formats(data: &[u8]) {
     }
 
     let keys = Keys::parse(&"00".repeat(32)).expect("a valid key");
-    if let Some(mut wrapped) = Wrapped::parse(&String::from_utf8_lossy(data)) {
-        wrapped.key_id = keys.current().id();
-        assert!(wrapped.open(Path::new(""), &keys).is_err());
+    let stored = String::from_utf8_lossy(data);
+    if let Some(wrapped) = Wrapped::parse(&stored) {
+        assert!(wrapped.open(keys.current()).is_none());
     }
 
-    let _ = file::check_value_in(data);
+    let key = DataKey([0; 32]);
+    let main = Wrapped::new(&key, keys.current());
+    let ring = KeyRing::parse(main.clone(), &stored).following(&key, &keys);
+    let text = ring.copies_text().unwrap_or_default();
     assert_eq!(
-        Opener::new(&DataKey([0; 32])).open(b"", &mut data.to_vec()),
-        None
+        KeyRing::parse(main, &text).ids().current,
+        keys.current().id()
     );
+
+    let _ = file::check_value_in(data);
+    assert_eq!(Opener::new(&key).open(b"", &mut data.to_vec()), None);
 }

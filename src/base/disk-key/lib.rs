@@ -3,6 +3,7 @@
 //! The administrator's *master keys* ([`Keys`]) come from a file or a command ([`Source`]). Each
 //! data directory has a random *data key*, which its file [`DATA_KEY_FILE`] holds wrapped by one
 //! master key. A directory is encrypted if it has that file, which is decided when it is created.
+//! While the keys change, several of them open the directory; `key_ring.rs` decides which.
 //!
 //! # Using a directory
 //! A directory is *unlocked* much as a file system is mounted. As long as the [`Unlocked`] guard
@@ -21,10 +22,10 @@
 //!   the path that `Download::finish` gets, and keep the guard until `Checkpoint::seed` returns.
 //! - **Verifying a backup** needs no key: its temporary files always have a key of their own.
 //! - A running node follows a change of the master key by itself. For a directory whose node is
-//!   stopped, call [`rewrap`] before the previous key is discarded.
+//!   stopped, call [`rewrap`] before the previous key is discarded, and again afterwards.
 //!
-//! A node reports the fingerprint of its master key in the metadata of `Admin.Status`; see
-//! `pontoon_proto::disk_key_id`. [`key_id_of`] reads it from a directory.
+//! A node reports the fingerprints of its master keys in the metadata of `Admin.Status`; see
+//! `pontoon_proto::disk_key_id` and [`KeyIds`]. [`key_ids_of`] reads them from a directory.
 //!
 //! Invariants: no failure in this crate changes or deletes data, and no key is ever printed.
 
@@ -35,18 +36,22 @@ mod error;
 pub mod file;
 #[doc(hidden)]
 pub mod fuzz;
+mod key_ids;
+mod key_ring;
 mod keys;
 pub mod record;
 mod source;
 mod temp_file;
 mod watch;
 
-pub use data_key::{DATA_KEY_FILE, DataKey, check_key, key_id_of, rewrap};
+pub use data_key::{DATA_KEY_FILE, DataKey, check_key};
 pub use directory::{
-    Unlocked, check, current_files, key_for, key_id_for, unlock, unlock_existing, unlock_scratch,
+    Unlocked, check, current_files, key_for, key_id_of, key_ids_for, key_ids_of, rewrap, unlock,
+    unlock_existing, unlock_scratch,
 };
 pub use error::{EXIT_CODE, Error, ParseError, is_key_error};
-pub use keys::{Keys, MasterKey};
+pub use key_ids::{KeyIds, missing_keys_warning};
+pub use keys::{Keys, MasterKey, parse_id};
 pub use source::Source;
 pub use temp_file::TempFile;
 pub use watch::Watcher;

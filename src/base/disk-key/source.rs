@@ -13,11 +13,15 @@ use std::{fmt, thread};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use pontoon_common::fault_injection;
+
 use crate::{Error, Keys, ParseError};
 
 const TEXT_LEN_MAX: u64 = 64 * 1024;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a program that writes a key file in place may take to finish.
+const FILE_SETTLE_TIME: Duration = Duration::from_millis(100);
 
 /// Where the master keys come from.
 #[derive(Clone, PartialEq, Eq)]
@@ -55,6 +59,44 @@ impl Source {
             }),
             Err(cause) => Err(Error::Unavailable { origin, cause }),
         }
+    }
+
+    /// Reads keys with which new data may be encrypted. A command runs two or three times. Blocks.
+    ///
+    /// # Errors
+    /// Fails as [`Source::confirm`] does.
+    pub fn read_stable(&self) -> Result<Keys, Error> {
+        match self {
+            Source::File(_) => self.read(),
+            Source::Command(_) => self.confirm(self.read()?),
+        }
+    }
+
+    /// Reads again after `first`, and returns the keys on which two reads in a row agree. One
+    /// change is allowed, because the keys may just have been rotated. Blocks.
+    ///
+    /// # Errors
+    /// Fails as [`Source::read`] does, or if the keys change twice.
+    pub fn confirm(&self, first: Keys) -> Result<Keys, Error> {
+        let is_pipe = matches!(self, Source::File(path) if path.exists() && !path.is_file());
+        if is_pipe || fault_injection::is("adopt-any-key") {
+            return Ok(first);
+        }
+
+        let mut last = first;
+        for _ in 0..2 {
+            if matches!(self, Source::File(_)) {
+                thread::sleep(FILE_SETTLE_TIME);
+            }
+            let keys = self.read()?;
+            if keys == last {
+                return Ok(keys);
+            }
+            last = keys;
+        }
+
+        let origin = self.to_string();
+        Err(Error::Unstable { origin })
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests of key files, directories and encrypted files.
 
+mod key_changes;
+
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
 use std::path::Path;
@@ -154,8 +156,8 @@ fn a_changed_data_key_file_never_yields_another_key() {
         flipped[at] ^= 1;
         for changed in [&flipped[..], &intact[..at]] {
             fs::write(dir.join(DATA_KEY_FILE), changed).unwrap();
-            let wrapped = data_key::Wrapped::read(dir).map(Option::unwrap);
-            match wrapped.and_then(|file| file.open(dir, &keys)) {
+            let ring = key_ring::KeyRing::read(dir).map(Option::unwrap);
+            match ring.and_then(|mut ring| ring.open(dir, &keys)) {
                 Ok(opened) => assert_eq!(opened, key, "byte {at}"),
                 Err(error) => assert!(matches!(error, Error::Lost { .. }), "byte {at}: {error}"),
             }
@@ -171,51 +173,14 @@ fn a_data_key_of_a_later_release_is_not_corruption() {
 }
 
 #[test]
-fn creation_and_rotation_survive_a_crash_at_each_step() {
+fn creation_survives_a_crash() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path();
-    let file = dir.join(DATA_KEY_FILE);
-    let next = dir.join("data-key.new");
+    fs::write(dir.join("data-key.new"), "pontoon-da").unwrap();
 
-    fs::write(&next, "pontoon-da").unwrap();
     let key = start(dir, &[A]).unwrap();
-    add_data(dir);
-    let old = fs::read(&file).unwrap();
-    assert!(rewrap(dir, &source(&[B, A]).read().unwrap()).unwrap());
-    assert!(!rewrap(dir, &source(&[B]).read().unwrap()).unwrap());
-    let new = fs::read(&file).unwrap();
-
-    // Before the rename, the next file is empty, partial or complete.
-    for len in [0, new.len() / 2, new.len()] {
-        fs::write(&file, &old).unwrap();
-        fs::write(&next, &new[..len]).unwrap();
-        assert_eq!(start(dir, &[A]).unwrap(), key);
-        assert_eq!(start(dir, &[B, A]).unwrap(), key);
-        assert!(!next.exists());
-        assert_eq!(start(dir, &[B]).unwrap(), key);
-    }
-    assert!(matches!(start(dir, &[A]), Err(Error::Wrong { .. })));
-}
-
-#[test]
-fn a_failed_rotation_reports_the_previous_key_until_it_succeeds() {
-    let temp = TempDir::new().unwrap();
-    let dir = temp.path();
-    let key = start(dir, &[A]).unwrap();
-    fs::create_dir(dir.join("data-key.new")).unwrap();
-
-    let unlocked = unlock(dir, Some(&source(&[B, A]))).unwrap();
-    let keys = Keys::parse(B).unwrap();
-    assert!(unlocked.rewrap(&keys).is_err());
-    assert_eq!(key_id_for(dir), Some(id(A)));
-
-    fs::remove_dir(dir.join("data-key.new")).unwrap();
-    unlocked.rewrap(&keys).unwrap();
-    assert_eq!(key_id_for(dir), Some(id(B)));
-
-    fs::remove_file(dir.join(DATA_KEY_FILE)).unwrap();
-    unlocked.rewrap(&keys).unwrap();
-    assert_eq!(start(dir, &[B]).unwrap(), key);
+    assert!(!dir.join("data-key.new").exists());
+    assert_eq!(start(dir, &[A]).unwrap(), key);
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Starts a thread that keeps the data key of `directory` wrapped by the current key of `source`.
+    /// Starts a thread that makes `directory` follow the keys of `source`.
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
@@ -33,7 +33,9 @@ impl Watcher {
         thread.spawn(move || {
             let mut last_error = None;
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                let result = source.read().and_then(|keys| directory.rewrap(&keys));
+                let result = source
+                    .read()
+                    .and_then(|keys| directory.follow(&source, keys));
                 let error = result.err().map(|error| error.to_string());
                 match &error {
                     _ if error == last_error => {}

@@ -87,6 +87,8 @@ pub(crate) fn observe(encryptions: &Encryptions, id: &str, cache: &Resource) -> 
         node: node.id,
         encrypted: !node.disk_key_id.is_empty(),
         key_id: Some(node.disk_key_id.clone()).filter(|key_id| !key_id.is_empty()),
+        previous_key_ids: Vec::new(),
+        missing_key_ids: Vec::new(),
         retired: false,
         error: None,
     };

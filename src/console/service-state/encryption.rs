@@ -49,7 +49,8 @@ impl Encryptions {
 
     /// Sets the console's key. Only the first call has an effect.
     pub fn set_key(&self, key: DiskKey) {
-        let _ = self.key.set(key);
+        // Start the first read, so that an unstable command is known before a service asks for it.
+        self.key.get_or_init(|| key).latest();
     }
 
     /// The console's key, if it has one.

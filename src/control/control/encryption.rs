@@ -3,6 +3,7 @@
 //! Invariant: the state is `encrypted` only if no unencrypted data is left, and the previous master
 //! keys can be discarded.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -33,8 +34,16 @@ pub struct NodeDisk {
     pub node: u64,
     /// Whether the disk is encrypted.
     pub encrypted: bool,
-    /// Fingerprint of the master key that the disk needs; null if there is none or it is unknown.
+    /// Fingerprint of the master key that the disk uses; null if there is none or it is unknown.
     pub key_id: Option<String>,
+    /// Fingerprints of the previous keys, which open the disk until they are removed from the list
+    /// of keys. Not reported in Kubernetes.
+    #[serde(default)]
+    pub previous_key_ids: Vec<String>,
+    /// Fingerprints of the keys that have vanished from the list of keys, and open the disk until
+    /// they are retired. Not reported in Kubernetes.
+    #[serde(default)]
+    pub missing_key_ids: Vec<String>,
     /// Whether the node is no longer in use, and only its disk is kept, as after a restore.
     pub retired: bool,
     /// Why the node cannot start, if its key is missing or wrong.
@@ -95,13 +104,17 @@ impl EncryptionStatus {
         })
     }
 
+    /// The keys that have vanished from the list of keys, but still open a disk.
+    pub fn missing_key_ids(&self) -> BTreeSet<&String> {
+        let disks = self.disks.iter();
+        disks.flat_map(|disk| &disk.missing_key_ids).collect()
+    }
+
     fn count(&self, matches: impl Fn(&NodeDisk) -> bool) -> usize {
         self.disks.iter().filter(|disk| matches(disk)).count()
     }
-}
 
-impl fmt::Display for EncryptionStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_state(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let left = |count: usize| match count {
             1 => "1 disk remains".to_string(),
             _ => format!("{count} disks remain"),
@@ -132,6 +145,16 @@ impl fmt::Display for EncryptionStatus {
     }
 }
 
+impl fmt::Display for EncryptionStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_state(f)?;
+        for key_id in self.missing_key_ids() {
+            write!(f, "; the missing key {key_id} can still decrypt the data")?;
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -142,9 +165,23 @@ mod tests {
             node: 1,
             encrypted: key_id.is_some(),
             key_id: key_id.map(String::from),
+            previous_key_ids: Vec::new(),
+            missing_key_ids: Vec::new(),
             retired,
             error: None,
         }
+    }
+
+    #[test]
+    fn a_missing_key_is_named_once() {
+        let disk = NodeDisk {
+            missing_key_ids: vec!["old".into()],
+            ..disk(Some("new"), false)
+        };
+        assert_eq!(
+            EncryptionStatus::new(true, Some("new".into()), vec![disk; 2]).to_string(),
+            "encrypted with key new; the missing key old can still decrypt the data"
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
@@ -40,11 +40,22 @@ pub(crate) struct Record {
     pub secret: Option<DiskEncryption>,
     /// The fingerprint of the key that each node last reported, by node ID.
     pub key_ids: BTreeMap<u64, String>,
+    /// The fingerprints of the further keys that open each node's volume, by node ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_key_ids: BTreeMap<u64, Vec<String>>,
 }
 
 impl Record {
     pub(crate) fn is_default(&self) -> bool {
         *self == Record::default()
+    }
+
+    /// The keys that open the volume of node `id`, as alternatives, if none of them is `given`.
+    fn needed_keys(&self, id: u64, given: &[String]) -> Option<String> {
+        let mut key_ids = vec![self.key_ids.get(&id)?.clone()];
+        key_ids.extend(self.other_key_ids.get(&id).into_iter().flatten().cloned());
+        let is_opened = key_ids.iter().any(|key_id| given.contains(key_id));
+        (!is_opened).then(|| key_ids.join(" or "))
     }
 }
 
@@ -53,6 +64,8 @@ impl Record {
 pub(crate) struct Observation {
     /// The fingerprints of its keys, starting with the current one; empty if it is unusable.
     key_ids: Vec<String>,
+    /// The fingerprints of the keys that it retires.
+    retired_ids: Vec<String>,
     /// Why that Secret, or the one that should replace it, cannot be used.
     problem: Option<String>,
     /// Whether a node was encrypted at the start of the pass. A restore removes the nodes.
@@ -171,8 +184,9 @@ impl Pass<'_> {
         let problem = match self.state.encryption.secret.clone() {
             Some(_) if wanted.is_none() && !is_in_use => None,
             Some(secret) => match self.read_disk_keys(&secret).await {
-                Ok(key_ids) => {
-                    self.encryption.key_ids = key_ids;
+                Ok(keys) => {
+                    self.encryption.key_ids = keys.ids();
+                    self.encryption.retired_ids = keys.retired().to_vec();
                     self.locked_node_problem(&secret)
                 }
                 Err(error) => Some(format!("{error:#}")),
@@ -204,10 +218,22 @@ impl Pass<'_> {
 
     async fn note_disk_keys(&mut self) -> anyhow::Result<()> {
         let before = self.state.disk_key_ids();
-        let mut key_ids = self.state.encryption.key_ids.clone();
-        key_ids.extend(self.observed.disk_key_ids.clone());
-        key_ids.retain(|id, _| self.state.keeps_volume(*id));
-        self.state.encryption.key_ids = key_ids;
+        let mut record = self.state.encryption.clone();
+        for (id, reported) in &self.observed.disk_key_ids {
+            record.key_ids.insert(*id, reported.current.clone());
+            let others = reported.others().cloned().collect();
+            record.other_key_ids.insert(*id, others);
+        }
+        record.key_ids.retain(|id, _| self.state.keeps_volume(*id));
+        record
+            .other_key_ids
+            .retain(|id, others| !others.is_empty() && self.state.keeps_volume(*id));
+        self.state.encryption = record;
+
+        let reported = self.observed.disk_key_ids.values();
+        let missing = reported.flat_map(|ids| &ids.missing);
+        let warning = pontoon_disk_key::missing_keys_warning(missing);
+        self.problems.extend(warning);
 
         let after = self.state.disk_key_ids();
         if let Some(key_id) = after
@@ -220,8 +246,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Returns the fingerprints of the keys in a Secret.
-    async fn read_disk_keys(&mut self, secret: &DiskEncryption) -> anyhow::Result<Vec<String>> {
+    /// Returns the keys in a Secret.
+    async fn read_disk_keys(&mut self, secret: &DiskEncryption) -> anyhow::Result<Keys> {
         let name = &secret.secret_name;
         let entry = secret.key();
         let keys = self.user_secret(name).await.and_then(|data| {
@@ -232,15 +258,14 @@ impl Pass<'_> {
         });
 
         let context = || format!("cannot use the Secret {name} (spec.diskEncryption)");
-        Ok(keys.with_context(context)?.ids())
+        keys.with_context(context)
     }
 
     async fn adopt_disk_secret(&mut self, wanted: &DiskEncryption) -> anyhow::Result<()> {
-        let given = self.read_disk_keys(wanted).await?;
+        let given = self.read_disk_keys(wanted).await?.ids();
         for node in &self.state.nodes {
-            if let Some(key_id) = self.state.encryption.key_ids.get(&node.id) {
-                ensure!(
-                    given.contains(key_id),
+            if let Some(key_id) = self.state.encryption.needed_keys(node.id, &given) {
+                bail!(
                     "cannot use the Secret {} (spec.diskEncryption): it lacks the disk key \
                      {key_id}, which the volumes need; add that key as a further line",
                     wanted.secret_name
@@ -253,10 +278,11 @@ impl Pass<'_> {
 
     /// Explains why a node cannot open its volume although the Secret has valid keys.
     fn locked_node_problem(&self, secret: &DiskEncryption) -> Option<String> {
-        let mut key_ids = self.state.encryption.key_ids.iter();
-        let (id, key_id) = key_ids.find(|(id, key_id)| {
-            self.observed.is_locked(**id) && !self.encryption.key_ids.contains(key_id)
-        })?;
+        let record = &self.state.encryption;
+        let needed = |id: &u64| Some((*id, record.needed_keys(*id, &self.encryption.key_ids)?));
+        let ids = record.key_ids.keys();
+        let mut locked = ids.filter(|id| self.observed.is_locked(**id));
+        let (id, key_id) = locked.find_map(needed)?;
         Some(format!(
             "the disk key is wrong: the volume of node {id} is intact, but needs the key {key_id}; \
              add that key to the Secret {} as a further line",
@@ -271,7 +297,11 @@ impl Pass<'_> {
         node: &NodeRecord,
         pod: &Pod,
     ) -> anyhow::Result<()> {
-        let key_ids = self.encryption.key_ids.join(",");
+        let all = [
+            &self.encryption.key_ids[..],
+            &self.encryption.retired_ids[..],
+        ];
+        let key_ids = all.concat().join(",");
         let is_current = pod.annotations().get(KEY_IDS) == Some(&key_ids);
         if !node.volume.is_encrypted || key_ids.is_empty() || is_current {
             return Ok(());

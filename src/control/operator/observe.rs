@@ -21,6 +21,7 @@ use pontoon_admin_client::{Address, ObservedNode, Topology, grpc};
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::plan::Plan;
 use pontoon_control::planner::{NodeStatus, ServiceStatus};
+use pontoon_disk_key::KeyIds;
 use pontoon_kube::launch::exit;
 use pontoon_kube::names::{CLIENT_PORT, CONTAINER, PEER_PORT, slice};
 use pontoon_net::tls::peer::Credentials;
@@ -276,7 +277,7 @@ pub(crate) struct Observed {
     pub objects: BTreeMap<u64, NodeObjects>,
     pub cluster: Option<Cluster>,
     /// The fingerprints of the disk keys that the encrypted nodes have reported, by node ID.
-    pub disk_key_ids: BTreeMap<u64, String>,
+    pub disk_key_ids: BTreeMap<u64, KeyIds>,
     /// The primary's durability mode, if it reported that in time.
     pub durability: Option<DurabilityStatus>,
     /// The observed state in the form that the planner takes as input.
@@ -343,10 +344,11 @@ impl Observed {
         let mut topology = Topology::default();
         let now = Instant::now();
         for (id, address, reply) in replies {
-            let key_id = reply.as_ref().map_or("", pontoon_proto::disk_key_id);
-            if !key_id.is_empty() {
-                self.disk_key_ids.insert(id, key_id.into());
-            }
+            let key_ids = reply.as_ref().and_then(|reply| {
+                let others = reply.metadata().get(KeyIds::METADATA);
+                KeyIds::reported(pontoon_proto::disk_key_id(reply), others)
+            });
+            self.disk_key_ids.extend(key_ids.map(|ids| (id, ids)));
 
             let status = reply.map(tonic::Response::into_inner);
             let node = ObservedNode {

@@ -48,6 +48,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::clock::Clock;
 use pontoon_common::telemetry::file::Rotating;
+use pontoon_disk_key::Keys;
 use pontoon_net::{outbound, region_link};
 use pontoon_term::shutdown_signal;
 
@@ -135,7 +136,7 @@ pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow:
 
     // Starting the container can be interrupted at any step, because the next attempt inspects the
     // state of the container and its volume first.
-    let mut delivered_keys = Vec::new();
+    let mut delivered_keys = None;
     let copied_config = tokio::select! {
         started = container.start(&mut delivered_keys) => container.record_start(started)?,
         shutdown = &mut shutdown => {
@@ -202,8 +203,8 @@ impl Container {
 
     /// Starts the container, or adopts a running one that is up to date. Returns the tar archive of
     /// the configuration files that were copied into the container, or no bytes if it was adopted.
-    /// `delivered_keys` gets the fingerprints of the disk keys that the container was given.
-    async fn start(&self, delivered_keys: &mut Vec<String>) -> anyhow::Result<Vec<u8>> {
+    /// `delivered_keys` gets the disk keys that the container was given.
+    async fn start(&self, delivered_keys: &mut Option<Keys>) -> anyhow::Result<Vec<u8>> {
         if let Some(found) = optional(self.docker.inspect_container(&self.name, None).await)? {
             let running = found.state.and_then(|s| s.running).unwrap_or(false);
             let config_hash = found
@@ -416,7 +417,7 @@ impl Container {
     async fn monitor(
         &self,
         mut copied_config: Vec<u8>,
-        mut delivered_keys: Vec<String>,
+        mut delivered_keys: Option<Keys>,
     ) -> anyhow::Result<()> {
         let open_logs = |tail: &str| {
             let options = LogsOptions {
@@ -466,7 +467,7 @@ impl Container {
                         self.check_corruption().await?;
                         let code = state.exit_code.unwrap_or(-1);
                         if code == i64::from(pontoon_disk_key::EXIT_CODE) {
-                            return Err(self.key_refusal(&delivered_keys));
+                            return Err(self.key_refusal(delivered_keys.as_ref()));
                         }
                         let killed = state.oom_killed == Some(true);
                         let why = if killed { " (out of memory)" } else { "" };

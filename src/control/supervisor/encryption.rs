@@ -6,7 +6,7 @@
 //! Invariants:
 //! - The cluster directory holds the key's path or command, and never the key.
 //! - A node keeps or lacks encryption for its whole life.
-//! - A key that opens none of the encrypted nodes is not saved.
+//! - A key that is unstable, or opens none of the encrypted nodes, is not saved.
 
 mod disks;
 mod key;
@@ -20,16 +20,19 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 
 use pontoon_control::planner::DiskStatus;
-use pontoon_disk_key::{Error as KeyError, Unlocked, unlock_existing};
+use pontoon_disk_key::{Error as KeyError, KeyIds, Unlocked, unlock_existing};
 
 use crate::process::Identity;
 use crate::run::read_processes;
 use crate::spec::{self, Node, Spec, replace};
 use crate::status_file::{node_dir, node_name};
 use crate::{replaced, shards};
-pub(crate) use disks::{KEY_ERROR_FILE, KEY_ID_FILE, key_error, key_id};
+pub(crate) use disks::{
+    KEY_ERROR_FILE, KEY_ID_FILE, OTHER_KEY_IDS_FILE, key_error, key_id, key_ids,
+};
 pub use disks::{check_abandoned, delete_unencrypted, list_disks, rewrap_idle};
 pub use key::DiskKey;
+pub use pontoon_disk_key::missing_keys_warning;
 pub use takeover::{is_supervisor_outdated, kill_outdated_supervisor};
 
 /// The file that names the key of a cluster that a supervisor has yet to create.
@@ -130,13 +133,13 @@ pub fn checked(key: &DiskKey, spec: &Spec, dir: &Path) -> anyhow::Result<DiskKey
     }
 
     let given = keys.ids();
-    let needed = |node: &Node| Some((node.id, key_id(dir, node)?));
-    let needed: Vec<(u64, String)> = spec.nodes.iter().filter_map(needed).collect();
+    let needed = |node: &Node| Some((node.id, key_ids(dir, node)?));
+    let needed: Vec<(u64, KeyIds)> = spec.nodes.iter().filter_map(needed).collect();
     match needed.first() {
-        Some((id, key_id)) if !needed.iter().any(|(_, key_id)| given.contains(key_id)) => {
+        Some((id, ids)) if !needed.iter().any(|(_, ids)| ids.is_opened_by(&given)) => {
             let wrong = KeyError::Wrong {
                 dir: node_dir(dir, *id),
-                key_id: key_id.clone(),
+                key_id: ids.alternatives(),
                 given,
             };
             Err(wrong.into())

@@ -57,7 +57,7 @@ pub(crate) async fn unlock(data_dir: &Path, extras: &config::Extras) -> anyhow::
     // Blocking tasks may still read and write the directory after the node has stopped.
     std::mem::forget(directory.clone());
 
-    let key_id = disk_key::key_id_for(data_dir);
+    let key_id = disk_key::key_ids_for(data_dir).map(|ids| ids.current);
     tracing::info!(key_id, "the data directory is encrypted");
     Ok(Encryption {
         _directory: directory,

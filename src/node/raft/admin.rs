@@ -282,11 +282,12 @@ impl Admin for Service {
             }
         }
 
-        let key_id = pontoon_disk_key::key_id_for(&self.0.incoming);
-        if let Some(Ok(key_id)) = key_id.map(|id| id.parse()) {
-            response
-                .metadata_mut()
-                .insert(pontoon_proto::DISK_KEY_ID, key_id);
+        if let Some(ids) = pontoon_disk_key::key_ids_for(&self.0.incoming)
+            && let (Ok(current), Ok(others)) = (ids.current.parse(), ids.others_text().parse())
+        {
+            let metadata = response.metadata_mut();
+            metadata.insert(pontoon_proto::DISK_KEY_ID, current);
+            metadata.insert(pontoon_disk_key::KeyIds::METADATA, others);
         }
         Ok(response)
     }

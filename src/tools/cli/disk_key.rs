@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use serde_json::json;
 
 use pontoon_common::{fs, input, secret};
-use pontoon_disk_key::{Keys, MasterKey, Source};
+use pontoon_disk_key::{Keys, MasterKey, Source, parse_id};
 use pontoon_supervisor::DiskKey;
 use pontoon_term::{ExitStatus, Output, print};
 
@@ -43,7 +43,7 @@ pub(crate) fn source_of(config: &pontoon_config::Source) -> anyhow::Result<Optio
     ))
 }
 
-/// Generate and rotate the key that encrypts disks
+/// Generate, rotate and retire the keys that encrypt disks
 ///
 /// A key file has one key on each line. The first is the current key, and the others are previous
 /// keys, which a disk needs until its node has noticed the change.
@@ -65,6 +65,21 @@ enum Action {
     /// Add a new current key to a key file, and keep the previous ones
     #[command(after_help = "Example:\n  pontoon disk-key rotate /mnt/keys/disk.key")]
     Rotate(KeyFile),
+    /// Make keys that have vanished from a key file stop opening the disks
+    ///
+    /// A key that was lost or overwritten keeps opening the disks, because the file may be wrong.
+    /// This adds a line to the file that confirms the change. Afterwards, the disks depend on the
+    /// file's current key, so keep a copy of it.
+    #[command(
+        after_help = "Example:\n  pontoon disk-key retire /mnt/keys/disk.key c60f91494ae4541b"
+    )]
+    Retire {
+        #[command(flatten)]
+        file: KeyFile,
+        /// Fingerprints of the keys, as the status or the warning shows them
+        #[arg(value_name = "FINGERPRINT", required = true)]
+        key_ids: Vec<String>,
+    },
     /// Show the fingerprints of the keys in a file
     #[command(after_help = "Example:\n  pontoon disk-key list /mnt/keys/disk.key")]
     List(KeyFile),
@@ -81,23 +96,26 @@ struct KeyFile {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let (Action::Generate(file) | Action::Rotate(file) | Action::List(file)) = &args.action;
-    match args.action {
+    let (Action::Generate(file)
+    | Action::Rotate(file)
+    | Action::Retire { file, .. }
+    | Action::List(file)) = &args.action;
+    match &args.action {
         Action::Generate(_) => generate(&file.path)?,
         Action::Rotate(_) => rotate(&file.path)?,
+        Action::Retire { key_ids, .. } => retire(&file.path, key_ids)?,
         Action::List(_) => {}
     }
 
-    let ids = Source::File(file.path.clone()).read()?.ids();
-    let line = |(number, id): (usize, &String)| match number {
-        0 => format!("{id}  current"),
-        _ => format!("{id}  previous"),
-    };
-    let lines: Vec<String> = ids.iter().enumerate().map(line).collect();
+    let keys = Source::File(file.path.clone()).read()?;
+    let ids = keys.ids();
+    let mut lines = vec![format!("{}  current", ids[0])];
+    lines.extend(ids[1..].iter().map(|id| format!("{id}  previous")));
+    lines.extend(keys.retired().iter().map(|id| format!("{id}  retired")));
     print(
         file.output,
         || lines.join("\n"),
-        || json!({ "key_id": ids[0], "previous": ids[1..] }),
+        || json!({ "key_id": ids[0], "previous": ids[1..], "retired": keys.retired() }),
     );
     Ok(ExitStatus::Yes)
 }
@@ -116,6 +134,53 @@ fn generate(path: &Path) -> anyhow::Result<()> {
 }
 
 fn rotate(path: &Path) -> anyhow::Result<()> {
+    edit(path, |text, _| {
+        Ok(format!("{}\n{text}", MasterKey::generate()))
+    })?;
+
+    let shown = path.display();
+    eprintln!("added a key to {shown}; keep the previous keys until no disk needs them");
+    Ok(())
+}
+
+fn retire(path: &Path, key_ids: &[String]) -> anyhow::Result<()> {
+    edit(path, |text, keys| {
+        let mut text = text.trim_end().to_string() + "\n";
+        let mut retired = keys.retired().to_vec();
+        for (number, key_id) in (1..).zip(key_ids) {
+            // The argument may be a key, so the error does not quote it.
+            let key_id = parse_id(key_id.trim()).with_context(|| {
+                format!(
+                    "fingerprint number {number} is invalid; pass the 16 hexadecimal digits that \
+                     the status shows, and not the key itself"
+                )
+            })?;
+            ensure!(
+                key_id != keys.current().id(),
+                "{key_id} is the current key of {}; run `pontoon disk-key rotate` first",
+                path.display()
+            );
+
+            if !retired.contains(&key_id) {
+                text.push_str(&Keys::retiring_line(&key_id));
+                retired.push(key_id);
+            }
+        }
+        Ok(text)
+    })?;
+
+    eprintln!(
+        "each disk drops the retired keys when its node next reads {}; keep a copy of that file",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Replaces the key file `path` with the text that `change` makes of its text and its keys.
+fn edit(
+    path: &Path,
+    change: impl FnOnce(&str, &Keys) -> anyhow::Result<String>,
+) -> anyhow::Result<()> {
     // A link stays a link, and the nodes' user must still be able to read the file.
     let shown = path.display().to_string();
     let path = &path.canonicalize().context(shown.clone())?;
@@ -126,13 +191,10 @@ fn rotate(path: &Path) -> anyhow::Result<()> {
 
     let before = path.metadata().context(shown.clone())?;
     let previous = input::read_text(path).context(shown.clone())?;
-    Keys::parse(&previous).context(shown.clone())?;
+    let keys = Keys::parse(&previous).context(shown.clone())?;
 
-    let text = format!("{}\n{previous}", MasterKey::generate());
+    let text = change(&previous, &keys)?;
     Keys::parse(&text).context(shown.clone())?;
     fs::replace(path, text.as_bytes(), before.mode() & 0o777).context(shown.clone())?;
-    chown(path, Some(before.uid()), Some(before.gid())).context(shown.clone())?;
-
-    eprintln!("added a key to {shown}; keep the previous keys until no disk needs them");
-    Ok(())
+    chown(path, Some(before.uid()), Some(before.gid())).context(shown)
 }

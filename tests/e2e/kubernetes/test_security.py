@@ -130,7 +130,7 @@ def test_a_cache_is_encrypted_and_its_key_is_rotated(namespace):
     time.sleep(25)
     assert uids(namespace.list("persistentvolumeclaims")) == claims
 
-    put_keys(namespace, first)
+    put_keys(namespace, secrets.token_hex(32))
     wait_problem(cache, f"needs the key {second_id}")
     put_keys(namespace, second)
     assert wait_encrypted(cache, first_id) == second_id

@@ -161,6 +161,10 @@ class Nodes:
     def key_ids(self):
         return [node["disk_key_id"] for node in self.admin("status")["nodes"]]
 
+    def other_key_ids(self):
+        nodes = self.admin("status")["nodes"]
+        return [node["previous_disk_key_ids"] + node["missing_disk_key_ids"] for node in nodes]
+
     def marked(self):
         """The parts of the nodes' disks that show a marked name or value, such as c-1-2/log."""
         paths = [path for path, data in contents(self.disks).items() if is_marked(data)]
@@ -304,6 +308,8 @@ def test_a_key_changes_online_and_a_wrong_one_harms_nothing(launch, tmp_path):
     fill(nodes.client(1), range(50, 100))
     write_keys(file, second, first)
     second_id = wait_for("the new key", lambda: (set(nodes.key_ids()) - {first_id, ""}).pop())
+    write_keys(file, second)
+    wait_for("the end of the first key", lambda: nodes.other_key_ids() == [[], []])
     wait_for("a scrub", lambda: "scrub found no corruption" in encrypted.log.read_text())
     encrypted.process.send_signal(signal.SIGKILL)
     encrypted.process.wait()

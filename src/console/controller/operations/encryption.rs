@@ -35,7 +35,8 @@ impl Operations {
     /// Checks that a service can have this encryption, with `release` or else with its own.
     ///
     /// # Errors
-    /// Fails if the console has no key or does not run the nodes, or if the release is too old.
+    /// Fails if the console has no stable key or does not run the nodes, or if the release is too
+    /// old.
     pub fn check_encryption(
         &self,
         id: &str,
@@ -78,13 +79,16 @@ impl Operations {
             })?;
             return config.require_disk_key_secret().map(drop);
         }
-        if self.console.services.encryptions.key().is_none() {
+        let Some(key) = self.console.services.encryptions.key() else {
             return Err(Error::Invalid(
                 "the console has no disk key; create one with `pontoon disk-key generate FILE`, \
                  and start the console with --disk-key FILE"
                     .into(),
             ));
-        }
+        };
+
+        key.refuse_unstable()
+            .map_err(|error| Error::Invalid(error.to_string()))?;
         self.check_release_encrypts(runtime, release)
     }
 

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow};
 
 use pontoon_console_provisioning::provider::Deployment;
 use pontoon_console_service_state::encryption::ObservedDisks;
-use pontoon_control::encryption::{EncryptionState, EncryptionStatus};
+use pontoon_control::encryption::{EncryptionState, EncryptionStatus, NodeDisk};
 use pontoon_control::events::PROBLEM;
 use pontoon_control::model::DesiredState;
 use pontoon_control::planner::DiskStatus;
@@ -141,7 +141,8 @@ impl Reconciler {
         Ok(was_outdated)
     }
 
-    /// Publishes the disks. Fails if a key is unavailable, or an operator must delete data.
+    /// Publishes the disks. Fails if a key is unavailable or has vanished, or if an operator must
+    /// delete data.
     async fn observe_disks(&self, dir: &Path, spec: Spec) -> anyhow::Result<()> {
         let services = &self.context.services;
         let encryptions = &services.encryptions;
@@ -180,12 +181,18 @@ impl Reconciler {
 
         // A service that is powered off has no supervisor to do this.
         let is_idle = self.service.wanted == DesiredState::Off;
-        if let Some(keys) = keys.filter(|_| is_idle && status.state == EncryptionState::Rotating) {
+        let has_other_keys =
+            |disk: &NodeDisk| !disk.previous_key_ids.is_empty() || !disk.missing_key_ids.is_empty();
+        let may_change =
+            status.state == EncryptionState::Rotating || status.disks.iter().any(has_other_keys);
+        if let Some(keys) = keys.filter(|_| is_idle && may_change) {
             let dir = dir.to_path_buf();
             let rewrap = move || encryption::rewrap_idle(&dir, &spec, &keys);
             tokio::task::spawn_blocking(rewrap).await??;
         }
-        Ok(())
+
+        let warning = encryption::missing_keys_warning(status.missing_key_ids());
+        warning.map_or(Ok(()), |warning| Err(anyhow!(warning)))
     }
 
     /// Records an event when all shards have finished a change of their encryption or their key.

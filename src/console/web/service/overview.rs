@@ -227,7 +227,7 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
     let disks = encryptions.shard_status(&overview.service.id);
     let mut disks = disks.into_iter().flat_map(|status| status.disks);
     let disk = disks.find(|disk| disk.node == node.id && !disk.retired);
-    let (key_id, key_error) = disk.map_or((None, None), |disk| (disk.key_id, disk.error));
+    let key_error = disk.as_ref().and_then(|disk| disk.error.clone());
     let lag = match node.lag {
         0 => "none".to_string(),
         1 => "1 entry".to_string(),
@@ -256,7 +256,11 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
                 }
                 @if !node.client_addr.is_empty() { dt { "Address" } dd { (node.client_addr) } }
                 @if !node.host.is_empty() { dt { "Host" } dd { (node.host) } }
-                @if let Some(id) = key_id { dt { "Disk key" } dd { (id) } }
+                @if let Some(disk) = &disk {
+                    @if let Some(id) = &disk.key_id { dt { "Disk key" } dd { (id) } }
+                    @for id in &disk.previous_key_ids { dt { "Previous key" } dd { (id) } }
+                    @for id in &disk.missing_key_ids { dt { "Missing key" } dd { (id) } }
+                }
             }
             @if let Some(error) = key_error { p.problem { (capitalized(&error)) } }
             @for trouble in &node.troubles { p.problem { (trouble) } }

@@ -1,4 +1,4 @@
-//! Gives the master keys to a node in a container, and records which one its disk needs.
+//! Gives the master keys to a node in a container, and records which ones open its disk.
 //!
 //! Invariant: the keys never reach the Docker host's disk. The configuration is in a volume, so
 //! they go through the standard input of a command into a file system in memory.
@@ -12,13 +12,13 @@ use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 
 use pontoon_admin_client::grpc;
-use pontoon_disk_key::{Error as KeyError, Keys};
+use pontoon_disk_key::{Error as KeyError, KeyIds, Keys};
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::Empty;
 
 use super::{Container, POLL_TIMEOUT, UID};
 use crate::cluster_dir::credentials;
-use crate::encryption::{self, KEY_ERROR_FILE, KEY_ID_FILE};
+use crate::encryption::{self, KEY_ERROR_FILE, KEY_ID_FILE, OTHER_KEY_IDS_FILE};
 use crate::spec::replace;
 
 const DIR: &str = "/run/pontoon";
@@ -34,23 +34,33 @@ pub(super) fn tmpfs() -> HashMap<String, String> {
 }
 
 impl Container {
-    /// Reads the keys of an encrypted node.
+    /// Reads the keys of an encrypted node. The node sees only a copy, so it cannot notice that
+    /// they are unstable.
     pub(super) async fn read_keys(&self) -> anyhow::Result<Option<Keys>> {
         let Some(key) = self.node.disk_key.clone() else {
             return Ok(None);
         };
-        let keys = tokio::task::spawn_blocking(move || key.source().read()).await??;
-        Ok(Some(keys))
+        let ids = encryption::key_ids(&self.dir, &self.node);
+        let read = move || {
+            let source = key.source();
+            let keys = source.read()?;
+            if ids.is_some_and(|ids| ids.is_opened_by(&keys.ids())) {
+                return Ok(keys);
+            }
+            source.confirm(keys)
+        };
+        Ok(Some(tokio::task::spawn_blocking(read).await??))
     }
 
     /// Records why the container has refused its keys, and returns the error to report.
-    pub(super) fn key_refusal(&self, delivered: &[String]) -> anyhow::Error {
-        let error = match encryption::key_id(&self.dir, &self.node) {
-            Some(key_id) if !delivered.is_empty() && !delivered.contains(&key_id) => {
+    pub(super) fn key_refusal(&self, delivered: Option<&Keys>) -> anyhow::Error {
+        let ids = encryption::key_ids(&self.dir, &self.node);
+        let error = match ids.zip(delivered.map(Keys::ids)) {
+            Some((ids, given)) if !ids.is_opened_by(&given) => {
                 anyhow!(KeyError::Wrong {
                     dir: format!("volume {}", self.name).into(),
-                    key_id,
-                    given: delivered.to_vec(),
+                    key_id: ids.alternatives(),
+                    given,
                 })
             }
             _ => anyhow!("the disk key is missing or wrong; see the node's log"),
@@ -61,18 +71,19 @@ impl Container {
         recorded.err().unwrap_or(error)
     }
 
-    /// Delivers the latest keys, unless their fingerprints are those in `delivered`. A node keeps
-    /// its keys while they cannot be read.
-    pub(super) async fn update_keys(&self, delivered: &mut Vec<String>) -> anyhow::Result<()> {
+    /// Delivers the latest keys, unless they are the `delivered` ones. A node keeps its keys while
+    /// they cannot be read.
+    pub(super) async fn update_keys(&self, delivered: &mut Option<Keys>) -> anyhow::Result<()> {
         let Some(latest) = self.node.disk_key.as_ref().and_then(|key| key.latest()) else {
             return Ok(());
         };
         let keys = latest.map_err(|error: Arc<KeyError>| anyhow!("{error}"))?;
         self.deliver_keys(&keys, delivered).await?;
 
-        if encryption::key_id(&self.dir, &self.node) != Some(keys.current().id()) {
+        let ids = encryption::key_ids(&self.dir, &self.node);
+        if !ids.is_some_and(|ids| ids.is_settled(&keys)) {
             // The node does not respond while it starts, and the next poll asks again.
-            let _ = tokio::time::timeout(POLL_TIMEOUT, self.record_key_id()).await;
+            let _ = tokio::time::timeout(POLL_TIMEOUT, self.record_key_ids()).await;
         }
         Ok(())
     }
@@ -80,13 +91,13 @@ impl Container {
     pub(super) async fn deliver_keys(
         &self,
         keys: &Keys,
-        delivered: &mut Vec<String>,
+        delivered: &mut Option<Keys>,
     ) -> anyhow::Result<()> {
-        if keys.ids() != *delivered {
+        if delivered.as_ref() != Some(keys) {
             let text = keys.to_secret_text();
             let written = tokio::time::timeout(super::START_TIMEOUT, self.write_keys(&text)).await;
             written.context("the Docker host did not respond")??;
-            *delivered = keys.ids();
+            *delivered = Some(keys.clone());
         }
         Ok(())
     }
@@ -126,18 +137,26 @@ impl Container {
         Ok(())
     }
 
-    async fn record_key_id(&self) -> anyhow::Result<()> {
+    async fn record_key_ids(&self) -> anyhow::Result<()> {
         let credentials = Credentials::open(&self.spec.cluster_id, credentials(&self.dir))?;
         let addr = self.spec.peer_addr(&self.node);
         let mut client =
             grpc::connect(&credentials, &addr, Some(self.node.id), POLL_TIMEOUT).await?;
         let status = client.status(Empty {}).await?;
 
-        let key_id = pontoon_proto::disk_key_id(&status);
-        let recorded = encryption::key_id(&self.dir, &self.node);
-        if key_id.is_empty() || recorded.as_deref() == Some(key_id) {
+        let others = status.metadata().get(KeyIds::METADATA);
+        let reported = KeyIds::reported(pontoon_proto::disk_key_id(&status), others);
+        let recorded = encryption::key_ids(&self.dir, &self.node);
+        let Some(ids) = reported.filter(|ids| recorded.as_ref() != Some(ids)) else {
             return Ok(());
-        }
-        replace(&self.node_dir().join(KEY_ID_FILE), key_id.as_bytes(), true)
+        };
+
+        let own = self.node_dir();
+        replace(
+            &own.join(OTHER_KEY_IDS_FILE),
+            ids.others_text().as_bytes(),
+            true,
+        )?;
+        replace(&own.join(KEY_ID_FILE), ids.current.as_bytes(), true)
     }
 }

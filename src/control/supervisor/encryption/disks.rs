@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 
 use pontoon_control::encryption::NodeDisk;
-use pontoon_disk_key::{Keys, key_id_of};
+use pontoon_disk_key::{KeyIds, Keys, key_id_of, key_ids_of};
 
 use crate::cluster_dir::{held, is_lost};
 use crate::process::Identity;
@@ -25,13 +25,24 @@ use crate::unlisted;
 pub(crate) const KEY_ERROR_FILE: &str = "disk-key-error";
 /// The file in a container node's directory with the fingerprint that the node last reported.
 pub(crate) const KEY_ID_FILE: &str = "disk-key-id";
+/// The same for the other keys that open its disk.
+pub(crate) const OTHER_KEY_IDS_FILE: &str = "other-disk-key-ids";
 
-/// The fingerprint of the master key that the disk of `node` needs, if that is known.
-pub(crate) fn key_id(dir: &Path, node: &Node) -> Option<String> {
+/// The master keys that open the disk of `node`, if they are known.
+pub(crate) fn key_ids(dir: &Path, node: &Node) -> Option<KeyIds> {
     node.disk_key.as_ref()?;
     let own = node_dir(dir, node.id);
-    let local = key_id_of(&own.join("data")).ok().flatten();
-    local.or_else(|| std::fs::read_to_string(own.join(KEY_ID_FILE)).ok())
+    let local = key_ids_of(&own.join("data")).ok().flatten();
+    local.or_else(|| {
+        let current = std::fs::read_to_string(own.join(KEY_ID_FILE)).ok()?;
+        let others = std::fs::read_to_string(own.join(OTHER_KEY_IDS_FILE));
+        Some(KeyIds::parse(&current, &others.unwrap_or_default()))
+    })
+}
+
+/// The fingerprint of the master key that the disk of `node` uses, if that is known.
+pub(crate) fn key_id(dir: &Path, node: &Node) -> Option<String> {
+    key_ids(dir, node).map(|ids| ids.current)
 }
 
 /// Why `node` cannot start, if its key is missing or wrong.
@@ -44,13 +55,24 @@ pub(crate) fn key_error(dir: &Path, node: &Node) -> Option<String> {
 /// # Errors
 /// Fails if the directory cannot be read.
 pub fn list_disks(dir: &Path, spec: &Spec, shard: u16) -> anyhow::Result<Vec<NodeDisk>> {
+    let disk = |node: u64, ids: Option<KeyIds>, retired: bool| {
+        let key_id = ids.as_ref().map(|ids| ids.current.clone());
+        let ids = ids.unwrap_or_default();
+        NodeDisk {
+            shard,
+            node,
+            encrypted: key_id.is_some(),
+            key_id,
+            previous_key_ids: ids.previous,
+            missing_key_ids: ids.missing,
+            retired,
+            error: None,
+        }
+    };
     let describe = |dir: &Path, node: &Node, retired: bool| NodeDisk {
-        shard,
-        node: node.id,
         encrypted: node.disk_key.is_some(),
-        key_id: key_id(dir, node),
-        retired,
         error: key_error(dir, node).filter(|_| !retired),
+        ..disk(node.id, key_ids(dir, node), retired)
     };
 
     // A lost disk gets no new key, and its node is replaced anyway.
@@ -63,15 +85,7 @@ pub fn list_disks(dir: &Path, spec: &Spec, shard: u16) -> anyhow::Result<Vec<Nod
     }
 
     for (node, data) in unlisted::list(dir, spec)? {
-        let key_id = key_id_of(&data).ok().flatten();
-        disks.push(NodeDisk {
-            shard,
-            node,
-            encrypted: key_id.is_some(),
-            key_id,
-            retired: true,
-            error: None,
-        });
+        disks.push(disk(node, key_ids_of(&data).ok().flatten(), true));
     }
     Ok(disks)
 }
@@ -137,8 +151,8 @@ pub fn delete_unencrypted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<Replace
     Ok(remaining)
 }
 
-/// Changes the local disks on which no node runs to the current one of `keys`. Running nodes do
-/// that themselves. Blocks.
+/// Makes the local disks on which no node runs follow `keys`. Running nodes do that themselves.
+/// Blocks.
 ///
 /// # Errors
 /// Returns the last failure, such as a disk that none of `keys` opens.

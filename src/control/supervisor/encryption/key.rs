@@ -1,6 +1,7 @@
 //! Names the place from which a cluster's master keys are read, and caches them.
 //!
-//! Invariant: [`DiskKey::latest`] never waits, so a key service that hangs delays no repair.
+//! Invariant: [`DiskKey::latest`] never waits, so a key service that hangs delays no repair. It
+//! returns only keys on which two reads in a row have agreed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -103,11 +104,26 @@ impl DiskKey {
     /// Like [`DiskKey::outside`], and also reads the keys. Blocks.
     ///
     /// # Errors
-    /// Also fails if the keys are unavailable or invalid.
+    /// Also fails if the keys are unavailable, invalid or unstable.
     pub fn checked(&self, dir: &Path) -> anyhow::Result<(DiskKey, Keys)> {
         let key = self.outside(dir)?;
-        let keys = key.source().read()?;
+        let keys = key.source().read_stable()?;
         Ok((key, keys))
+    }
+
+    /// Refuses a command that [`DiskKey::latest`] has found to be unstable, unless it has been
+    /// corrected since. Blocks only in that case, in which the key service has just responded.
+    ///
+    /// # Errors
+    /// Fails if the keys are still unstable.
+    pub fn refuse_unstable(&self) -> Result<(), Error> {
+        let is_unstable = |error: &Error| matches!(error, Error::Unstable { .. });
+        if !matches!(self.latest(), Some(Err(error)) if is_unstable(&error)) {
+            return Ok(());
+        }
+
+        let error = self.source().read_stable().err();
+        error.filter(is_unstable).map_or(Ok(()), Err)
     }
 
     /// The result of the last read, or `None` until the first has finished. Starts another read in
@@ -126,14 +142,25 @@ impl DiskKey {
 
         if is_due && !cached.is_reading {
             let key = self.clone();
+            let known = cached.result.clone().and_then(|(_, result)| result.ok());
             let read = move || {
-                let result = Some((Instant::now(), key.source().read().map_err(Arc::new)));
+                let result = Some((Instant::now(), key.read_after(known).map_err(Arc::new)));
                 let is_reading = false;
                 CACHE.lock().insert(key, Cached { result, is_reading });
             };
             cached.is_reading = std::thread::Builder::new().spawn(read).is_ok();
         }
         cached.result.as_ref().map(|(_, result)| result.clone())
+    }
+
+    /// Reads the keys, and confirms them unless they are the `known` ones. Blocks.
+    fn read_after(&self, known: Option<Keys>) -> Result<Keys, Error> {
+        let source = self.source();
+        let keys = source.read()?;
+        if known.as_ref() == Some(&keys) {
+            return Ok(keys);
+        }
+        source.confirm(keys)
     }
 }
 

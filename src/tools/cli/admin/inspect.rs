@@ -47,8 +47,10 @@ fn id_or_dash(id: u64) -> String {
 /// Converts a node's status to JSON.
 fn status_json(node: &Node) -> Value {
     let s = &node.status;
+    let keys = node.disk_keys.clone().unwrap_or_default();
     json!({
-        "disk_key_id": node.disk_key_id,
+        "disk_key_id": keys.current, "previous_disk_key_ids": keys.previous,
+        "missing_disk_key_ids": keys.missing,
         "id": s.id, "addr": node.addr, "cluster_id": s.cluster_id, "role": s.role, "state": s.state, "term": s.term,
         "leader": s.leader, "serving": s.serving, "epoch": s.epoch, "last_log": s.last_log, "committed": s.committed,
         "applied": s.applied, "durable": s.durable, "snapshot": s.snapshot, "purged": s.purged,
@@ -58,15 +60,25 @@ fn status_json(node: &Node) -> Value {
     })
 }
 
-/// Lists the disk key of each node, unless none is encrypted.
+/// Lists the disk keys of each node, unless none is encrypted, and warns of those that are missing.
 fn disk_keys(statuses: &ClusterStatus) -> Option<String> {
+    let describe = |node: &Node| {
+        let id = node.status.id;
+        let Some(keys) = &node.disk_keys else {
+            return format!("node {id} is not encrypted");
+        };
+        let others: String = keys.others().map(|other| format!(" and {other}")).collect();
+        format!("node {id} has {}{others}", keys.current)
+    };
+
     let nodes = statuses.nodes.values();
-    let keys = nodes.clone().map(|node| match node.disk_key_id.as_str() {
-        "" => format!("node {} is not encrypted", node.status.id),
-        key_id => format!("node {} has {key_id}", node.status.id),
-    });
-    let has_key = nodes.clone().any(|node| !node.disk_key_id.is_empty());
-    has_key.then(|| keys.collect::<Vec<_>>().join(", "))
+    let encrypted: Vec<_> = nodes.clone().flat_map(|node| &node.disk_keys).collect();
+    let mut text = nodes.map(describe).collect::<Vec<_>>().join(", ");
+    let missing = encrypted.iter().flat_map(|keys| &keys.missing);
+    if let Some(warning) = pontoon_disk_key::missing_keys_warning(missing) {
+        text.push_str(&format!("\nwarning: {warning}"));
+    }
+    (!encrypted.is_empty()).then_some(text)
 }
 
 fn member_json(m: &Member) -> Value {

@@ -13,6 +13,7 @@ use pontoon_admin_client::region;
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_common::input;
 use pontoon_config as config;
+use pontoon_disk_key::KeyIds;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_proto::{Empty, StatusReply};
@@ -149,8 +150,8 @@ pub(crate) struct Cluster {
 pub(crate) struct Node {
     pub client: Client,
     pub status: StatusReply,
-    /// The fingerprint of the node's disk key. Empty if its disk is not encrypted.
-    pub disk_key_id: String,
+    /// The keys that open the node's disk, if that is encrypted.
+    pub disk_keys: Option<KeyIds>,
     /// The peer address at which the node was reached.
     pub addr: String,
 }
@@ -171,14 +172,15 @@ impl Cluster {
             .map_err(|e| e.reason)?;
         let request = async {
             let reply = client.status(Empty {}).await?;
-            let key_id = pontoon_proto::disk_key_id(&reply).to_owned();
-            Ok(reply.map(|status| (status, key_id)))
+            let others = reply.metadata().get(KeyIds::METADATA);
+            let disk_keys = KeyIds::reported(pontoon_proto::disk_key_id(&reply), others);
+            Ok(reply.map(|status| (status, disk_keys)))
         };
-        let (status, disk_key_id) = self.call(request).await.map_err(|e| format!("{e:#}"))?;
+        let (status, disk_keys) = self.call(request).await.map_err(|e| format!("{e:#}"))?;
         Ok(Node {
             client,
             status,
-            disk_key_id,
+            disk_keys,
             addr: addr.to_string(),
         })
     }

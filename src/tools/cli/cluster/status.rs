@@ -45,6 +45,8 @@ pub(super) async fn print_status(output: Output, dir: &Path) -> anyhow::Result<E
     if let Some(status) = super::encryption::status(dir)? {
         let text = super::encryption::describe(dir, &status);
         lines.push(format!("  disks       {text}"));
+        let warning = pontoon_disk_key::missing_keys_warning(status.missing_key_ids());
+        lines.extend(warning.map(|warning| format!("  warning: {warning}")));
         document["encryption"] = json!(status);
     }
 

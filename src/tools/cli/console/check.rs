@@ -16,6 +16,7 @@ use pontoon_console_controller::integrations::NotIncluded;
 use pontoon_console_db::Store;
 use pontoon_console_provisioning::catalog;
 use pontoon_console_provisioning::provider::PortRange;
+use pontoon_disk_key::Error as KeyError;
 use pontoon_net::tls::ca::{Authority, CA_CERT, CA_KEY};
 use pontoon_net::tls::check;
 use pontoon_net::tls::files::{self, Pair};
@@ -32,6 +33,13 @@ pub(super) fn all(args: &Args, integrations: &Integrations) -> anyhow::Result<()
             !preflight::is_in_use(addr) || lock_file::held(&args.dir.join("lock")),
             "{flag}: another process listens on {addr}; stop it or choose another address"
         );
+    }
+
+    // A key service that is down is no fault of the configuration.
+    if let Some(key @ DiskKey::Command(_)) = args.disk_key()?
+        && let Err(error @ KeyError::Unstable { .. }) = key.source().read_stable()
+    {
+        return Err(error.into());
     }
     advisable(args)
 }
