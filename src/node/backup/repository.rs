@@ -506,7 +506,7 @@ impl Repository {
 
         let sealed = Bytes::from(manifest.seal_with(&self.key, data)?);
         let name = Manifest::name_of(manifest.number);
-        conditional::create(&*self.store, &self.path_of(&name), sealed.clone().into()).await?;
+        conditional::create(&*self.store, &self.path_of(&name), sealed.clone()).await?;
         if let Err(error) = self.put_side(Side::Copy, &name, sealed).await {
             postpone_copy(&name, &error);
         }

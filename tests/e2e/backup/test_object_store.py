@@ -172,6 +172,23 @@ def test_a_store_without_conditional_writes_is_reported(archive):
     assert refused.returncode == 1 and "does not support conditional writes" in refused.stderr
 
 
+def test_a_conditional_write_may_succeed_although_the_store_reports_a_failure(archive):
+    bucket, respond = archive.bucket, archive.bucket.respond
+    failed = set()
+
+    def fail_after_the_first_write(method, key, query, *rest):
+        response = respond(method, key, query, *rest)
+        if method != "PUT" or query or key in failed:
+            return response
+        failed.add(key)
+        return 500, b"", {}
+
+    bucket.respond = fail_after_the_first_write
+    archive.run("take")
+    assert any(key.endswith("/key") for key in failed)
+    assert len(archive.run("list")["manifests"]) == 1
+
+
 def test_the_console_reports_a_store_that_ignores_conditional_writes(
     new_console, new_bucket, monkeypatch
 ):

@@ -4,8 +4,9 @@
 //! Some S3-compatible stores accept the condition and ignore it. Backups to such a store continue
 //! with a warning, because an archive with one writer is still correct, and is better than none.
 
+use bytes::Bytes;
 use object_store::path::Path;
-use object_store::{ObjectStore, PutMode, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::{Error, Repository};
 
@@ -15,8 +16,39 @@ const PROBE: &str = "conditional-write-probe";
 /// How the store's client reports a store that rejects the condition's header.
 const STATUS_NOT_IMPLEMENTED: &str = "status code: 501";
 
-/// Stores an object unless one of that name exists.
+/// Stores an object unless another of that name exists.
+///
+/// A store can create the object and still report a failure. Its client then repeats the request,
+/// which is refused. An existing object with the same `content` therefore counts as created.
 pub(super) async fn create(
+    store: &dyn ObjectStore,
+    location: &Path,
+    content: Bytes,
+) -> Result<(), Error> {
+    match put_if_absent(store, location, content.clone().into()).await {
+        Err(Error::Store(object_store::Error::AlreadyExists { .. }))
+            if has_content(store, location, &content).await? =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+async fn has_content(
+    store: &dyn ObjectStore,
+    location: &Path,
+    content: &[u8],
+) -> Result<bool, Error> {
+    let found = match store.get(location).await {
+        // A store also refuses a request that overlaps another writer's unfinished one.
+        Err(object_store::Error::NotFound { .. }) => return Ok(false),
+        found => found?,
+    };
+    Ok(found.meta.size == content.len() as u64 && found.bytes().await? == content)
+}
+
+async fn put_if_absent(
     store: &dyn ObjectStore,
     location: &Path,
     content: PutPayload,
@@ -51,7 +83,7 @@ pub async fn probe_store(repository: &Repository) -> Result<Option<String>, Erro
     // The first attempt may create the object. The second must then be refused.
     let location = repository.path_of(PROBE);
     for _ in 0..2 {
-        match create(&*repository.store, &location, PutPayload::new()).await {
+        match put_if_absent(&*repository.store, &location, PutPayload::new()).await {
             Err(Error::Store(object_store::Error::AlreadyExists { .. })) => return Ok(None),
             created => created?,
         }
@@ -63,4 +95,28 @@ pub async fn probe_store(repository: &Repository) -> Result<Option<String>, Erro
          console, operator or backup command write to this archive"
             .into(),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_another_writers_object_is_a_conflict() {
+        let store = InMemory::new();
+        let location = Path::from("key");
+        create(&store, &location, "ours".into()).await.unwrap();
+        create(&store, &location, "ours".into()).await.unwrap();
+
+        for other in ["them", "longer"] {
+            let error = create(&store, &location, other.into()).await.unwrap_err();
+            assert!(matches!(
+                error,
+                Error::Store(object_store::Error::AlreadyExists { .. })
+            ));
+        }
+        assert!(has_content(&store, &location, b"ours").await.unwrap());
+    }
 }
