@@ -316,8 +316,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 }
                 Event::Needs(need) => {
                     self.may_be_http = false;
-                    self.router = None;
-                    if !self.commit_early_replies().await {
+                    if !self.end_router().await || !self.commit_early_replies().await {
                         break;
                     }
                     if let Some(shards) = server.live.shards() {

@@ -36,6 +36,8 @@ pub(crate) enum Choice {
 pub(crate) struct ClientDurability {
     choice: AtomicU8,
     exposed: AtomicBool,
+    /// The same for the writes of other shards, which only this node's router keeps track of.
+    exposed_elsewhere: AtomicBool,
 }
 
 impl ClientDurability {
@@ -51,14 +53,18 @@ impl ClientDurability {
         self.choice.store(choice as u8, Relaxed);
     }
 
-    /// Whether the client may have seen uncommitted writes, which would be lost if this primary
-    /// failed.
+    /// Whether the client may have seen uncommitted writes, whose loss nobody would report to it if
+    /// this primary failed.
     pub(crate) fn is_exposed(&self) -> bool {
-        self.exposed.load(Relaxed)
+        self.exposed.load(Relaxed) || self.exposed_elsewhere.load(Relaxed)
     }
 
     pub(crate) fn set_exposed(&self, exposed: bool) {
         self.exposed.store(exposed, Relaxed);
+    }
+
+    pub(crate) fn set_exposed_elsewhere(&self, exposed: bool) {
+        self.exposed_elsewhere.store(exposed, Relaxed);
     }
 }
 

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from harness import wait_for
-from resp import CLOSED, Resp3, encode
+from resp import CLOSED, Connection, Resp3, encode
 from shards import KEYS, Sharded, suspended
 from suspension import suspend
 
@@ -23,7 +23,7 @@ UNAVAILABLE = "-CLUSTERDOWN shard 1 is unavailable"
 @pytest.fixture(scope="module")
 def shards(tmp_path_factory):
     directory = tmp_path_factory.mktemp("router") / "service"
-    sharded = Sharded(directory, "business", 2, ["--unrestricted"])
+    sharded = Sharded(directory, "business", 2, ["--unrestricted", "--set=async_lag_ms=10000"])
     try:
         sharded.start()
         yield sharded
@@ -160,6 +160,49 @@ def test_a_cache_is_invalidated_soon_after_a_hung_primary_is_replaced(service):
             assert caching.call("GET", FAR) == "new"
             # Waiting for the old primary to time out would take three seconds from its pause.
             assert time.monotonic() - written < 1.5
+
+
+def asynchronous_client(shard, node):
+    """A connection to one `node` of shard 0, whose next write to shard 1 is answered early."""
+    status = shard.status()
+    client = Connection(shard.port(node), status["ca"])
+    assert client.call("AUTH", status["password"]) == "+OK"
+    assert client.call("CLIENT", "DURABILITY", "ASYNC") == "+OK"
+    assert client.call("SET", FAR, "committed") == "+OK"
+    return contextlib.closing(client)
+
+
+def test_a_switchover_keeps_clients_whose_writes_another_shard_has_committed(service):
+    near = service.shards[0]
+    with (
+        asynchronous_client(near, near.primary()) as direct,
+        asynchronous_client(near, near.standby()) as forwarded,
+    ):
+        near.switch_over(near.standby())
+        assert direct.call("GET", FAR) == forwarded.call("GET", FAR) == "committed"
+
+
+def test_a_switchover_remembers_the_uncommitted_writes_of_another_shard(service):
+    near, far = service.shards
+    primary = far.primary()
+    with (
+        asynchronous_client(near, near.primary()) as direct,
+        asynchronous_client(near, near.standby()) as forwarded,
+        suspended(far, far.nodes("standby") + far.nodes("witness")),
+    ):
+        clients = direct, forwarded
+        for client in clients:
+            client.send("SET", FAR, "uncommitted")
+        assert [client.reply() for client in clients] == ["+OK"] * 2
+
+        near.switch_over(near.standby())
+        for client in clients:
+            client.send("SET", NEAR, "depends on the other write")
+        wait_for("the new primary", lambda: near.client().incr(f"{{{NEAR}}}probe"))
+
+        os.kill(primary["pid"], signal.SIGKILL)
+        assert [client.reply() for client in clients] == [CLOSED] * 2
+        assert near.client().get(NEAR) is None
 
 
 @contextlib.contextmanager

@@ -1,9 +1,11 @@
 //! A connection's part in a service with shards: it passes a plain client's requests to its router,
 //! ends a routed session, answers pings, and ends the subscriptions of slots that have moved.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
@@ -20,6 +22,9 @@ use crate::pending_replies::PendingReplies;
 use crate::pubsub::Kind;
 use crate::shards::router::{Declined, Router, Start, UNSERVED};
 use crate::{Server, Session, shards};
+
+/// How long a session that leaves this node waits for the other shards to commit its writes.
+const ROUTED_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a request that dispatch has left to other shards, or queues its procedure.
 #[cold]
@@ -108,6 +113,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return false;
         };
 
+        // A forwarding node resumes its session only once it has learned of the commits.
+        if self.state_sender.is_some() && !self.server.engine.leading() && !router.has_pending() {
+            router.retire_exposed();
+        }
+
         let had_procedure = router.has_procedure();
         let is_pushing = !self.pushing.is_empty();
         let has_replies = router.collect(&self.session, &mut self.replies, is_pushing, cx);
@@ -120,6 +130,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.count_blocked(is_blocked);
         }
         has_replies
+    }
+
+    /// Before the session leaves this node, waits until the other shards have committed the writes
+    /// that the client has seen. Returns false if some may be lost instead.
+    pub(super) async fn end_router(&mut self) -> bool {
+        let Some(router) = self.router.take() else {
+            return true;
+        };
+
+        let client = &self.session.client;
+        let committed = poll_fn(|cx| router.poll_committed(client, cx));
+        let committed = Box::pin(tokio::time::timeout(ROUTED_COMMIT_TIMEOUT, committed));
+        let is_committed = committed.await.unwrap_or(false);
+        client.durability.set_exposed_elsewhere(!is_committed);
+        is_committed
     }
 
     /// Ends a routed session, and reports to its router that no unanswered request has run.

@@ -16,6 +16,7 @@
 //! - The parts of a read of all shards run under one map, so they cover each slot exactly once.
 //! - No request waits for a shard that is known to be unavailable, and none of its parts is sent.
 //! - A write that may have run is never sent again. The client's connection is closed instead.
+//! - A session leaves this node only after the shards have committed the writes that it has seen.
 
 mod cork;
 mod forwarding;
@@ -59,6 +60,7 @@ use self::sessions::Sessions;
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::{Shards, coordinator, guests};
+use crate::clients::Client;
 use crate::conn::lock_or_retry;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::pending_replies::PendingReplies;
@@ -555,6 +557,18 @@ impl Router {
         }
         self.retry_timer = (!is_first).then(|| Box::pin(tokio::time::sleep(RETRY_INTERVAL)));
         Poll::Ready(())
+    }
+
+    /// Starts to end the routed sessions that may have acknowledged uncommitted writes.
+    pub(crate) fn retire_exposed(&self) {
+        self.sessions.lock().retire_exposed();
+    }
+
+    /// Ends the routed sessions. Becomes ready with true once their shards have committed all that
+    /// they acknowledged, or with false if some of it may be lost.
+    pub(crate) fn poll_committed(&self, client: &Client, cx: &mut Context<'_>) -> Poll<bool> {
+        debug_assert!(!self.has_pending());
+        self.sessions.lock().poll_committed(client, cx)
     }
 
     fn poll_upstreams(&mut self, session: &Session, cx: &mut Context<'_>) {

@@ -11,6 +11,7 @@ use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::Proto;
 
 use super::upstream::{Answer, Upstream};
+use crate::clients::Client;
 use crate::dispatch::steps::Step;
 use crate::shards::Shards;
 use crate::{Server, Session, forward};
@@ -141,5 +142,34 @@ impl Sessions {
             }
             false
         });
+
+        let is_exposed = self.upstreams.iter().any(|upstream| upstream.is_exposed);
+        client.durability.set_exposed_elsewhere(is_exposed);
+    }
+
+    /// A retired session is shut down, and its shard confirms that only after the commit.
+    pub(super) fn retire_exposed(&mut self) {
+        for upstream in &mut self.upstreams {
+            upstream.is_current &= !upstream.is_exposed;
+        }
+    }
+
+    /// See [`super::Router::poll_committed`].
+    pub(super) fn poll_committed(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<bool> {
+        self.upstreams.retain(|upstream| upstream.is_exposed);
+        self.retire_exposed();
+
+        let mut may_be_lost = client.killed();
+        self.upstreams.retain_mut(|upstream| {
+            let end = upstream.poll_end(client, cx);
+            may_be_lost |= matches!(end, Poll::Ready(Answer::Unknown));
+            end.is_pending()
+        });
+
+        if may_be_lost || self.upstreams.is_empty() {
+            Poll::Ready(!may_be_lost)
+        } else {
+            Poll::Pending
+        }
     }
 }
