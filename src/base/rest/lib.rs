@@ -13,7 +13,7 @@ mod url;
 
 use pontoon_common::limits::ARGS_MAX;
 
-pub use opening::{is_http, refusal};
+pub use opening::{has_request_line, is_http, refusal};
 pub use request::{EXPANSION_MAX, Kind, Request, parse};
 pub use response::{Encoder, Format, KEEPALIVE_EVENT, error_body};
 pub use url::token;

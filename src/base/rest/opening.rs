@@ -25,11 +25,18 @@ pub fn is_http(first_bytes: &[u8]) -> Option<bool> {
         return Some(false);
     }
 
-    let Some(end) = memchr::memchr(b'\n', bytes) else {
+    if !bytes.contains(&b'\n') {
         return (bytes.len() == FIRST_LINE_LEN_MAX).then_some(true);
-    };
-    let line = bytes[..end].trim_ascii_end();
-    Some(line.ends_with(b" HTTP/1.1") || line.ends_with(b" HTTP/1.0"))
+    }
+    Some(has_request_line(bytes))
+}
+
+/// Whether the first line is complete, and ends in a version of HTTP.
+pub fn has_request_line(first_bytes: &[u8]) -> bool {
+    memchr::memchr(b'\n', first_bytes).is_some_and(|end| {
+        let line = first_bytes[..end].trim_ascii_end();
+        line.ends_with(b" HTTP/1.1") || line.ends_with(b" HTTP/1.0")
+    })
 }
 
 /// Returns a whole response that reports an error and ends the connection. `status` is a code with

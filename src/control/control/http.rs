@@ -11,6 +11,9 @@ use utoipa::ToSchema;
 /// The name of the setting that makes a service answer HTTP requests.
 pub const SETTING: &str = "http";
 
+/// The variable in which Node.js and Bun expect the file of a CA that they do not know.
+pub const NODE_CA_VARIABLE: &str = "NODE_EXTRA_CA_CERTS";
+
 /// The details that a client needs to send commands over HTTP, while the setting `http` is on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HttpAccess {

@@ -340,8 +340,11 @@ impl StatusFile {
 
         let assignment = |(name, value): (&str, &str)| format!("{name}={}", quoted(value));
         let [url, token] = access.variables().map(assignment);
-        let curl = access.curl(&quoted(&self.ca.display().to_string()));
-        format!("\n  HTTP        {url}\n              {token}\n  curl        {curl}")
+        let ca = self.ca.display().to_string();
+        let node_ca = assignment((http::NODE_CA_VARIABLE, &ca));
+        let curl = access.curl(&quoted(&ca));
+        let variables = [url, token, node_ca].join("\n              ");
+        format!("\n  HTTP        {variables}\n  curl        {curl}")
     }
 }
 

@@ -20,6 +20,13 @@ def run_example(command, directory):
     return json.loads(output)
 
 
+def ping_from_node(url, token, ca_file, directory):
+    """Sends PING as Upstash's SDK does, with `fetch`."""
+    script = f"""fetch("{url}/ping", {{ headers: {{ Authorization: "Bearer {token}" }} }})
+        .then((response) => response.text()).then(console.log)"""
+    return run_example(f"NODE_EXTRA_CA_CERTS={ca_file} node -e '{script}'", directory)
+
+
 def example_in(text):
     return re.search(r"curl --cacert .*", text).group()
 
@@ -57,6 +64,8 @@ def test_the_console_shows_a_working_url_and_token(new_console, tmp_path):
     for text in (revealed.text, shown.replace(" ", "")):
         assert f"UPSTASH_REDIS_REST_URL{url}" in text
         assert f"UPSTASH_REDIS_REST_TOKEN{token}" in text
+        [ca_file] = re.findall(r"NODE_EXTRA_CA_CERTS(\S+?\.pem)", text)
+        assert ping_from_node(url, token, ca_file, tmp_path) == PONG
 
     # The token is hidden wherever the password is.
     assert token not in me.get(path).source
@@ -79,4 +88,5 @@ def test_a_cluster_prints_a_working_url_and_token(new_cluster, tmp_path):
     text = pontoon("dev", "status", "--dir", cluster.dir).stdout
     assert f"UPSTASH_REDIS_REST_URL={details['url']}\n" in text
     assert f"UPSTASH_REDIS_REST_TOKEN={details['token']}\n" in text
+    assert f"NODE_EXTRA_CA_CERTS={cluster.status()['ca']}\n" in text
     assert run_example(example_in(text), tmp_path) == PONG

@@ -1,11 +1,14 @@
 """The logins, limits and secrets of HTTP connections to one node."""
 
 import contextlib
+import http.client
+import ssl
 
 import pytest
 
 from harness import Cluster, metrics, wait_for
 from http_clients import HttpClient, check_refusals, read_status
+from nginx import Nginx
 
 MIB = 1 << 20
 
@@ -136,8 +139,28 @@ def test_turning_http_off_applies_to_open_connections(admin, client):
     assert client.call("PING") == "PONG"
     with setting(admin, "http", "no"):
         assert client.post("/ping")[0] == 403
-        with pytest.raises(OSError):
-            client.post("/ping")
+
+        # That response has closed the connection, so this request opens another.
+        status, body = client.post("/ping")
+        assert status == 403 and "set `http` to yes" in body["error"]
+
+
+def test_an_inline_command_is_not_taken_for_http_while_that_is_off(cluster, admin):
+    with setting(admin, "http", "no"), cluster.socket() as sock:
+        sock.sendall(f"GET /key\r\nAUTH {cluster.status()['password']}\r\nGET /key\r\n".encode())
+        with sock.makefile("rb") as replies:
+            assert [replies.readline()[:5] for _ in range(3)] == [b"-NOAU", b"+OK\r\n", b"$-1\r\n"]
+
+
+def test_messages_pass_default_nginx_at_once(cluster, admin, launch):
+    proxy = launch(Nginx, cluster.port())
+    context = ssl.create_default_context(cafile=proxy.ca)
+    connection = http.client.HTTPSConnection("localhost", proxy.port, timeout=20, context=context)
+    with contextlib.closing(connection):
+        token = {"Authorization": f"Bearer {cluster.status()['password']}"}
+        connection.request("POST", "/subscribe/proxied", headers=token)
+        wait_for("the subscriber", lambda: admin.publish("proxied", "hello"))
+        assert b"data: message,proxied,hello\n" in iter(connection.getresponse().readline, b"")
 
 
 def test_turning_http_off_ends_subscriptions(admin, client):

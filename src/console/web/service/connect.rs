@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use maud::{Markup, html};
 
 use pontoon_console_provisioning::Error;
-use pontoon_control::http::HttpAccess;
+use pontoon_control::http::{HttpAccess, NODE_CA_VARIABLE};
 use pontoon_control::model::{Connection, Health, Overview, Role, Service};
 
 use crate::layout::{PageResult, copy_button, error_response};
@@ -116,12 +116,18 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
             }
             @if serves_http {
                 h3 { "Redis over HTTP" }
-                p.hint { "Upstash's SDKs read these variables. Edge runtimes need a public CA." }
+                p.hint {
+                    "Upstash's SDKs read the URL and the token. To make Node.js trust the downloaded "
+                    "CA certificate, set " code { (NODE_CA_VARIABLE) } " before it starts; a "
+                    code { ".env" } " file is read too late. Edge runtimes need a public CA."
+                }
                 dl.connection {
                     @for ((name, real), (_, masked)) in variables {
                         dt { (name) }
                         dd { code { (text(name, real, masked)) } (copy(name, real, masked)) }
                     }
+                    dt { (NODE_CA_VARIABLE) }
+                    dd { code { (ca_file) } (copy_button(&ca_file, NODE_CA_VARIABLE)) }
                 }
             }
             h3 { "Test the connection" }

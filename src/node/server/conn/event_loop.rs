@@ -351,16 +351,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         Continue(true)
     }
 
-    /// Returns whether the first bytes are an HTTP request that this node serves.
+    /// Returns whether the first bytes are an HTTP request.
     #[cold]
     fn detect_http(&mut self) -> bool {
         let verdict = pontoon_rest::is_http(&self.input);
         self.may_be_http = verdict.is_none();
+        if !self.server.live.serves_http() {
+            // The response names the setting. Anything but a whole request line stays a command.
+            return verdict == Some(true) && pontoon_rest::has_request_line(&self.input);
+        }
 
         // The inline command `GET /key` cannot run before a login, so a method and a path suffice
         // then. The timeout for headers thus covers the rest of the line.
         let is_likely = || !self.session.login.authenticated && self.input.contains(&b'/');
-        verdict.unwrap_or_else(is_likely) && self.server.live.serves_http()
+        verdict.unwrap_or_else(is_likely)
     }
 
     /// Whether a request is blocked or runs on the slow-script worker.

@@ -8,6 +8,8 @@ use hyper::StatusCode;
 pub(super) enum Failure {
     #[error("ERR HTTP is turned off for this service; set `http` to yes")]
     TurnedOff,
+    #[error("LOADING the node is loading its data and settings; try again later")]
+    Loading,
     #[error("ERR HTTP clients cannot follow redirections between shards; set `redirect` to no")]
     Redirects,
     #[error("ERR this HTTP method is not supported; use GET, HEAD, POST or PUT")]
@@ -61,6 +63,7 @@ impl Failure {
             Failure::TooSlow => StatusCode::REQUEST_TIMEOUT,
             Failure::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Failure::Login(_)
+            | Failure::Loading
             | Failure::NoMemory
             | Failure::TooManyClients
             | Failure::NotStarted

@@ -17,6 +17,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
 
 use pontoon_common::memory::{self, pressure};
+use pontoon_engine::Role;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Categories, Control, Flags, Properties};
 use pontoon_rest::{EXPANSION_MAX, Encoder, Format, Kind};
@@ -83,7 +84,13 @@ fn interruption(connection: &Connection) -> Failure {
 async fn run(connection: &Connection, head: &Parts, body: Incoming) -> Result<Replies, Failure> {
     let live = &connection.server.live;
     if !live.serves_http() {
-        return Err(Failure::TurnedOff);
+        // A restarted node may have yet to load the setting.
+        let is_loading = connection.server.engine.locked().await.role == Role::Loading;
+        return Err(if is_loading {
+            Failure::Loading
+        } else {
+            Failure::TurnedOff
+        });
     }
     if !matches!(
         head.method,

@@ -26,6 +26,7 @@ use crate::limits::{
 };
 
 static SYNC_TOKEN: HeaderName = HeaderName::from_static("upstash-sync-token");
+static PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// The size of the pieces of a streamed response.
 const CHUNK_LEN: usize = 16 * 1024;
@@ -127,6 +128,10 @@ pub(super) fn of_replies(
     set(&mut headers, header::CACHE_CONTROL, "no-store");
     if replies.kind == Kind::Events || connection.should_reconnect() {
         set(&mut headers, header::CONNECTION, "close");
+    }
+    if replies.kind == Kind::Events {
+        // nginx would otherwise hold back the messages until they fill its buffer.
+        set(&mut headers, PROXY_BUFFERING.clone(), "no");
     }
 
     // Every read sees all earlier writes, so the token only has to identify the response.

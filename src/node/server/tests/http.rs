@@ -65,6 +65,27 @@ fn the_first_line_decides_the_protocol_even_if_it_arrives_in_parts() {
 }
 
 #[test]
+fn a_request_is_told_that_http_is_off_unless_the_node_is_loading() {
+    run(async {
+        let node = TestNode::new(false);
+        let answer = async |request: &str| {
+            let mut client = connect(&node);
+            node.server.live.http.store(false, Relaxed);
+            send(&mut client, request).await;
+            line(&mut client).await
+        };
+        let request = "GET /ping HTTP/1.1\r\n\r\n";
+
+        node.server.engine.locked().await.role = pontoon_engine::Role::Loading;
+        assert!(answer(request).await.starts_with("HTTP/1.1 503"));
+
+        node.lead(1, 1);
+        assert!(answer(request).await.starts_with("HTTP/1.1 403"));
+        assert_eq!(answer("GET /ping\r\n").await, "$-1");
+    });
+}
+
+#[test]
 fn a_pipelined_request_follows_a_response_that_filled_the_socket() {
     run(async {
         let node = TestNode::new(false);

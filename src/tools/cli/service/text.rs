@@ -6,7 +6,7 @@ use pontoon_common::time::stamp;
 use pontoon_console_provisioning::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::encryption::{EncryptionState, EncryptionStatus};
-use pontoon_control::http::HttpAccess;
+use pontoon_control::http::{HttpAccess, NODE_CA_VARIABLE};
 use pontoon_control::tiering::TieringStatus;
 use pontoon_term::table;
 
@@ -174,9 +174,11 @@ fn format_http(overview: &Json, id: &str) -> String {
         return String::new();
     };
 
-    let variables = access.variables();
+    let ca_file = format!("{id}-ca.pem");
+    let [url, token] = access.variables();
+    let variables = [url, token, (NODE_CA_VARIABLE, &ca_file)];
     let lines = variables.map(|(name, value)| format!("{name}  {value}\n"));
-    let curl = access.curl(&format!("{id}-ca.pem"));
+    let curl = access.curl(&ca_file);
     format!("{}Test HTTP  {curl}\n", lines.concat())
 }
 
