@@ -2,11 +2,13 @@
 //!
 //! A command's result goes to standard output, and everything else to standard error.
 
+mod lines;
 pub mod progress;
 mod table;
 
 use clap::ValueEnum;
 
+pub use lines::write_line;
 pub use table::table;
 
 /// The format of a command's result.
@@ -60,12 +62,11 @@ pub fn print(
     text: impl FnOnce() -> String,
     json: impl FnOnce() -> serde_json::Value,
 ) {
-    use std::io::Write;
     let result = match output {
         Output::Text => text(),
         Output::Json => json().to_string(),
     };
-    let _ = writeln!(std::io::stdout(), "{}", result.trim_end());
+    let _ = write_line(std::io::stdout(), output, result.trim_end());
 }
 
 /// Builds a Tokio runtime with `threads` worker threads.

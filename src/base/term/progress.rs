@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
+use pontoon_common::printable::printable;
+
 /// Maximum number of times per second that the progress line is redrawn.
 const REDRAWS_PER_SECOND: u8 = 5;
 /// The time between two lines of progress in a pipe or a log file.
@@ -32,7 +34,7 @@ impl Progress {
     /// Adds to the count, and shows `detail` after it.
     pub fn advance(&self, count: u64, detail: impl FnOnce() -> String) {
         if !self.0.is_hidden() {
-            self.0.set_message(detail());
+            self.0.set_message(printable(&detail()).into_owned());
             self.0.inc(count);
         }
     }
@@ -61,15 +63,15 @@ pub async fn reported<T>(
         }
         match describe() {
             text if text.is_empty() => {}
-            text if line.is_hidden() => eprintln!("{prefix}: {text}"),
-            text => line.set_message(format!("{prefix}: {text}")),
+            text if line.is_hidden() => crate::eprintln!("{prefix}: {text}"),
+            text => line.set_message(format!("{prefix}: {}", printable(&text))),
         }
     }
 }
 
 /// Runs `work`, and prints `notice` once if it takes longer than [`NOTICE_DELAY`].
 pub async fn waited<T>(notice: &str, work: impl Future<Output = T>) -> T {
-    notify_after(NOTICE_DELAY, || eprintln!("{notice}"), work).await
+    notify_after(NOTICE_DELAY, || crate::eprintln!("{notice}"), work).await
 }
 
 async fn notify_after<T>(

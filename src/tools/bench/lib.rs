@@ -25,6 +25,10 @@
 //! - `against` compares two Pontoon builds.
 //! - `chart` draws the reports of `compare`.
 
+// This `eprintln!` keeps control characters away from a terminal.
+#[macro_use(eprintln)]
+extern crate pontoon_term;
+
 /// Prints a progress message to standard error.
 macro_rules! progress {
     ($($text:tt)*) => { eprintln!("bench: {}", format_args!($($text)*)) };

@@ -71,7 +71,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         tracing::debug!(%error, "cannot write the termination message");
     }
     if let Some(code) = pontoon_pod::exit_code(&error) {
-        eprintln!("pontoon: {message}");
+        pontoon_term::eprintln!("pontoon: {message}");
         std::process::exit(code);
     }
     Err(error)

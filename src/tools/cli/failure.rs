@@ -7,7 +7,6 @@
 
 use std::ffi::OsString;
 use std::fmt;
-use std::io::Write;
 use std::process::ExitCode;
 
 use pontoon_common::input;
@@ -87,8 +86,7 @@ pub(super) fn report(output: Output, error: &anyhow::Error) -> ExitCode {
     let message = redact::error(&format!("{error:#}"));
     pontoon_supervisor::self_exec::report_failure(error, &message);
     match output {
-        // `eprintln!` would panic if standard error is a file on a full disk.
-        Output::Text => _ = writeln!(std::io::stderr(), "pontoon: {message}"),
+        Output::Text => eprintln!("pontoon: {message}"),
         Output::Json => print_json(code_of(error), &message),
     }
 
@@ -118,7 +116,7 @@ fn summary(text: &str) -> String {
 
 fn print_json(code: &str, message: &str) {
     let line = serde_json::json!({ "code": code, "message": message });
-    let _ = writeln!(std::io::stderr(), "{line}");
+    let _ = pontoon_term::write_line(std::io::stderr(), Output::Json, &line.to_string());
 }
 
 #[cfg(test)]

@@ -6,6 +6,10 @@
 //! - With `--output json`, an error is a line of JSON.
 //! - Nothing is retried silently.
 
+// This `eprintln!` keeps control characters away from a terminal.
+#[macro_use(eprintln)]
+extern crate pontoon_term;
+
 mod admin;
 mod backup;
 mod certs;

@@ -4,6 +4,10 @@
 //! whether the result is complete; an error means that the work was aborted. Progress and warnings
 //! go to standard error. Flags, signal handlers and exit codes belong to the command line.
 
+// This `eprintln!` keeps control characters away from a terminal.
+#[macro_use(eprintln)]
+extern crate pontoon_term;
+
 mod bloom;
 mod clock;
 pub mod export;

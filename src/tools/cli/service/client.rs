@@ -284,10 +284,11 @@ impl Client {
 
     /// Prints a progress message on standard error, as a line of JSON with `--output json`.
     pub(super) fn progress(&self, text: &str) {
-        match self.output {
-            Output::Text => eprintln!("{text}"),
-            Output::Json => eprintln!("{}", json!({ "progress": text })),
-        }
+        let line = match self.output {
+            Output::Text => text.into(),
+            Output::Json => json!({ "progress": text }).to_string(),
+        };
+        let _ = pontoon_term::write_line(std::io::stderr(), self.output, &line);
     }
 }
 

@@ -1,8 +1,10 @@
 //! `pontoon service events`: lists or exports the console's event history.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 
 use serde_json::Value as Json;
+
+use pontoon_term::{Output, write_line};
 
 use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
 use super::lookup::{DELETED, NO_SERVICE, choose, not_found, services_of};
@@ -63,6 +65,15 @@ pub(super) async fn run(Action::Events(args): Action) -> anyhow::Result<()> {
     if let Some(format) = args.export {
         let path = format!("events/export?format={format}{filters}");
         let mut response = console.download(&path).await.map_err(needs_upgrade)?;
+        if std::io::stdout().is_terminal() {
+            let output = match &format[..] {
+                "csv" => Output::Text,
+                _ => Output::Json,
+            };
+            let text = response.text().await?;
+            return Ok(write_line(std::io::stdout(), output, text.trim_end())?);
+        }
+
         while let Some(chunk) = response.chunk().await? {
             std::io::stdout().write_all(&chunk)?;
         }

@@ -4,7 +4,6 @@
 //! warns if lines may have been missed between two polls.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -145,7 +144,9 @@ async fn follow_logs(
                     Output::Text => format!("node {node} | {line}"),
                     Output::Json => json!({ "node": node, "line": line }).to_string(),
                 };
-                if writeln!(std::io::stdout(), "{line}").is_err() {
+                if pontoon_term::write_line(std::io::stdout(), service.console.output, &line)
+                    .is_err()
+                {
                     return Ok(());
                 }
             }
