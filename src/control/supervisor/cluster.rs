@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use pontoon_admin_client::grpc;
-use pontoon_common::secret;
+use pontoon_common::{fs, secret};
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::Empty;
 
+use crate::cluster_dir::DirLock;
 use crate::process::{Identity, Running};
 use crate::run::{PROCESSES, read_processes};
 use crate::spec::{self, Node, Spec, SpecOverrides, replace};
@@ -97,9 +98,10 @@ impl Cluster {
         Cluster { dir: dir.into() }
     }
 
-    /// Whether the directory defines a cluster.
+    /// Whether the directory defines a cluster. True if that is unknown, so that no caller replaces
+    /// or deletes a cluster that it cannot read.
     pub fn exists(&self) -> bool {
-        self.dir.join(spec::FILE).exists()
+        fs::may_exist(&self.dir.join(spec::FILE))
     }
 
     /// Whether a supervisor has ever run the cluster. False for a newly restored cluster directory.
@@ -108,6 +110,14 @@ impl Cluster {
     }
 
     /// Whether a process holds the directory's lock: the supervisor, or an offline operation.
+    ///
+    /// # Errors
+    /// Fails if the lock cannot be tested.
+    pub fn try_is_locked(&self) -> Result<bool, Error> {
+        Ok(cluster_dir::try_held(&self.dir)?)
+    }
+
+    /// Like [`Cluster::try_is_locked`], but true unless the lock is known to be free.
     pub fn is_locked(&self) -> bool {
         cluster_dir::held(&self.dir)
     }
@@ -128,12 +138,13 @@ impl Cluster {
     pub fn status(&self) -> Result<Status, Error> {
         let spec = self.spec()?;
         let mut file = StatusFile::read(&self.dir)?;
-        let supervisor = cluster_dir::lock_holder(&self.dir).filter(|_| self.is_locked());
+        let is_locked = self.try_is_locked()?;
+        let supervisor = cluster_dir::lock_holder(&self.dir).filter(|_| is_locked);
 
         if supervisor.is_none() {
             // The file is stale, and its pids may have been reused.
             file.running = false;
-            let left = read_processes(&self.dir);
+            let left = read_processes(&self.dir)?;
             let pid = |name: String| left.get(&name).filter(|i| i.is_running()).map(|i| i.pid);
             for node in &mut file.nodes {
                 node.role = "unknown".into();
@@ -169,7 +180,7 @@ impl Cluster {
         let dir = &self.dir;
         let mut stopped = Stopped::default();
 
-        let _lock = loop {
+        let lock = loop {
             if let Some(mut supervisor) = self.lock_holder() {
                 stopped.was_running = true;
                 if !supervisor.stop(SUPERVISOR_STOP_TIMEOUT).await {
@@ -183,10 +194,32 @@ impl Cluster {
             }
         };
 
-        // Stop the processes that a killed supervisor left behind. Stop them concurrently, because
-        // a primary needs its standbys to commit its asynchronous writes.
+        let leftovers = self.stop_leftovers(&lock).await?;
+        stopped.was_running |= leftovers.was_running;
+        stopped.warnings.extend(leftovers.warnings);
+        Ok(stopped)
+    }
+
+    /// Waits until no process holds the directory's lock, and takes it. Unlike [`Cluster::stop`],
+    /// this never signals the holder, which may also supervise other shards.
+    pub(crate) async fn wait_for_lock(&self) -> anyhow::Result<DirLock> {
+        loop {
+            if let Some(lock) = blocking(&self.dir, cluster_dir::try_lock).await? {
+                return Ok(lock);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops the processes and containers that a killed supervisor left behind.
+    pub(crate) async fn stop_leftovers(&self, _lock: &DirLock) -> anyhow::Result<Stopped> {
+        let dir = &self.dir;
+        let mut stopped = Stopped::default();
+
+        // Stop the processes concurrently, because a primary needs its standbys to commit its
+        // asynchronous writes.
         let mut orphans = tokio::task::JoinSet::new();
-        for identity in read_processes(dir).into_values() {
+        for identity in read_processes(dir)?.into_values() {
             if let Some(mut orphan) = Running::find(&identity) {
                 stopped.was_running = true;
                 orphans.spawn(async move { orphan.stop(STOP_TIMEOUT).await });
@@ -254,7 +287,7 @@ impl Cluster {
     /// fails if the node's Docker host is unreachable or lacks the image.
     pub async fn restart_node(&self, id: u64) -> Result<(), Error> {
         self.ensure_startable(id)?;
-        if !self.is_locked() {
+        if !self.try_is_locked()? {
             let dir = self.dir.clone();
             return Err(Error::NotRunning { dir });
         }
@@ -320,9 +353,9 @@ impl Cluster {
 
     /// Returns the process that holds the directory's lock, unless it is the current process.
     fn lock_holder(&self) -> Option<Running> {
-        let pid = self
-            .is_locked()
-            .then(|| cluster_dir::lock_holder(&self.dir))??;
+        // The file of a free lock names an earlier holder, whose pid may have been reused.
+        let is_locked = self.try_is_locked().ok()?;
+        let pid = cluster_dir::lock_holder(&self.dir).filter(|_| is_locked)?;
         Running::find(&Identity::of(pid).filter(|_| pid != std::process::id())?)
     }
 
@@ -471,6 +504,26 @@ mod tests {
         std::fs::write(marker, "").unwrap();
         let corrupt = Err(Error::NodeCorrupt { id: 1 });
         assert_eq!(cluster.restart_node(1).await, corrupt);
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_file_does_not_prove_a_stop() {
+        for name in [cluster_dir::LOCK, PROCESSES] {
+            let top = tempfile::tempdir().unwrap();
+            drop(create(top.path()));
+            let cluster = Cluster::at(top.path());
+            cluster.stop().await.unwrap();
+
+            // Unlike missing permissions, a loop of links also fails for root.
+            let path = top.path().join(name);
+            std::fs::remove_file(&path).unwrap();
+            std::os::unix::fs::symlink(&path, &path).unwrap();
+
+            assert!(cluster.purge().await.is_err(), "{name}");
+            assert!(crate::Liveness::of(top.path()).is_err(), "{name}");
+            let error = cluster.stop().await.unwrap_err().to_string();
+            assert!(error.contains(name), "{error}");
+        }
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@
 pub(crate) mod directory;
 pub(crate) mod releases;
 pub mod resize;
+mod stop_reason;
 mod supervise;
 
 use std::io::ErrorKind;
@@ -22,12 +23,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use pontoon_common::fs::sync_dir;
+use pontoon_common::fs::{self, sync_dir};
 pub use pontoon_net::shard_directory::SHARDS_MAX;
 use pontoon_net::tls::files;
 
+pub use self::stop_reason::why_stopped;
 pub use self::supervise::run;
-use crate::cluster_dir::{ClusterDir, held, refuse_console_dir};
+use crate::cluster_dir::{ClusterDir, refuse_console_dir, try_held};
 use crate::docker_host::DockerHosts;
 use crate::spec::{self, Spec, SpecOverrides, read_spec, replace};
 use crate::{Error, certs, status_file};
@@ -212,7 +214,7 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
     refuse_console_dir(root)?;
     refuse_shard(root, "--dir")?;
 
-    let is_new = !root.join(spec::FILE).exists();
+    let is_new = !fs::exists(&root.join(spec::FILE))?;
     let count = if is_new {
         wanted.unwrap_or(1)
     } else {
@@ -245,7 +247,7 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
 /// Fails if only some shards of the service in `root` have switched to restored data.
 pub fn check_not_restoring(root: &Path) -> anyhow::Result<()> {
     ensure!(
-        !root.join(RESTORING).exists(),
+        !fs::exists(&root.join(RESTORING))?,
         "a restore of {} was interrupted, so only some shards have the restored data; repeat the \
          restore in place, or delete the directory if that restore created it",
         root.display()
@@ -306,8 +308,8 @@ pub fn open(
     overrides: &SpecOverrides,
 ) -> anyhow::Result<Vec<ClusterDir>> {
     let count = check_flags(root, wanted, overrides)?;
-    if !root.join(spec::FILE).exists() {
-        ensure!(!held(root), Error::AlreadyRunning { dir: root.into() });
+    if !fs::exists(&root.join(spec::FILE))? {
+        ensure!(!try_held(root)?, Error::AlreadyRunning { dir: root.into() });
         record_count(root, count)?;
     }
 
@@ -400,7 +402,7 @@ pub(crate) fn create_dir(dir: &Path) -> anyhow::Result<()> {
 /// Fails if `root` holds the shards of another service, or a file cannot be written.
 pub fn record_count(root: &Path, count: u16) -> anyhow::Result<()> {
     ensure!(
-        !dir_of(root, 1).join(spec::FILE).exists(),
+        !fs::exists(&dir_of(root, 1).join(spec::FILE))?,
         "{} has lost its {}, but still holds shards; restore the service into a new directory",
         root.display(),
         spec::FILE
@@ -409,7 +411,7 @@ pub fn record_count(root: &Path, count: u16) -> anyhow::Result<()> {
 }
 
 fn remove_file(path: &Path) -> anyhow::Result<()> {
-    if !path.exists() {
+    if !fs::exists(path)? {
         return Ok(());
     }
     let removed = std::fs::remove_file(path).and_then(|()| path.parent().map_or(Ok(()), sync_dir));
@@ -418,7 +420,7 @@ fn remove_file(path: &Path) -> anyhow::Result<()> {
 
 /// Whether the shard in `dir` has been created. Fails if it is missing from a service that has run.
 fn exists(dir: &Path, first: &Spec) -> anyhow::Result<bool> {
-    let exists = dir.join(spec::FILE).exists();
+    let exists = fs::exists(&dir.join(spec::FILE))?;
     ensure!(exists || !first.formed, missing(dir));
     Ok(exists)
 }

@@ -16,7 +16,6 @@ use crate::{Cluster, ClusterDir, SpecOverrides, replaced, spec};
 
 /// How long the supervisor of all shards may take to stop a removed one.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number of shards that an unfinished change of the service in `root` leads to.
 pub fn goal(root: &Path) -> Option<u16> {
@@ -151,18 +150,13 @@ pub async fn retire(root: &Path) -> anyhow::Result<Vec<String>> {
             continue;
         }
 
-        let unlocked = async {
-            while shard.is_locked() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let stopped = tokio::time::timeout(STOP_TIMEOUT, unlocked).await;
-        stopped.with_context(|| format!("shard {number} does not stop"))?;
-        // The nodes of a killed supervisor are still running.
-        shard.stop().await?;
+        let lock = tokio::time::timeout(STOP_TIMEOUT, shard.wait_for_lock()).await;
+        let lock = lock.with_context(|| format!("shard {number} does not stop"))??;
+        shard.stop_leftovers(&lock).await?;
 
         let spec = shard.spec()?;
         if !spec.formed {
+            drop(lock);
             shard.purge().await?;
             std::fs::remove_dir_all(&dir)?;
             continue;

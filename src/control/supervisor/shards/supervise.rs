@@ -1,7 +1,8 @@
 //! Supervises a service with any number of shards, and follows changes of that number.
 //!
 //! Invariant: if one of the shards that a process starts with cannot start, all of them stop. One
-//! that is added later is tried again instead, because the others are serving.
+//! that is added later, even under the number of a removed one, is tried again instead, because the
+//! others are serving.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tracing::{Instrument, Span};
 
-use super::{DIRECTORY, dir_of, directory, read_layout, resumed, root_of};
+use super::{DIRECTORY, dir_of, directory, read_layout, resumed, root_of, stop_reason};
 use crate::run::run_until;
 use crate::{ClusterDir, SpecOverrides, StatusFile};
 
@@ -34,7 +35,9 @@ pub async fn run(
     signal: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     tokio::pin!(signal);
-    let root = root_of(&shards[0].dir).unwrap_or_else(|| shards[0].dir.clone());
+    let first_dir = shards[0].dir.clone();
+    let root = root_of(&first_dir).unwrap_or_else(|| first_dir.clone());
+    stop_reason::clear(&first_dir);
     directory::write(&root)?;
 
     let first_count = shards.len();
@@ -77,34 +80,49 @@ pub async fn run(
     let mut numbers: Vec<u16> = (0..*wanted.borrow()).collect();
     let mut updates = tokio::time::interval(UPDATE_INTERVAL);
     let mut last_error = None;
+    // The shards that this process has started with, until they end.
+    let mut initial = numbers.clone();
+    let mut failures = Failures::default();
 
     let mut result = loop {
         tokio::select! {
             received = &mut signal => break received,
             Some((number, result)) = running.next() => {
                 numbers.retain(|other| *other != number);
+                let has_not_started = initial.contains(&number)
+                    && number < *wanted.borrow()
+                    && !started.borrow().contains_key(&number);
+                initial.retain(|other| *other != number);
+
                 match result {
-                    Err(error) if usize::from(number) < first_count => break Err(error),
-                    Err(error) => tracing::error!("cannot run a new shard (will retry): {error:#}"),
-                    Ok(()) => {}
+                    // The lock of the first shard stands for the whole service.
+                    Err(error) if number == 0 || has_not_started => break Err(error),
+                    Err(error) => failures.log(number, &error),
+                    Ok(()) => failures.forget(number),
                 }
             }
             _ = updates.tick() => {
-                let updated = update(&root, overrides, &wanted, &numbers);
+                let updated = update(&root, &wanted, &numbers);
                 let error = updated.as_ref().err().map(|error| format!("{error:#}"));
                 if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                     tracing::error!("cannot update the shards (will retry): {error}");
                 }
                 last_error = error;
 
-                for (number, shard) in updated.unwrap_or_default() {
-                    numbers.push(number);
-                    running.push(supervise(number, shard));
+                for number in updated.unwrap_or_default() {
+                    match open_added(&root, number, overrides) {
+                        Ok(shard) => {
+                            numbers.push(number);
+                            running.push(supervise(number, shard));
+                        }
+                        Err(error) => failures.log(number, &error),
+                    }
                 }
             }
         }
     };
 
+    stop_reason::record(&first_dir, &result);
     wanted.send_replace(0);
     while let Some((_, stopped)) = running.next().await {
         result = result.and(stopped);
@@ -112,14 +130,27 @@ pub async fn run(
     result
 }
 
+/// The last error of each shard that cannot run, so that a recurring one is logged only once.
+#[derive(Default)]
+struct Failures(BTreeMap<u16, String>);
+
+impl Failures {
+    fn log(&mut self, number: u16, error: &anyhow::Error) {
+        let error = format!("{error:#}");
+        if self.0.get(&number) != Some(&error) {
+            tracing::error!("cannot run a shard (will retry; the others keep running): {error}");
+            self.0.insert(number, error);
+        }
+    }
+
+    fn forget(&mut self, number: u16) {
+        self.0.remove(&number);
+    }
+}
+
 /// Keeps the nodes' list of shards current, and stops removed shards. Returns the added ones, which
 /// are not among the `running`.
-fn update(
-    root: &Path,
-    overrides: &SpecOverrides,
-    wanted: &watch::Sender<u16>,
-    running: &[u16],
-) -> anyhow::Result<Vec<(u16, ClusterDir)>> {
+fn update(root: &Path, wanted: &watch::Sender<u16>, running: &[u16]) -> anyhow::Result<Vec<u16>> {
     directory::write(root).context(DIRECTORY)?;
     let layout = read_layout(root)?;
     if layout.is_managed {
@@ -131,15 +162,17 @@ fn update(
         wanted.send_replace(layout.count);
     }
     let added = (1..layout.count).filter(|number| !running.contains(number));
-    let open = |number: u16| {
-        let dir = dir_of(root, number);
-        crate::spec::require(&dir)?;
-        // The shard was created with the current key, which may differ from the flag by now.
-        let overrides = SpecOverrides {
-            disk_key: None,
-            ..resumed(overrides)
-        };
-        Ok((number, ClusterDir::open(&dir, &overrides)?))
+    Ok(added.collect())
+}
+
+fn open_added(root: &Path, number: u16, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
+    let dir = dir_of(root, number);
+    // The shard was created with the current key, which may differ from the flag by now.
+    let overrides = SpecOverrides {
+        disk_key: None,
+        ..resumed(overrides)
     };
-    added.map(open).collect()
+
+    let opened = crate::spec::require(&dir).and_then(|_| ClusterDir::open(&dir, &overrides));
+    opened.with_context(|| format!("shard {number}"))
 }

@@ -129,7 +129,7 @@ fn lock(root: &Path) -> anyhow::Result<File> {
     let spec = cluster.spec()?;
     let shown = root.display();
     ensure!(
-        cluster.is_locked(),
+        cluster.try_is_locked()?,
         "the service in {shown} is not running; start it first"
     );
     managed::refuse(root, "use `pontoon service reshard`")?;
@@ -247,8 +247,9 @@ async fn perform_steps(
 
     loop {
         ensure!(
-            Cluster::at(root).is_locked(),
-            "the service has stopped; start it, and repeat this command"
+            Cluster::at(root).try_is_locked()?,
+            "the service has stopped, because {}; start it, and repeat this command",
+            shards::why_stopped(root)
         );
         let dirs = connect(root, &mut sessions).await?;
         let has_formed = |dir: &PathBuf| Cluster::at(dir).spec().is_ok_and(|spec| spec.formed);
