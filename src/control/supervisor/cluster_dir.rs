@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use pontoon_common::data_dir;
-use pontoon_common::{lock_file, secret};
+use pontoon_common::{fs, lock_file, secret};
 use pontoon_config as config;
 use pontoon_control::plan::Plan;
 use pontoon_net::tls::files::Pair;
@@ -24,7 +24,7 @@ use super::process::Identity;
 use super::run::read_processes;
 use super::spec::{self, Node, Spec, SpecOverrides, change, edit, read_spec, replace};
 use super::status_file::{node_dir, node_name};
-use crate::{DiskKey, Error, certs, limits, replaced, replica_port, shards};
+use crate::{DiskKey, Error, certs, limits, preflight, replaced, replica_port, shards};
 
 /// The file of the key with which the gateway signs its PROXY headers.
 pub(crate) const PROXY_KEY: &str = "proxy.key";
@@ -51,13 +51,7 @@ impl ClusterDir {
     /// be written.
     pub fn open(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
         refuse_console_dir(dir)?;
-        ensure!(
-            !overrides
-                .settings
-                .iter()
-                .any(|(key, _)| key.starts_with("disk_key")),
-            "the disk key cannot be given with --set; use --disk-key or --disk-key-command"
-        );
+        let settings = preflight::node_settings(dir, overrides)?;
         shards::create_dir(dir)?;
         let dir = dir.canonicalize()?;
 
@@ -73,10 +67,6 @@ impl ClusterDir {
         };
         spec.replica_port = replica_port::choose(&spec, overrides.replica_port, &dir)?;
 
-        let mut settings = overrides.settings.clone();
-        if overrides.unrestricted {
-            settings.push(("unrestricted".into(), "true".into()));
-        }
         let cluster_dir = ClusterDir {
             dir,
             spec,
@@ -121,7 +111,7 @@ impl ClusterDir {
         certs::complete(&self.dir, &self.spec.cluster_id, &ids, &names, renew)?;
 
         let key = self.dir.join(PROXY_KEY);
-        if !key.exists() {
+        if !fs::exists(&key)? {
             secret::write(&key, &proxy::generate_key_file())
                 .with_context(|| key.display().to_string())?;
         }
@@ -146,8 +136,7 @@ impl ClusterDir {
             let text = config_text(&self.spec, node, &self.dir, &self.dir, &dir.join("data"))?;
             // Validate before writing, so that the user sees the error and the node keeps its
             // previous file.
-            let parsed = config::Node::parse(&text, &[], &self.settings)?;
-            self.check.map_or(Ok(()), |check| check(&parsed))?;
+            preflight::check_node(&text, &self.settings, self.check)?;
             replace(&path, text.as_bytes(), false)?;
             // Create the marker file that lets a new single node bootstrap immediately. Without it,
             // the node first waits a second for peers.
@@ -511,7 +500,7 @@ fn is_gone(dir: &Path, node: &Node) -> bool {
     let dir = node_dir(dir, node.id);
     match node.home {
         Some(_) => dir.join(container::LOST_MARKER).exists(),
-        None => node.began && !dir.join("data/cluster").exists(),
+        None => node.began && !fs::may_exist(&dir.join("data/cluster")),
     }
 }
 
@@ -619,7 +608,7 @@ pub(crate) fn lock_stopped(dir: &Path) -> anyhow::Result<DirLock> {
     spec::require(dir)?;
     let lock = try_lock(dir)?.ok_or_else(|| Error::NotStopped { dir: dir.into() })?;
     // A free lock does not prove that nothing runs: the nodes of a killed supervisor keep serving.
-    let has_orphans = read_processes(dir).values().any(Identity::is_running);
+    let has_orphans = read_processes(dir)?.values().any(Identity::is_running);
     ensure!(!has_orphans, Error::Orphans { dir: dir.into() });
     Ok(lock)
 }
@@ -627,14 +616,7 @@ pub(crate) fn lock_stopped(dir: &Path) -> anyhow::Result<DirLock> {
 /// Locks `dir` without recording a pid; `None` if it is already locked.
 pub(crate) fn try_lock(dir: &Path) -> anyhow::Result<Option<DirLock>> {
     let path = dir.join(LOCK);
-    let take = || lock_file::take(&path).with_context(|| path.display().to_string());
-    let mut taken = take()?;
-    if taken.is_none() {
-        // Retry, because a process that only tests the lock also holds it briefly.
-        std::thread::sleep(std::time::Duration::from_millis(20));
-        taken = take()?;
-    }
-    let Some(file) = taken else {
+    let Some(file) = lock_file::take(&path).with_context(|| path.display().to_string())? else {
         return Ok(None);
     };
     file.set_len(0)?;
@@ -650,7 +632,13 @@ pub(crate) fn lock_holder(dir: &Path) -> Option<u32> {
         .ok()
 }
 
-/// Whether a process holds the lock of `dir`.
+/// Whether a process holds the lock of `dir`. Fails if that is unknown.
+pub(crate) fn try_held(dir: &Path) -> anyhow::Result<bool> {
+    let path = dir.join(LOCK);
+    lock_file::try_held(&path).with_context(|| format!("cannot test the lock {}", path.display()))
+}
+
+/// Like [`try_held`], but true unless the lock is known to be free.
 pub(crate) fn held(dir: &Path) -> bool {
     lock_file::held(&dir.join(LOCK))
 }

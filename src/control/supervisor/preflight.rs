@@ -5,21 +5,22 @@
 
 use std::path::Path;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 
-use pontoon_common::preflight;
+use pontoon_common::{fs, preflight};
 use pontoon_config as config;
+use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::check;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::proxy::Key;
 
-use crate::cluster_dir::{PROXY_KEY, config_text, held, refuse_console_dir};
+use crate::cluster_dir::{PROXY_KEY, config_text, refuse_console_dir, try_held};
 use crate::docker_host::{DockerHosts, check_docker_hosts};
 use crate::process::Identity;
 use crate::run::{check_ports, read_processes};
 use crate::spec::{self, Spec, SpecOverrides};
 use crate::status_file::node_dir;
-use crate::{certs, replica_port};
+use crate::{certs, deletion, replica_port};
 
 /// The problems in a cluster's files. Each names the file and the fix.
 #[derive(Debug, Default)]
@@ -40,27 +41,31 @@ struct Findings {
 pub(crate) fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<String>> {
     refuse_console_dir(dir)?;
     preflight::directory(dir).map_err(|error| anyhow!("--dir: {error}"))?;
+    let mut settings = node_settings(dir, overrides)?;
+    deletion::refuse_start(dir)?;
 
     let mut spec = match spec::read_spec(dir)? {
         Some(found) => spec::resume(found, overrides, dir)?,
         None => spec::create(overrides, dir)?,
     };
     spec.replica_port = replica_port::choose(&spec, overrides.replica_port, dir)?;
-    if !held(dir) && !read_processes(dir).values().any(Identity::is_running) {
+    if !try_held(dir)? && !read_processes(dir)?.values().any(Identity::is_running) {
         check_ports(&spec)?;
     }
 
-    let has_password = dir.join(certs::PASSWORD).exists();
+    // The password file is generated at the first start, so validate with a placeholder.
+    let awaits_password =
+        !fs::exists(&dir.join(certs::PASSWORD))? && last(&settings, "password_file").is_none();
+    if awaits_password {
+        settings.push(("password".into(), "generated".into()));
+    }
     for node in &spec.nodes {
         let data = node_dir(dir, node.id).join("data");
         let mut keys: toml::Table = config_text(&spec, node, dir, dir, &data)?.parse()?;
-        if !has_password {
-            // The password file is generated at the first start, so validate with a placeholder.
+        if awaits_password {
             keys.remove("password_file");
-            keys.insert("password".into(), "generated".into());
         }
-        let parsed = config::Node::parse(&toml::to_string(&keys)?, &[], &overrides.settings)?;
-        overrides.check.map_or(Ok(()), |check| check(&parsed))?;
+        check_node(&toml::to_string(&keys)?, &settings, overrides.check)?;
     }
 
     let mut found = inspect(dir, &spec);
@@ -72,6 +77,52 @@ pub(crate) fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     }
     found.errors.append(&mut found.faults);
     found.into_warnings(dir)
+}
+
+/// Returns the settings that override each node's configuration, for both a check and a start.
+///
+/// # Errors
+/// Fails if one of them replaces something that the supervisor manages, or if the allow-list is
+/// invalid.
+pub(crate) fn node_settings(
+    dir: &Path,
+    overrides: &SpecOverrides,
+) -> anyhow::Result<Vec<(String, String)>> {
+    let mut settings = overrides.settings.clone();
+    ensure!(
+        !settings.iter().any(|(key, _)| key.starts_with("disk_key")),
+        "the disk key cannot be given with --set; use --disk-key or --disk-key-command"
+    );
+    ensure!(
+        last(&settings, "password").is_none_or(str::is_empty)
+            || last(&settings, "password_file").is_some(),
+        "the password cannot be given with --set; write it to {} before the first start",
+        dir.join(certs::PASSWORD).display()
+    );
+    if let Some(Err(error)) = last(&settings, "allow_list").map(str::parse::<Allow>) {
+        bail!("--set allow_list: {error}");
+    }
+
+    if overrides.unrestricted {
+        settings.push(("unrestricted".into(), "true".into()));
+    }
+    Ok(settings)
+}
+
+/// The value of `key` that takes effect.
+fn last<'a>(settings: &'a [(String, String)], key: &str) -> Option<&'a str> {
+    let found = settings.iter().rfind(|(name, _)| name == key);
+    found.map(|(_, value)| value.as_str())
+}
+
+/// Validates the configuration `text` of one node, for both a check and a start.
+pub(crate) fn check_node(
+    text: &str,
+    settings: &[(String, String)],
+    check: Option<spec::ConfigCheck>,
+) -> anyhow::Result<()> {
+    let parsed = config::Node::parse(text, &[], settings)?;
+    check.map_or(Ok(()), |check| check(&parsed))
 }
 
 /// Checks the files of a cluster that is about to start, and returns warnings.

@@ -12,6 +12,8 @@ use pontoon_common::suggest::nearest;
 use pontoon_common::{data_dir, input, preflight};
 use pontoon_config::{self as config, Problem, Role};
 use pontoon_engine::command::table::by_full_name;
+use pontoon_net::allowlist::Allow;
+use pontoon_net::shard_directory::Directory;
 use pontoon_net::tls::files::{self, Pair};
 use pontoon_net::tls::proxy::Key;
 use pontoon_net::tls::{Identity, check};
@@ -57,6 +59,20 @@ pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
     }
     inspection.require("memory_mib", files);
     inspection.found
+}
+
+/// Returns the problems of the keys that [`config::Node`] lacks. All of them prevent a start.
+pub fn inspect_extras(extras: &config::Extras) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if let Err(error) = extras.allow_list.parse::<Allow>() {
+        problems.push(problem("allow_list", &error.to_string()));
+    }
+    if !extras.shard_directory.as_os_str().is_empty()
+        && let Err(error) = Directory::read(&extras.shard_directory)
+    {
+        problems.push(problem("shard_directory", &format!("{error:#}")));
+    }
+    problems
 }
 
 /// Fails if `config` restricts a command that does not exist.

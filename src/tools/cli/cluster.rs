@@ -403,6 +403,8 @@ impl Start {
         };
 
         if self.check {
+            // This validates PONTOON_LOG.
+            telemetry::start(self.log_format.into(), "off", None).map_err(|e| anyhow!(e))?;
             let warnings = shards::check_start(&dir, self.shards, &overrides)?;
             warnings.iter().for_each(|w| eprintln!("warning: {w}"));
             let text = || {

@@ -179,6 +179,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .context("--cert and --cluster-id")?;
 
     if args.check {
+        // This validates PONTOON_LOG.
+        telemetry::start(args.log_format.into(), "off", None).map_err(|e| anyhow!(e))?;
         eprintln!("the configuration of the gateway is valid");
         return Ok(ExitStatus::Yes);
     }

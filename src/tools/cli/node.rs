@@ -11,7 +11,7 @@ use pontoon_config as config;
 use pontoon_disk_key as disk_key;
 use pontoon_node as node;
 use pontoon_node::env::SystemEnv;
-use pontoon_node::preflight::{Purpose, inspect};
+use pontoon_node::preflight::{Purpose, inspect, inspect_extras};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 /// Run one node
@@ -132,8 +132,15 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
     }
 
+    let findings_for = |purpose| {
+        let mut findings = inspect(&config, purpose);
+        findings.errors.extend(inspect_extras(&extras));
+        findings
+    };
     if args.check {
-        let findings = inspect(&config, Purpose::Check);
+        // This validates PONTOON_LOG.
+        telemetry::start(args.log_format.into(), "off", None).map_err(|e| anyhow!(e))?;
+        let findings = findings_for(Purpose::Check);
         for warning in findings.warnings {
             eprintln!("warning: {}", source.locate(warning));
         }
@@ -147,7 +154,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
 
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
-    let findings = inspect(&config, Purpose::Start);
+    let findings = findings_for(Purpose::Start);
     for warning in findings.warnings {
         tracing::warn!("{}", source.locate(warning));
     }

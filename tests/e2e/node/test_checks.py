@@ -65,6 +65,13 @@ def test_a_node_names_the_line_at_check_and_at_start(files):
     assert not (files / "data").exists()
 
 
+@pytest.mark.parametrize("flag", ["--allow-list=10.0.0.0/33", "--shard-directory=missing.json"])
+def test_a_node_refuses_its_lists_at_check_and_at_start(files, flag):
+    node = ["node", "--config", "node.toml", flag]
+    for flags in ["--check"], []:
+        assert flag.split("=")[0] + ": " in refusal(*node, *flags, cwd=files)
+
+
 def test_a_port_in_use_stops_a_start_but_not_a_check(files):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -103,6 +110,39 @@ def test_a_new_cluster_is_checked_without_creating_it(tmp_path):
     (tmp_path / "engines.toml").write_text('image = "pontoon"\ngarbage\n')
     assert "engines.toml, line 2: " in refusal(*dev, "--engines", "engines.toml", cwd=tmp_path)
     assert not (tmp_path / "cluster").exists()
+
+
+def test_a_check_of_a_cluster_refuses_what_its_start_refuses(tmp_path):
+    deleted = tmp_path / "deleted"
+    deleted.mkdir()
+    (deleted / "deleting").touch()
+
+    for directory, flags, expected in [
+        (tmp_path / "new", ["--set=password=hunter2"], "the password cannot be given with --set"),
+        (tmp_path / "new", ["--set=disk_key_command=true"], "the disk key cannot be given"),
+        (tmp_path / "new", ["--set=allow_list=10.0.0.0/33"], "--set allow_list: "),
+        (deleted, [], "is being deleted"),
+    ]:
+        dev = ["dev", "--dir", directory, "--port", free_port(), *flags]
+        error = refusal(*dev, "--check")
+        assert error == refusal(*dev) and expected in error and "hunter2" not in error
+
+    (tmp_path / "password").write_text(PASSWORD)
+    dev = ["dev", "--check", "--dir", "new", "--port", free_port()]
+    pontoon(*dev, f"--set=password_file={tmp_path}/password", cwd=tmp_path)
+
+
+def test_every_check_validates_the_log_filter(files):
+    gateway = ["gateway", "--cluster-id=c-1", "--node=1=127.0.0.1:1,127.0.0.1:2", "--ca=ca.pem"]
+    gateway += ["--cert=gateway.pem", "--key=gateway.key", f"--listen=127.0.0.1:{free_port()}"]
+    for command in (
+        ["node", "--config", "node.toml"],
+        gateway,
+        ["dev", "--dir", "cluster", "--port", free_port()],
+        ["console", "--dir", "console"],
+    ):
+        variables = {**os.environ, "PONTOON_LOG": "pontoon=loud"}
+        assert "invalid log filter" in refusal(*command, "--check", cwd=files, env=variables)
 
 
 def test_a_cluster_serves_with_files_saved_on_windows(new_cluster, tmp_path):
