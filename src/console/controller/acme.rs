@@ -57,7 +57,7 @@ impl Options {
         let file = |name: &str| dir.join(name);
 
         // `ca.pem` is written last, so if it is missing, the other files may be missing too.
-        if !file("ca.pem").exists() {
+        if !pontoon_common::fs::exists(&file("ca.pem"))? {
             own.issue_server(&names(self))?.write(&dir, NAME)?;
             std::fs::write(file("ca.pem"), own.cert_pem())?;
         }

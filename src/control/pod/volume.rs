@@ -52,7 +52,7 @@ fn marker(pod: &Pod) -> PathBuf {
 
 /// Whether an earlier container of this pod had data.
 pub(crate) fn has_run(pod: &Pod) -> bool {
-    marker(pod).exists()
+    pontoon_common::fs::may_exist(&marker(pod))
 }
 
 pub(crate) fn mark_as_run(pod: &Pod) -> io::Result<()> {

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 
-use pontoon_common::{input, secret};
+use pontoon_common::{fs, input, secret};
 use pontoon_net::tls::ca::{Authority, CA_CERT, Issued, LEAF_VALID};
 use pontoon_net::tls::{Identity, files};
 
@@ -55,7 +55,7 @@ pub fn complete(
 ) -> anyhow::Result<Vec<String>> {
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let mut written = Vec::new();
-    let authority = if dir.join(CA_CERT).exists() {
+    let authority = if fs::exists(&dir.join(CA_CERT))? {
         Authority::open(dir)?
     } else {
         written.push("ca".to_string());
@@ -96,7 +96,7 @@ pub fn complete(
         issue(format!("node-{id}"), &|| authority.issue_node(cluster, *id))?;
     }
 
-    if !dir.join(PASSWORD).exists() {
+    if !fs::exists(&dir.join(PASSWORD))? {
         let path = dir.join(PASSWORD);
         secret::write(&path, &secret::make()).with_context(|| path.display().to_string())?;
         written.push(PASSWORD.to_string());

@@ -222,7 +222,7 @@ impl Container {
 
         // A restore leaves its data in this local directory, from which the volume is seeded.
         let local = self.node_dir().join("data");
-        let is_seeded = local.join("cluster").exists();
+        let is_seeded = pontoon_common::fs::exists(&local.join("cluster"))?;
         let had_volume = optional(self.docker.inspect_volume(&self.name).await)?.is_some();
         if !had_volume && self.node.began && !is_seeded {
             return Err(self.mark_lost());

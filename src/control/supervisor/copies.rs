@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 
-use pontoon_common::{lock_file, preflight};
+use pontoon_common::preflight;
+
+use crate::cluster_dir::try_held;
 
 /// The directory for which a node's configuration was written, unless that is `dir`.
 fn previous_location(dir: &Path, id: u64) -> Option<PathBuf> {
@@ -46,7 +48,7 @@ pub(crate) fn refuse(
 
     let original = if holds_cluster(&previous, cluster_id) {
         format!("the cluster in {}", previous.display())
-    } else if !lock_file::held(&dir.join("lock")) && preflight::is_in_use(peer_addr) {
+    } else if !try_held(dir)? && preflight::is_in_use(peer_addr) {
         format!("a cluster that runs at {peer_addr}")
     } else {
         return Ok(());

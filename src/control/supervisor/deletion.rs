@@ -7,6 +7,8 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
+use pontoon_common::fs;
+
 use crate::Cluster;
 use crate::spec::{self, replace};
 
@@ -24,7 +26,7 @@ pub fn is_settled(dir: &Path) -> bool {
 
 pub(crate) fn refuse_start(dir: &Path) -> anyhow::Result<()> {
     ensure!(
-        !has_started(dir),
+        !fs::exists(&dir.join(MARKER))?,
         "the cluster in {} is being deleted; repeat `pontoon cluster delete`",
         dir.display()
     );
@@ -63,7 +65,7 @@ pub fn settle(dir: &Path) -> anyhow::Result<()> {
 /// Deletes the cluster's containers, volumes and directory.
 pub async fn destroy(dir: &Path) -> anyhow::Result<()> {
     let cluster = Cluster::at(dir);
-    if cluster.exists() {
+    if fs::exists(&dir.join(spec::FILE))? {
         cluster.stop().await?;
         cluster.purge().await?;
         std::fs::remove_file(dir.join(spec::FILE))?;

@@ -83,7 +83,7 @@ pub(crate) fn resume(spec: &mut Spec, given: Option<&DiskKey>, dir: &Path) -> an
         spec.disk_key = Some(checked(key, spec, dir)?);
     }
 
-    let processes = read_processes(dir);
+    let processes = read_processes(dir)?;
     for node in &mut spec.nodes {
         let process = processes.get(&node_name(node.id));
         if !process.is_some_and(Identity::is_running) {

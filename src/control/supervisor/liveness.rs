@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::cluster_dir::{held, lock_holder};
+use crate::cluster_dir::{lock_holder, try_held};
 use crate::process::Identity;
 use crate::run::read_processes;
 use crate::status_file::{self, StatusFile, gateway_name};
@@ -43,13 +43,14 @@ impl Liveness {
     /// Reads the state of the cluster in `dir`.
     ///
     /// # Errors
-    /// Returns [`Error::NoCluster`] if `cluster.json` is missing. Also fails if it is unreadable.
+    /// Returns [`Error::NoCluster`] if `cluster.json` is missing. Also fails if it, the lock or the
+    /// list of processes is unreadable.
     pub fn of(dir: &Path) -> Result<Liveness, Error> {
         let spec = spec::require(dir)?;
-        let was_held = held(dir);
+        let was_held = try_held(dir)?;
         let file = StatusFile::read(dir).unwrap_or_default();
 
-        let processes = read_processes(dir);
+        let processes = read_processes(dir)?;
         let gateway = |number| {
             processes
                 .get(&gateway_name(number))
@@ -70,7 +71,7 @@ impl Liveness {
             })
         } else if !exited_uncleanly(dir) {
             SupervisorState::Stopped
-        } else if held(dir) {
+        } else if try_held(dir)? {
             // A new supervisor took the lock and wrote the status file after the first lock check.
             SupervisorState::Changing
         } else {

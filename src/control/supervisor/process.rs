@@ -12,6 +12,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,11 @@ pub struct Identity {
 impl Identity {
     /// Returns the identity of the process that currently has `pid`, or `None` if there is none.
     pub fn of(pid: u32) -> Option<Identity> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let stat = read_stat(pid).ok()?;
+        Identity::parse(pid, &stat, pontoon_common::clock::boot()?)
+    }
+
+    fn parse(pid: u32, stat: &str, boot: String) -> Option<Identity> {
         // The name, in parentheses, may contain anything. In proc(5), state is field 3,
         // num_threads is field 20 and starttime is field 22.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -44,17 +49,26 @@ impl Identity {
         }
 
         let started = fields.get(19)?.parse().ok()?;
-        Some(Identity {
-            pid,
-            started,
-            boot: pontoon_common::clock::boot()?,
-        })
+        Some(Identity { pid, started, boot })
     }
 
-    /// Whether the process is still running.
+    /// Whether the process may still be running. A lack of file descriptors or memory proves
+    /// nothing, and must not get a process started twice or its files deleted.
     pub fn is_running(&self) -> bool {
-        Identity::of(self.pid).as_ref() == Some(self)
+        let stat = match read_stat(self.pid) {
+            Ok(stat) => stat,
+            Err(error) => {
+                let errno = Errno::from_io_error(&error);
+                return matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
+            }
+        };
+        let boot = pontoon_common::clock::boot().unwrap_or_else(|| self.boot.clone());
+        Identity::parse(self.pid, &stat, boot).as_ref() == Some(self)
     }
+}
+
+fn read_stat(pid: u32) -> std::io::Result<String> {
+    std::fs::read_to_string(format!("/proc/{pid}/stat"))
 }
 
 /// How to start a process.
@@ -157,7 +171,7 @@ impl Running {
     pub(crate) fn find(identity: &Identity) -> Option<Running> {
         let fd = pidfd_open(pid_of(identity)?, PidfdFlags::NONBLOCK).ok()?;
         // Check the identity after opening the pidfd, which keeps referring to the same process.
-        if !identity.is_running() {
+        if Identity::of(identity.pid).as_ref() != Some(identity) {
             return None;
         }
         let handle = Handle::Adopted(fd);

@@ -106,7 +106,7 @@ pub fn is_removed_shard(kept: &Path) -> bool {
 /// The replaced clusters in the cluster directory `dir`.
 pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
     let parent = dir.join(DIR);
-    if !parent.exists() {
+    if !fs::exists(&parent)? {
         return Ok(Vec::new());
     }
 
@@ -117,7 +117,7 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
         let dir = entry?.path();
         // Skip the current cluster, which has an entry if a restore was interrupted before taking
         // effect.
-        if dir.is_dir()
+        if fs::exists(&dir.join(spec::FILE))?
             && let Some(spec) = read_spec(&dir)?
             && spec.cluster_id != current
         {

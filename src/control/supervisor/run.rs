@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use pontoon_admin_client::{Address, Topology, Watcher};
+use pontoon_common::fs;
 use pontoon_config as config;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_term::shutdown_signal;
@@ -394,7 +395,7 @@ async fn adopt_processes(
     // Outdated processes are stopped concurrently, because a primary needs its standbys to commit
     // its asynchronous writes.
     let mut outdated = JoinSet::new();
-    for (name, identity) in read_processes(&cluster_dir.dir) {
+    for (name, identity) in read_processes(&cluster_dir.dir)? {
         let Some(mut running) = Running::find(&identity) else {
             continue;
         };
@@ -420,11 +421,16 @@ async fn adopt_processes(
     Ok(adopted)
 }
 
-pub(super) fn read_processes(dir: &Path) -> BTreeMap<String, Identity> {
-    let text = std::fs::read(dir.join(PROCESSES)).unwrap_or_default();
+/// Reads `processes.json`. Fails if an existing file cannot be read, because its processes may run.
+pub(super) fn read_processes(dir: &Path) -> anyhow::Result<BTreeMap<String, Identity>> {
+    let path = dir.join(PROCESSES);
+    let text = match std::fs::read(&path) {
+        Err(error) if fs::proves_absence(&error) => Vec::new(),
+        read => read.with_context(|| format!("cannot read {}", path.display()))?,
+    };
     // Treat a corrupt file as empty. That is safe because each node locks its data directory, so a
     // duplicate process cannot use it.
-    serde_json::from_slice(&text).unwrap_or_default()
+    Ok(serde_json::from_slice(&text).unwrap_or_default())
 }
 
 /// Keeps `service.json` and `processes.json` up to date.

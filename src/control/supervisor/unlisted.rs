@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use pontoon_common::fs;
+
 use crate::cluster_dir::remove_node_files;
 use crate::process::Identity;
 use crate::replaced;
@@ -47,12 +49,12 @@ pub(crate) fn is_abandoned(dir: &Path, spec: &Spec, id: u64) -> bool {
     let cluster_id = config.get("cluster_id").and_then(toml::Value::as_str);
 
     // The order matters while a node is being deleted, because its data goes first.
-    cluster_id != Some(&spec.cluster_id) && own.join("data").exists()
+    cluster_id != Some(&spec.cluster_id) && fs::may_exist(&own.join("data"))
 }
 
 /// Deletes the nodes that have left the cluster and stopped, if a crash has prevented that. Blocks.
 pub(crate) fn remove_leftovers(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
-    let processes = read_processes(dir);
+    let processes = read_processes(dir)?;
     for (id, _) in list(dir, spec)? {
         let process = processes.get(&node_name(id));
         if !process.is_some_and(Identity::is_running) && !is_abandoned(dir, spec, id) {

@@ -372,7 +372,7 @@ pub fn bootstrap_checked(
     }
 
     ensure!(
-        !data_dir.join(CLUSTER).exists(),
+        !pontoon_common::fs::exists(&data_dir.join(CLUSTER))?,
         "{} already contains a node's data",
         data_dir.display()
     );

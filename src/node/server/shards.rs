@@ -130,7 +130,9 @@ pub(crate) struct Shards {
 /// Fails if the directory is unreadable, or does not list this node's cluster.
 pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> anyhow::Result<()> {
     let (path, directory) = match file {
-        File::Optional(path) if !path.exists() => (path, Directory::default()),
+        File::Optional(path) if !pontoon_common::fs::may_exist(&path) => {
+            (path, Directory::default())
+        }
         File::Optional(path) | File::Required(path) => (path.clone(), Directory::read(&path)?),
     };
     let shards = Shards {

@@ -18,7 +18,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use pontoon_common::delete_scheduler;
-use pontoon_common::fs::{sync_dir, sync_dir_and_name};
+use pontoon_common::fs::{exists, sync_dir, sync_dir_and_name};
 
 use super::Error;
 
@@ -65,9 +65,14 @@ pub(crate) fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
             };
 
             let dir = root.join(name);
-            if !dir.is_dir() {
+            // A failure to look must not mark the data as corrupt.
+            let is_dir = |path: &Path| match exists(path) {
+                Ok(exists) => Ok(exists && path.is_dir()),
+                Err(e) => Err(Error::io(root, "find the data directory", &e)),
+            };
+            if !is_dir(&dir)? {
                 let new = root.join(NEW);
-                if !new.is_dir() {
+                if !is_dir(&new)? {
                     return Err(Error::damage(
                         root,
                         format!("the file \"live\" names {name}, which is missing"),

@@ -673,7 +673,9 @@ pub(super) fn open_checkpoint(dir: &Path) -> Result<DB, Error> {
 
 /// Fails if `dir` holds no database. RocksDB would treat an empty directory as a new one.
 fn check_present(dir: &Path) -> Result<(), Error> {
-    if dir.join("CURRENT").is_file() {
+    let current = dir.join("CURRENT");
+    let exists = pontoon_common::fs::exists(&current);
+    if exists.map_err(|e| Error::io(dir, "find the file CURRENT", &e))? && current.is_file() {
         Ok(())
     } else {
         Err(Error::damage(dir, "the file CURRENT is missing"))

@@ -273,7 +273,7 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
         Action::Keygen(args) | Action::Key(args) => {
             let out = args.out;
             ensure!(
-                !out.exists(),
+                !pontoon_common::fs::exists(&out)?,
                 "{} already exists; refusing to overwrite a master key",
                 out.display()
             );
@@ -346,7 +346,7 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
         Action::RestoreConsole(args) | Action::Console(args) => {
             let RestoreConsoleArgs { place, to, days } = args;
             ensure!(
-                !to.exists(),
+                !pontoon_common::fs::exists(&to)?,
                 "{} already exists; choose another file",
                 to.display()
             );

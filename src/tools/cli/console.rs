@@ -19,7 +19,7 @@ use clap::error::ErrorKind;
 
 use pontoon_backup::scratch::{self, MEMORY};
 use pontoon_common::telemetry;
-use pontoon_common::{lock_file, secret};
+use pontoon_common::{fs, lock_file, secret};
 use pontoon_console_backups::{Archives, MASTER_KEY};
 use pontoon_console_controller::integrations::NotIncluded;
 use pontoon_console_controller::{Console, ConsoleConfig, Integrations, acme, auth, dns};
@@ -369,7 +369,7 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
         bail!("a console is already running in {}", dir.display());
     };
 
-    let authority = if dir.join(CA_CERT).exists() {
+    let authority = if fs::exists(&dir.join(CA_CERT))? {
         Authority::open(&dir)?
     } else {
         Authority::create(&dir, "Pontoon console")?
@@ -383,7 +383,7 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
         Some(path) => path,
         None => {
             let path = dir.join(MASTER_KEY);
-            if !path.exists() {
+            if !fs::exists(&path)? {
                 secret::write(&path, &hex::encode(rand::random::<[u8; 32]>()))
                     .with_context(|| path.display().to_string())?;
                 tracing::warn!(

@@ -74,7 +74,7 @@ impl Authority {
         let cert_path = dir.join(CA_CERT);
         let key_path = dir.join(CA_KEY);
         std::fs::create_dir_all(dir).map_err(with_path(dir))?;
-        if cert_path.exists() {
+        if cert_path.try_exists().map_err(with_path(&cert_path))? {
             let source = std::io::Error::new(
                 std::io::ErrorKind::AlreadyExists,
                 "a CA already exists; use it instead of creating another",

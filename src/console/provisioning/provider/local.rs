@@ -275,7 +275,7 @@ impl Provider for Local {
             let dir = self.service_dir(id);
             let cluster = self.cluster(id);
             ensure!(
-                !cluster.is_locked(),
+                !cluster.try_is_locked()?,
                 "service {id} is still running; power it off first"
             );
             if cluster.exists() {
@@ -602,12 +602,12 @@ impl Provider for Local {
 
     fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
         let dir = self.service_dir(id);
-        if !dir.exists() {
+        if !pontoon_common::fs::exists(&dir)? {
             return Ok(None);
         }
 
         let cluster = self.cluster(id);
-        let supervised = cluster.is_locked();
+        let supervised = cluster.try_is_locked()?;
         let was_started = cluster.was_started();
         let file = match StatusFile::read(&dir) {
             Ok(file) => file,

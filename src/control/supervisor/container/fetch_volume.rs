@@ -28,7 +28,7 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
     let node_path = node_dir(dir, id);
     let data = node_path.join("data");
     let partial_dir = node_path.join("data.half");
-    if data.join("cluster").exists() {
+    if pontoon_common::fs::exists(&data.join("cluster"))? {
         return Ok(());
     }
     for left in [&data, &partial_dir] {

@@ -165,7 +165,7 @@ pub fn rewrap_idle(dir: &Path, spec: &Spec, keys: &Keys) -> anyhow::Result<()> {
     for old in replaced::list_nested(dir)? {
         idle.extend(old.spec.nodes.iter().map(|node| data_of(&old.dir, node)));
     }
-    if !held(dir) && !read_processes(dir).values().any(Identity::is_running) {
+    if !held(dir) && !read_processes(dir)?.values().any(Identity::is_running) {
         idle.extend(spec.nodes.iter().map(|node| data_of(dir, node)));
     }
 

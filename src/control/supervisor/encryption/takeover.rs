@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::cluster_dir::{held, lock_holder};
+use crate::cluster_dir::{lock_holder, try_held};
 use crate::process::{Identity, Running};
 use crate::run::read_processes;
 use crate::spec;
@@ -18,7 +18,7 @@ pub fn is_supervisor_outdated(dir: &Path) -> bool {
 
 fn outdated_supervisor(dir: &Path) -> Option<Identity> {
     let file = StatusFile::read(dir).ok()?;
-    if !file.running || file.supports_disk_keys || !held(dir) {
+    if !file.running || file.supports_disk_keys || !try_held(dir).ok()? {
         return None;
     }
 
@@ -43,7 +43,7 @@ pub async fn kill_outdated_supervisor(dir: &Path) -> anyhow::Result<bool> {
     supervisor.kill().await;
 
     // A container outlives its proxy process too, which could not read the new `cluster.json`.
-    let processes = read_processes(dir);
+    let processes = read_processes(dir)?;
     for node in spec.nodes.iter().filter(|node| node.home.is_some()) {
         if let Some(mut proxy) = processes.get(&node_name(node.id)).and_then(Running::find) {
             proxy.kill().await;

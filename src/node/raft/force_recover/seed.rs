@@ -73,7 +73,7 @@ impl NewCluster {
     ) -> anyhow::Result<Position> {
         let dir = disk.data_dir;
         ensure!(
-            !dir.join(CLUSTER).exists(),
+            !pontoon_common::fs::exists(&dir.join(CLUSTER))?,
             "{} already contains a node's data",
             dir.display()
         );

@@ -70,7 +70,7 @@ impl Destination {
     /// A directory as the store. It and the master key are created if they do not exist.
     pub(crate) fn local(store: &Path, master_key: PathBuf) -> anyhow::Result<Destination> {
         std::fs::create_dir_all(store).with_context(|| store.display().to_string())?;
-        if !master_key.exists() {
+        if !pontoon_common::fs::exists(&master_key)? {
             super::create_master_key(&master_key)?;
         }
 

@@ -247,7 +247,7 @@ async fn archive_replaced(place: &ArchiveArgs, jobs: &[Job], outcomes: &[Outcome
         let timeline = job.archive.repository.service();
         let is_replaced_now = outcome.replaced.as_deref() == Some(timeline);
         let is_complete = is_replaced_now && outcome.is_unchanged == Some(true);
-        let has_disks = replaced::path(&outcome.dir, timeline).exists();
+        let has_disks = pontoon_common::fs::may_exist(&replaced::path(&outcome.dir, timeline));
         if is_complete || !has_disks || job.request.target != Target::Newest {
             continue;
         }
@@ -334,7 +334,7 @@ async fn given_sources(place: &ArchiveArgs, text: &str) -> anyhow::Result<Vec<(A
 
 /// Whether `dir` is missing or empty, ignoring a lock file left by a failed restore.
 fn is_unused(dir: &Path) -> anyhow::Result<bool> {
-    if !dir.exists() {
+    if !pontoon_common::fs::exists(dir)? {
         return Ok(true);
     }
 

@@ -28,9 +28,12 @@ use super::{Args, certificate_files};
 pub(super) fn all(args: &Args, integrations: &Integrations) -> anyhow::Result<()> {
     required(args, integrations)?;
     directory_contents(args)?;
+
+    let lock = args.dir.join("lock");
+    let is_running = lock_file::try_held(&lock).with_context(|| lock.display().to_string())?;
     for (flag, addr) in listeners(args) {
         ensure!(
-            !preflight::is_in_use(addr) || lock_file::held(&args.dir.join("lock")),
+            !preflight::is_in_use(addr) || is_running,
             "{flag}: another process listens on {addr}; stop it or choose another address"
         );
     }
