@@ -36,7 +36,12 @@ pub(crate) struct Region {
 pub struct LinkState {
     /// The other service's endpoint.
     pub peer: String,
+    /// Whether the standby is following, and its data is known to belong to the source's history.
     pub is_up: bool,
+    /// Whether the histories have been found to differ since the link was last up.
+    pub is_diverged: bool,
+    /// Whether the source's disks are encrypted, and the standby's are not.
+    pub is_standby_unencrypted: bool,
     /// Why changes are not flowing, and what to do about it.
     pub problem: String,
     /// The internal time up to which the standby has all changes, or 0 if that is unknown.
@@ -87,6 +92,8 @@ pub struct Status {
     pub generation: u64,
     /// The age of the oldest change that the standby may lack.
     pub lag_ms: u64,
+    /// Whether the lag means anything. It does not if the histories differ, or may differ.
+    pub is_lag_known: bool,
     pub link: LinkState,
 }
 
@@ -170,10 +177,19 @@ pub fn status(state: &EngineState) -> Status {
     let mut link = state.region.link.clone();
     let applied_ms = Following::of(system).map_or(0, |own| own.position.sequence.time_ms);
     let claimed_ms = Pairing::of(system).map_or(0, |pairing| pairing.claim_time_ms);
-    link.current_ms = link.current_ms.max(applied_ms).max(claimed_ms);
+    let role = role(state);
+    // A standby that was started from an old copy of its directory can be behind its claim.
+    if role != Role::Source || !link.is_up || link.current_ms == 0 {
+        link.current_ms = link.current_ms.max(applied_ms).max(claimed_ms);
+    }
 
+    let follows_forced_promotion = match role {
+        Role::Source => Pairing::of(system).is_some_and(|pairing| pairing.awaits_copy),
+        role => role == Role::Standby(Stage::Superseded),
+    };
     Status {
-        role: role(state),
+        role,
+        is_lag_known: !link.is_diverged && !follows_forced_promotion,
         generation: Pairing::of(system).map_or(0, |pairing| pairing.generation),
         lag_ms: match link.current_ms {
             0 => 0,
@@ -187,6 +203,11 @@ pub fn status(state: &EngineState) -> Status {
 pub fn time_us(state: &EngineState) -> u64 {
     let offset = pontoon_keyspace::clock_offset::ClockOffset::of(&state.ks);
     state.clock.resume_us(offset)
+}
+
+/// Makes the primary commit a batch even if nothing has changed. A standby can compare its digest.
+pub fn publish_digest(state: &mut EngineState) {
+    state.force_proposal();
 }
 
 /// Returns the era and number of the batch whose commit makes all executed changes durable, if any

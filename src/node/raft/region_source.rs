@@ -28,6 +28,11 @@ pub fn log_limit_bytes(group: &Group) -> u64 {
     group.options.log_cap_bytes / 2
 }
 
+/// Whether this node's disk is encrypted.
+pub fn is_encrypted(group: &Group) -> bool {
+    pontoon_disk_key::key_for(&group.incoming).is_ok_and(|key| key.is_some())
+}
+
 /// Reads about `max_bytes` of the entries from `first` to `last`, which must be applied.
 pub async fn read_entries(
     group: &Group,

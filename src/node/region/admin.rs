@@ -49,12 +49,17 @@ pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
         index: following.map_or(0, |following| following.position.index),
         needs_copy: matches!(stage, Some(Stage::Superseded | Stage::Outdated)),
         superseded: stage == Some(Stage::Superseded),
+        is_lag_unknown: !status.is_lag_known,
+        is_standby_unencrypted: status.link.is_standby_unencrypted,
         ..RegionStatus::default()
     };
+    // Controllers of every release show no lag without this time.
+    if !status.is_lag_known {
+        reported.current_ms = 0;
+    }
 
     let awaits_copy = Pairing::of(&core.ks.system).is_some_and(|pairing| pairing.awaits_copy);
     if status.role == Role::Source && awaits_copy {
-        reported.current_ms = 0;
         reported.problem = match reported.problem.as_str() {
             "" => AFTER_FORCE.into(),
             problem => format!("{AFTER_FORCE}; {problem}"),
@@ -273,7 +278,7 @@ type Reply = Result<Response<RegionStatus>, Status>;
 fn reply(result: Result<RegionStatus, Error>) -> Reply {
     result.map(Response::new).map_err(|error| match error {
         Error::Interrupted(text) => Status::unavailable(text),
-        Error::Refused(text) => Status::failed_precondition(text),
+        Error::Refused(text) | Error::Diverged(text) => Status::failed_precondition(text),
     })
 }
 

@@ -6,7 +6,7 @@
 use pontoon_keyspace::region::{Following, Position, Stage};
 use pontoon_proto::{RegionHello, RegionRole};
 
-use crate::wire::{self, Error};
+use crate::wire::{self, DIVERGED, Error};
 
 pub(crate) const RESYNC: &str = "run `pontoon dev resync` on the standby to take a new copy";
 
@@ -59,9 +59,10 @@ pub(crate) fn for_standby(
 }
 
 /// Explains to a source's operator why its standby is not following.
-pub(crate) fn for_source(theirs: &RegionHello) -> Error {
+pub(crate) fn for_source(own: &RegionHello, theirs: &RegionHello) -> Error {
     match theirs.role() {
-        RegionRole::Unpaired => Error::refused(format!(
+        RegionRole::Standby if own.is_diverged || theirs.is_diverged => outdated_source(),
+        RegionRole::Unpaired => Error::Diverged(format!(
             "the standby was restored, and accepts writes of its own; {RESYNC}, or `pontoon dev \
              detach` here"
         )),
@@ -73,7 +74,7 @@ pub(crate) fn for_source(theirs: &RegionHello) -> Error {
 }
 
 fn replaced_source() -> Error {
-    Error::refused(format!(
+    Error::Diverged(format!(
         "the source was restored, recovered or detached, so its log does not continue the \
          standby's data; {RESYNC}. To keep that data instead, run `pontoon dev promote --force` \
          there, and `pontoon dev resync` on the old source"
@@ -81,9 +82,9 @@ fn replaced_source() -> Error {
 }
 
 pub(crate) fn outdated_source() -> Error {
-    Error::refused(format!(
-        "the source lacks changes that the standby has, as if it ran from an old copy of its \
-         directory; run `pontoon dev promote --force` on the standby to keep them, or {RESYNC}"
+    Error::Diverged(format!(
+        "{DIVERGED}, as if it ran from an old copy of its directory; run `pontoon dev promote \
+         --force` on the standby to keep them, or {RESYNC}"
     ))
 }
 

@@ -55,7 +55,7 @@ async fn take_step(region: &Region, primary: Primary<'_>) -> Duration {
             primary.report_down(&error).await;
             match error {
                 Error::Interrupted(_) => RECONNECT_DELAY,
-                Error::Refused(_) => CALL_INTERVAL,
+                Error::Refused(_) | Error::Diverged(_) => CALL_INTERVAL,
             }
         }
     }
@@ -106,7 +106,7 @@ async fn watch_standby(region: &Region, primary: Primary<'_>) -> Result<Duration
     }
 
     let problem = match call(region, primary).await {
-        Ok((_, _, theirs)) => decision::for_source(&theirs),
+        Ok((_, own, theirs)) => decision::for_source(&own, &theirs),
         Err(error) => error,
     };
     if primary.with(|core| region::is_standby(core)).await? {
@@ -135,11 +135,11 @@ async fn follow(region: &Region, primary: Primary<'_>) -> Result<Duration, Error
         if matches!(step, Ok(Step::Yield)) {
             roles::await_copy(core, Stage::Superseded);
         }
-        Some(step)
+        Some(step.map(|step| (step, held::digest_at_position(core))))
     });
 
-    if let Some(Step::Follow(position)) = step.await?.transpose()? {
-        standby::follow(region, primary, connection, position).await?;
+    if let Some((Step::Follow(position), digest)) = step.await?.transpose()? {
+        standby::follow(region, primary, connection, position, digest).await?;
     }
     Ok(Duration::ZERO)
 }

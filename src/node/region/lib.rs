@@ -4,13 +4,15 @@
 //! none (`driver`), and they compare their roles (`decision`). The standby then receives the
 //! source's committed entries (`source`), and proposes their changes as its own (`standby`). Its
 //! first data is a checkpoint (`copy`). Operators promote it through `admin`. With `shards`, each
-//! shard does all this with its counterpart, and shard 0 keeps them in step.
+//! shard does all this with its counterpart, and shard 0 keeps them in step. Each connection starts
+//! with a comparison of the two services' data (`history`, `verification`).
 //!
 //! Invariants:
 //! - A service reports only committed state to the other, and stores everything that it must not
 //!   forget in its own log. A crash at any step therefore needs no cleanup.
 //! - In a handover, the source stops writing in the entry from which the standby learns that it may
 //!   start.
+//! - The link is up only while the standby's data is known to belong to the source's history.
 //! - A service that learns of a later generation than its own stops writing at once.
 
 pub mod admin;
@@ -19,10 +21,12 @@ pub mod copy;
 mod decision;
 mod driver;
 mod gap;
+mod history;
 mod primary;
 mod shards;
 mod source;
 mod standby;
+mod verification;
 mod wire;
 
 use std::sync::Arc;

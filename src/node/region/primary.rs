@@ -9,14 +9,18 @@ use pontoon_common::fault_injection;
 use pontoon_engine::region::{self, Role, roles};
 use pontoon_engine::{Engine, EngineState, durability};
 use pontoon_keyspace::region::{Pairing, Stage};
-use pontoon_proto::{RegionHello, RegionRole};
+use pontoon_proto::{RegionDisk, RegionHello, RegionRole};
 use pontoon_raft::group::Group;
+use pontoon_raft::region_source;
 
 use crate::connector::Peer;
 use crate::wire::{self, Error};
 
 /// How often a pause of the sessions, as for a switchover, is checked for its end.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The problem that a link has between its first message and the comparison of the digests.
+const VERIFYING: &str = "checking that the standby's data belongs to the source's history";
 
 #[derive(Clone, Copy)]
 pub(crate) struct Primary<'a> {
@@ -84,9 +88,19 @@ impl<'a> Primary<'a> {
         Ok(result)
     }
 
+    fn disk(self) -> RegionDisk {
+        if region_source::is_encrypted(self.group) {
+            RegionDisk::Encrypted
+        } else {
+            RegionDisk::Unencrypted
+        }
+    }
+
     /// Describes this service to the other end of `link`.
     pub(crate) async fn hello(self, link: u64) -> Result<RegionHello, Error> {
+        let disk = self.disk();
         self.commit(|core| {
+            let is_diverged = region::link_mut(core).is_diverged;
             let pairing = Pairing::of(&core.ks.system).filter(|pairing| pairing.link == link);
             let role = match region::role(core) {
                 Role::Standby(Stage::HandedOver) if pairing.is_some() => RegionRole::HandedOver,
@@ -102,6 +116,8 @@ impl<'a> Primary<'a> {
                 generation: pairing.map_or(0, |pairing| pairing.generation),
                 handover: pairing.map_or(0, |pairing| pairing.handover),
                 start: start.map(wire::to_wire),
+                is_diverged,
+                disk: disk.into(),
                 ..RegionHello::default()
             }
         })
@@ -115,7 +131,9 @@ impl<'a> Primary<'a> {
             return Ok(());
         }
 
+        let own_disk = self.disk();
         self.with(|core| {
+            compare_disks(core, own_disk, theirs);
             if !theirs.endpoint.is_empty() {
                 roles::record_endpoint(core, peer.link, wire::one_line(&theirs.endpoint));
             }
@@ -132,11 +150,25 @@ impl<'a> Primary<'a> {
         .await
     }
 
-    /// Records that changes are flowing.
+    /// Records that the regions are connected, but have yet to compare their data.
+    pub(crate) async fn report_verifying(self) -> Result<(), Error> {
+        self.with(|core| {
+            let link = region::link_mut(core);
+            link.is_up = false;
+            // A diverged standby tries again every second, which must not hide the cause.
+            if !link.is_diverged {
+                link.problem = VERIFYING.into();
+            }
+        })
+        .await
+    }
+
+    /// Records that changes are flowing, and that the two services have the same history.
     pub(crate) async fn report_up(self) -> Result<(), Error> {
         self.with(|core| {
             let link = region::link_mut(core);
             link.problem.clear();
+            link.is_diverged = false;
             if !std::mem::replace(&mut link.is_up, true) {
                 tracing::info!(peer = link.peer, "region link is up");
             }
@@ -151,6 +183,7 @@ impl<'a> Primary<'a> {
         let recorded = self.with(|core| {
             let link = region::link_mut(core);
             link.is_up = false;
+            link.is_diverged |= matches!(error, Error::Diverged(_));
             let previous = std::mem::replace(&mut link.problem, text);
             if previous.split(':').next() != link.problem.split(':').next() {
                 tracing::warn!(peer = link.peer, "region link is down: {error}");
@@ -158,4 +191,28 @@ impl<'a> Primary<'a> {
         });
         let _ = recorded.await;
     }
+}
+
+/// Records whether the standby stores the data of an encrypted source unencrypted.
+fn compare_disks(core: &mut EngineState, own: RegionDisk, theirs: &RegionHello) {
+    // A request for a copy, or from a node that is starting, describes no service.
+    if theirs.cluster_id.is_empty() {
+        return;
+    }
+
+    let source_and_standby = match (region::role(core), theirs.role()) {
+        (Role::Source, RegionRole::Standby | RegionRole::HandedOver) => [own, theirs.disk()],
+        (Role::Standby(_), RegionRole::Source) => [theirs.disk(), own],
+        _ => return,
+    };
+    let is_unencrypted = source_and_standby == [RegionDisk::Encrypted, RegionDisk::Unencrypted];
+
+    let link = region::link_mut(core);
+    if is_unencrypted && !link.is_standby_unencrypted {
+        tracing::warn!(
+            "the source's disks are encrypted, but the standby region stores the same data \
+             unencrypted; encrypt the standby's disks"
+        );
+    }
+    link.is_standby_unencrypted = is_unencrypted;
 }

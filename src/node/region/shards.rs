@@ -44,7 +44,7 @@ pub(crate) struct Shards {
     /// The time up to which all shards have received their source's batches.
     due_ms: watch::Sender<u64>,
     /// Why the held batches cannot be applied.
-    release_error: watch::Sender<Option<String>>,
+    release_error: watch::Sender<Option<Error>>,
     /// Held during each decision of shard 0.
     leading: Mutex<Links>,
     /// The connections for an operator's questions, which must not wait for a decision.
@@ -84,7 +84,7 @@ impl Shards {
     /// Fails while the held batches cannot be applied.
     pub(crate) fn check_release(&self) -> Result<(), Error> {
         let error = self.release_error.borrow().clone();
-        error.map_or(Ok(()), |text| Err(Error::Refused(text)))
+        error.map_or(Ok(()), Err)
     }
 }
 

@@ -18,6 +18,7 @@ use pontoon_proto::{
 use pontoon_raft::region_source;
 use pontoon_wal::Log;
 
+use crate::history::{self, Verdict};
 use crate::primary::Primary;
 use crate::wire::{Body, Connection, Error, Reader, Writer};
 use crate::{Region, decision, driver, gap, shards};
@@ -50,9 +51,9 @@ pub(crate) async fn serve(
     };
 
     match request {
-        Request::Follow(primary, index, standby) => {
-            region.follower.send_replace(standby);
-            send_log(region, primary, connection, index).await
+        Request::Follow(primary, standby) => {
+            region.follower.send_replace(standby.cluster_id.clone());
+            send_log(region, primary, connection, &standby).await
         }
         Request::Purged(primary, index) => gap::handle(region, primary, connection, index).await,
         Request::Copied => Ok(()),
@@ -60,11 +61,41 @@ pub(crate) async fn serve(
 }
 
 enum Request<'a> {
-    /// The standby with this cluster ID wants the entries after this index.
-    Follow(Primary<'a>, u64, String),
-    /// It wants entries that this node lacks.
+    Follow(Primary<'a>, Standby),
+    /// The standby wants the entries after this index, which this node lacks.
     Purged(Primary<'a>, u64),
     Copied,
+}
+
+/// A standby that wants the entries after `index`.
+struct Standby {
+    cluster_id: String,
+    index: u64,
+    proof: Proof,
+}
+
+/// How the source learns that the standby's data belongs to its history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    /// The log has shown it.
+    InLog,
+    /// The standby reports it, after it has applied a batch.
+    Reported,
+    /// A standby of release 0.5.0 reports no such thing. But it compares the digests before it
+    /// passes this index and internal time, which follow a batch.
+    Passing { index: u64, time_ms: u64 },
+}
+
+impl Proof {
+    fn is_given_by(self, progress: &RegionProgress) -> bool {
+        match self {
+            Proof::InLog => true,
+            Proof::Reported => progress.is_verified,
+            Proof::Passing { index, time_ms } => {
+                progress.index >= index && progress.current_ms >= time_ms
+            }
+        }
+    }
 }
 
 /// Answers the first message, and checks the request that follows it.
@@ -99,8 +130,12 @@ async fn answer<'a>(
                 return Ok(Request::Purged(primary, position.index));
             }
 
-            check_position(primary, &position, applied)?;
-            Ok(Request::Follow(primary, position.index, theirs.cluster_id))
+            let standby = Standby {
+                proof: arrange_proof(region, primary, &position, applied).await?,
+                cluster_id: theirs.cluster_id,
+                index: position.index,
+            };
+            Ok(Request::Follow(primary, standby))
         }
         Body::Copy(request) => {
             send_copy(region, primary, peer.link, &request, &mut connection.writer).await?;
@@ -119,23 +154,35 @@ fn serves_log(primary: Primary<'_>, core: &EngineState) -> Result<(), Error> {
     }
 }
 
-/// Fails unless the log continues from `position`.
-fn check_position(
+/// Checks `position` against the log. If that decides nothing, commits a batch whose digest the
+/// standby can compare. One of release 0.5.0 reports its link as up after the first message, so that
+/// message should have a batch.
+async fn arrange_proof(
+    region: &Region,
     primary: Primary<'_>,
     position: &RegionPosition,
     applied: u64,
-) -> Result<(), Error> {
-    let log = &primary.group.log;
-    let index = position.index;
-    let found = match log.purged() {
-        Some(purged) if purged.index == index => Some(purged),
-        _ => log.last_of_terms(index..index.saturating_add(1)).pop(),
-    };
-    let is_same_entry = found.is_some_and(|id| id.term == position.term);
-    if index > applied || !is_same_entry {
-        return Err(decision::outdated_source());
+) -> Result<Proof, Error> {
+    match history::check(primary, position, applied).await {
+        Ok(Verdict::Verified) => return Ok(Proof::InLog),
+        Ok(Verdict::Undecided) => {}
+        Err(error) => {
+            if region.follower.receiver_count() == 0 {
+                primary.report_down(&error).await;
+            }
+            return Err(error);
+        }
     }
-    Ok(())
+
+    primary.commit(region::publish_digest).await?;
+    if !position.digest.is_empty() {
+        return Ok(Proof::Reported);
+    }
+    let passing = primary.with(|core| Proof::Passing {
+        index: core.applied.0,
+        time_ms: region::time_us(core) / 1000,
+    });
+    passing.await
 }
 
 /// Whether any entry after `index` has been purged.
@@ -143,23 +190,26 @@ fn is_purged(log: &Log, index: u64) -> bool {
     log.purged().is_some_and(|purged| purged.index > index)
 }
 
-/// Sends the entries after `index`, until the connection ends or a newer one replaces it.
+/// Sends the entries that `standby` lacks, until the connection ends or a newer one replaces it.
 async fn send_log(
     region: &Region,
     primary: Primary<'_>,
     connection: Connection,
-    index: u64,
+    standby: &Standby,
 ) -> Result<(), Error> {
     let Connection {
         mut reader,
         mut writer,
     } = connection;
     let mut newer = region.follower.subscribe();
-    primary.report_up().await?;
+    match standby.proof {
+        Proof::InLog => primary.report_up().await?,
+        _ => primary.report_verifying().await?,
+    }
 
     let Err(error) = tokio::select! {
-        result = send_entries(region, primary, &mut writer, index) => result,
-        result = read_progress(region, primary, &mut reader) => result,
+        result = send_entries(region, primary, &mut writer, standby) => result,
+        result = read_progress(region, primary, &mut reader, standby.proof) => result,
         _ = newer.changed() => return Ok(()),
     };
 
@@ -176,9 +226,10 @@ async fn send_entries(
     region: &Region,
     primary: Primary<'_>,
     writer: &mut Writer,
-    mut sent: u64,
+    standby: &Standby,
 ) -> Result<std::convert::Infallible, Error> {
     let log = &primary.group.log;
+    let mut sent = standby.index;
     let mut heartbeat_at = Instant::now();
 
     loop {
@@ -188,6 +239,7 @@ async fn send_entries(
                 data_limit: tiering::data_limit_bytes(core),
                 complete_ms: held::complete_ms(core, primary.engine().lease_valid()),
                 shards: region.shards.listed().into(),
+                is_verified: standby.proof == Proof::InLog,
                 ..RegionEntries::default()
             };
             serves_log(primary, core).map(|()| (core.applied.0, message))
@@ -227,11 +279,21 @@ async fn read_progress(
     region: &Region,
     primary: Primary<'_>,
     reader: &mut Reader,
+    proof: Proof,
 ) -> Result<std::convert::Infallible, Error> {
+    let mut is_verified = proof == Proof::InLog;
     loop {
         let Body::Progress(progress) = reader.receive().await? else {
             return Err(Error::unexpected());
         };
+
+        if !is_verified {
+            if !proof.is_given_by(&progress) {
+                continue;
+            }
+            is_verified = true;
+            primary.report_up().await?;
+        }
 
         let has_handed_over = primary.with(|core| {
             record_progress(primary, core, &progress);
@@ -311,6 +373,7 @@ fn attach(
         generation,
         shards: listed.into(),
         is_resharding: shards::settled(own) != listed,
+        is_encrypted: region_source::is_encrypted(primary.group),
     })
 }
 

@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use pontoon_common::background;
@@ -19,12 +20,13 @@ use pontoon_engine::region::{self, Role, held, roles};
 use pontoon_engine::tiering::{self, Readiness};
 use pontoon_keyspace::region::{Following, Pairing, Position, Stage};
 use pontoon_keyspace::shard::Ownership;
-use pontoon_proto::{RegionEntries, RegionProgress};
+use pontoon_proto::{RegionEntries, RegionPosition, RegionProgress};
 use pontoon_raft::region_source;
 use pontoon_wal::KIND_NORMAL;
 
-use crate::decision::RESYNC;
+use crate::decision::{self, RESYNC};
 use crate::primary::Primary;
+use crate::verification::Verification;
 use crate::wire::{self, Body, Connection, Error, Reader, Writer};
 use crate::{Region, shards};
 
@@ -51,15 +53,21 @@ pub(crate) fn may_follow(core: &EngineState) -> bool {
     )
 }
 
-/// Follows from `position`. Returns when the service has another role, or has applied a handover.
+/// Follows from `position`, where the data has this `digest`. Returns when the service has another
+/// role, or has applied a handover.
 pub(crate) async fn follow(
     region: &Region,
     primary: Primary<'_>,
     mut connection: Connection,
     position: Position,
+    digest: u128,
 ) -> Result<(), Error> {
-    let request = Body::Follow(wire::to_wire(&position));
+    let request = Body::Follow(RegionPosition {
+        digest: Bytes::copy_from_slice(&digest.to_be_bytes()),
+        ..wire::to_wire(&position)
+    });
     connection.writer.send(request).await?;
+    let verification = &Verification::new();
 
     let (version_sender, version) = tokio::sync::watch::channel(0);
     let poll_versions = async {
@@ -73,12 +81,22 @@ pub(crate) async fn follow(
     let writer = &mut connection.writer;
     let reporting = async {
         // The reader finds the cause, such as the refusal with which the source has closed.
-        let _ = report_progress(region, primary, writer, first_index, || *version.borrow()).await;
+        let supported = || *version.borrow();
+        let _ = report_progress(
+            region,
+            primary,
+            writer,
+            first_index,
+            verification,
+            supported,
+        )
+        .await;
         poll_never().await
     };
 
+    let reader = &mut connection.reader;
     tokio::select! {
-        result = apply_messages(region, primary, &mut connection.reader, position) => result,
+        result = apply_messages(region, primary, reader, position, verification) => result,
         never = reporting => match never {},
         never = poll_versions => never,
     }
@@ -93,6 +111,7 @@ async fn report_progress(
     primary: Primary<'_>,
     writer: &mut Writer,
     first_index: u64,
+    verification: &Verification,
     supported_version: impl Fn() -> u32,
 ) -> Result<Infallible, Error> {
     let mut handover = region.handover.subscribe();
@@ -108,6 +127,7 @@ async fn report_progress(
                 followed_shards: held::progress(core).shards.max(1).into(),
                 listed_shards: region.shards.listed().into(),
                 map_epoch: Ownership::of(&core.ks.system).map_or(0, |own| own.map.epoch),
+                is_verified: verification.has_passed(),
             }
         });
         writer.send(Body::Progress(progress.await?)).await?;
@@ -121,32 +141,53 @@ async fn apply_messages(
     primary: Primary<'_>,
     reader: &mut Reader,
     position: Position,
+    verification: &Verification,
 ) -> Result<(), Error> {
     let mut assembler = Assembler::after(position);
     let mut is_first = true;
+    let mut is_up = false;
 
     loop {
         let Body::Entries(message) = reader.receive().await? else {
             return Err(Error::unexpected());
         };
+        if is_first {
+            verification.start(message.is_verified);
+        }
+
         let checked = primary.with(|core| {
             if may_follow(core) {
                 region::time::follow(core, message.time_us, is_first);
                 let link = region::link_mut(core);
-                link.lag_bytes = message.lag_bytes;
-                link.source_shards = shards::count(message.shards);
+                if verification.has_passed() {
+                    link.lag_bytes = message.lag_bytes;
+                }
+                if verification.has_passed() || !link.is_diverged {
+                    link.source_shards = shards::count(message.shards);
+                }
             }
             check_capacity(primary, core, message.data_limit)
         });
         checked.await??;
         region.shards.check_release()?;
 
-        if !apply_message(region, primary, &mut assembler, &message).await? {
+        if !apply_message(region, primary, &mut assembler, &message, verification).await? {
             return Ok(());
         }
-        if std::mem::take(&mut is_first) {
-            primary.report_up().await?;
+        if verification.awaits_batch() && assembler.is_out_of_step() {
+            return Err(decision::outdated_source());
         }
+
+        if !is_up {
+            primary.with(|core| verification.update(core)).await?;
+            is_up = verification.has_passed();
+            if is_up {
+                primary.report_up().await?;
+            } else if is_first {
+                primary.report_verifying().await?;
+            }
+        }
+        is_first = false;
     }
 }
 
@@ -156,6 +197,7 @@ async fn apply_message(
     primary: Primary<'_>,
     assembler: &mut Assembler,
     message: &RegionEntries,
+    verification: &Verification,
 ) -> Result<bool, Error> {
     let mut batches = Vec::new();
     let mut len = 0;
@@ -171,15 +213,27 @@ async fn apply_message(
             if !apply_turn(region, primary, &batches, assembler.position(), None).await? {
                 return Ok(false);
             }
+            verification.record(&batches);
             batches.clear();
             len = 0;
             tokio::task::yield_now().await;
         }
     }
 
+    // Without a batch, nothing has shown that the new position and time apply to this data.
+    if batches.is_empty() && verification.awaits_batch() {
+        return primary.with(|core| expects_batches(core)).await;
+    }
+
     let is_current = message.is_current && !assembler.is_within_batch();
     let latest = is_current.then_some(message);
-    apply_turn(region, primary, &batches, assembler.position(), latest).await
+    let goes_on = apply_turn(region, primary, &batches, assembler.position(), latest).await?;
+    verification.record(&batches);
+    Ok(goes_on)
+}
+
+fn expects_batches(core: &EngineState) -> bool {
+    may_follow(core) && roles::applied_handover(core).is_none()
 }
 
 /// Applies or holds whole batches, without releasing the engine's lock. `latest` is their message,
@@ -196,7 +250,7 @@ async fn apply_turn(
 
     while Instant::now() < deadline {
         let attempt = primary.with(|core| {
-            if !may_follow(core) || roles::applied_handover(core).is_some() {
+            if !expects_batches(core) {
                 return Some(Ok(false));
             }
             if !mirror::has_room(core) {
@@ -316,8 +370,13 @@ pub(crate) fn full() -> Error {
 }
 
 pub(crate) fn explain(error: mirror::Error) -> Error {
-    Error::Refused(match error {
-        mirror::Error::Diverged(_) => format!("{error}; {RESYNC}"),
-        _ => format!("the standby cannot apply the source's log: {error}"),
-    })
+    match error {
+        mirror::Error::Diverged(_) => Error::Diverged(format!(
+            "{error}, as if the source ran from an old copy of its directory; run `pontoon dev \
+             promote --force` on the standby to keep its data, or {RESYNC}"
+        )),
+        _ => Error::Refused(format!(
+            "the standby cannot apply the source's log: {error}"
+        )),
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::timeout;
@@ -26,8 +26,11 @@ const HEADER_LEN: usize = 4;
 const READ_LEN: usize = 256 * 1024;
 const SPLICE_BUFFER_LEN: usize = 64 * 1024;
 
+/// How a source's refusal of a diverged standby starts. Every release sends and expects these words.
+pub(crate) const DIVERGED: &str = "the source lacks changes that the standby has";
+
 /// Why changes have stopped flowing.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The cause may pass by itself, as during a failover.
     #[error("{0}")]
@@ -35,6 +38,9 @@ pub enum Error {
     /// An operator has to act. The text says how.
     #[error("{0}")]
     Refused(String),
+    /// The standby's data does not belong to the source's history. The text says what to do.
+    #[error("{0}")]
+    Diverged(String),
 }
 
 impl Error {
@@ -131,6 +137,9 @@ impl Reader {
         self.fill(len, silence).await?;
         let message = RegionMessage::decode(self.buffer.split_to(len).freeze());
         match message.map_err(broken)?.body {
+            Some(Body::Refusal(text)) if text.starts_with(DIVERGED) => {
+                Err(Error::Diverged(one_line(&text)))
+            }
             Some(Body::Refusal(text)) => Err(Error::Refused(one_line(&text))),
             Some(Body::Retry(text)) => Err(Error::Interrupted(one_line(&text))),
             Some(body) => Ok(body),
@@ -176,7 +185,7 @@ impl Writer {
     pub(crate) async fn report(&mut self, error: &Error) {
         let body = match error {
             Error::Interrupted(text) => Body::Retry(text.clone()),
-            Error::Refused(text) => Body::Refusal(text.clone()),
+            Error::Refused(text) | Error::Diverged(text) => Body::Refusal(text.clone()),
         };
         let _ = timeout(SILENCE_TIMEOUT, self.send(body)).await;
     }
@@ -189,6 +198,7 @@ pub(crate) fn to_wire(position: &Position) -> RegionPosition {
         index: position.index,
         epoch: position.sequence.epoch,
         batch: position.sequence.number,
+        digest: Bytes::new(),
     }
 }
 

@@ -253,11 +253,21 @@ fn encode_region(out: &mut Families<'_>, status: &region::Status) -> fmt::Result
         "Whether the standby region is following its source.",
         u64::from(status.link.is_up),
     )?;
+
+    // An alert on the lag must fire if the standby has another history.
+    let lag_seconds = if status.is_lag_known {
+        status.lag_ms as f64 / 1000.0
+    } else {
+        f64::INFINITY
+    };
     out.gauge(
         "pontoon_region_lag_seconds",
-        "Age of the oldest change that the standby region may lack.",
-        status.lag_ms as f64 / 1000.0,
+        "Age of the oldest change that the standby region may lack; infinite if the histories differ.",
+        lag_seconds,
     )?;
+    if !status.is_lag_known {
+        return Ok(());
+    }
     out.gauge(
         "pontoon_region_lag_bytes",
         "Size of the log that the standby region lacked when it last reported.",

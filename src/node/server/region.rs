@@ -127,8 +127,17 @@ pub(crate) fn info_fields(core: &EngineState) -> Vec<(&'static str, String)> {
         fields.extend([
             ("region_generation", status.generation.to_string()),
             ("region_link_status", link.into()),
-            ("region_lag_ms", status.lag_ms.to_string()),
-            ("region_lag_bytes", status.link.lag_bytes.to_string()),
+        ]);
+        if status.is_lag_known {
+            fields.extend([
+                ("region_lag_ms", status.lag_ms.to_string()),
+                ("region_lag_bytes", status.link.lag_bytes.to_string()),
+            ]);
+        }
+
+        let is_unencrypted = u8::from(status.link.is_standby_unencrypted);
+        fields.extend([
+            ("region_standby_unencrypted", is_unencrypted.to_string()),
             ("region_peer", status.link.peer),
             ("region_problem", status.link.problem),
         ]);

@@ -3,8 +3,11 @@
 import contextlib
 import json
 import queue
+import shutil
 import socket
+import tempfile
 import threading
+from pathlib import Path
 
 from delayed_links import deliver, in_background, receive
 from harness import Cluster, pontoon, wait_for
@@ -138,3 +141,44 @@ def wait_problem(service, text):
     wait_for(f"the problem {text!r}", is_reported)
     logs = [path.read_text() for path in service.dir.glob("node-*/log/node.log")]
     assert any(text in log for log in logs)
+
+
+def wait_diverged(service):
+    """Waits until the service reports that only a new copy or a forced promotion can help."""
+    wait_problem(service, "`pontoon dev resync` on the standby")
+
+
+def applied(service):
+    """The last log index that any node has applied."""
+    return max(node["applied"] for node in service.admin("status")["nodes"])
+
+
+def cut_at_rest(link, standby):
+    """Cuts the link, and returns the index in the source's log at which the standby stays."""
+    link.cut()
+    wait_for("the link to be down", lambda: not region(standby)["link_up"])
+    return region(standby)["source_index"]
+
+
+def write_past(service, index):
+    """Writes one key at a time, until the log has reached this index."""
+    client = service.client()
+    for number in range(index - applied(service)):
+        client.set(f"new:{number}", number)
+
+
+def save(service):
+    """Restarts the service, and returns a copy of its directory from while it was stopped."""
+    service.stop()
+    copy = Path(tempfile.mkdtemp(dir=service.dir.parent)) / service.dir.name
+    shutil.copytree(service.dir, copy, symlinks=True)
+    service.start()
+    return copy
+
+
+def roll_back(service, copy):
+    """Restarts the service from a copy that `save` has returned."""
+    service.stop()
+    shutil.rmtree(service.dir)
+    shutil.move(copy, service.dir)
+    service.start()

@@ -263,11 +263,14 @@ impl Operations {
         let mut text = "planned promotion: no write was lost".to_string();
         if force {
             details.severity = Severity::Warning;
+            let extent = match before.current_ms {
+                0 => "that it had received, and all others".into(),
+                time_ms => format!("up to {}, and later ones", stamp(time_ms)),
+            };
             text = format!(
-                "forced promotion: the service has the source's writes up to {}, and later ones \
-                 are left behind. The old source accepts writes until it reaches this service; \
-                 keep clients away from it",
-                stamp(before.current_ms)
+                "forced promotion: the service has the source's writes {extent} are left behind. \
+                 The old source accepts writes until it reaches this service; keep clients away \
+                 from it"
             );
         }
 

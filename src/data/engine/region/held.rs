@@ -43,6 +43,12 @@ pub fn exist(state: &EngineState) -> bool {
     HeldBatch::all(&state.ks.system).next().is_some()
 }
 
+/// The digest that the source's data had at this standby's position, which follows all held batches.
+pub fn digest_at_position(state: &EngineState) -> u128 {
+    let newest = HeldBatch::all(&state.ks.system).last();
+    newest.map_or_else(|| state.ks.digest(), |batch| batch.digest)
+}
+
 /// Whether more batches can be held. The shard that all others wait for, because `due_ms` has
 /// reached its time, must go on regardless.
 pub fn has_room(state: &EngineState, due_ms: u64) -> bool {

@@ -17,7 +17,12 @@ use pontoon_keyspace::{evict, tiering};
 
 use super::roles::store_following;
 use crate::EngineState;
+use crate::limits::IN_FLIGHT_ENTRIES_MAX;
 use crate::lock_times::{self, Cause};
+
+/// More batches than one epoch can leave in the log without effect. Only those that are in flight
+/// when it ends are skipped.
+pub const SKIPPED_BATCHES_MAX: usize = 2 * IN_FLIGHT_ENTRIES_MAX;
 
 /// Why a standby cannot apply its source's log. No message shows a key.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +59,8 @@ pub struct Assembler {
     /// The mutations of an unfinished batch, and the number of its parts.
     partial: Vec<u8>,
     parts: u64,
+    /// The number of batches that were skipped since the last epoch was opened.
+    skipped: usize,
 }
 
 impl Assembler {
@@ -62,6 +69,7 @@ impl Assembler {
             position,
             partial: Vec::new(),
             parts: 0,
+            skipped: 0,
         }
     }
 
@@ -72,6 +80,11 @@ impl Assembler {
 
     pub fn is_within_batch(&self) -> bool {
         self.parts > 0
+    }
+
+    /// Whether so many batches were skipped that they must continue another history.
+    pub fn is_out_of_step(&self) -> bool {
+        self.skipped > SKIPPED_BATCHES_MAX
     }
 
     /// Takes the next log entry, and returns the batch that it completes. Raft's own entries have
@@ -96,11 +109,15 @@ impl Assembler {
     fn push_payload(&mut self, index: u64, payload: &Bytes) -> Result<Option<Batch>, Error> {
         let sequence = &mut self.position.sequence;
         let (header, mutations) = match entry::decode(payload)? {
-            Entry::Batch(header, _) if !sequence.accepts(&header) => return Ok(None),
+            Entry::Batch(header, _) if !sequence.accepts(&header) => {
+                self.skipped += usize::from(!header.more);
+                return Ok(None);
+            }
             Entry::Batch(header, mutations) if header.part == self.parts => (header, mutations),
             Entry::Batch(..) => return Ok(self.discard_parts()),
             Entry::Open { epoch, .. } => {
                 sequence.open(epoch, 0);
+                self.skipped = 0;
                 return Ok(self.discard_parts());
             }
             // Only a restore writes this entry, and then starts another log.

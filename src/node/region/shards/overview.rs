@@ -136,6 +136,8 @@ impl Overview {
                 Ok(Some(other)) => {
                     status.lag_bytes += other.lag_bytes;
                     status.lag_ms = status.lag_ms.max(other.lag_ms);
+                    status.is_lag_unknown |= other.is_lag_unknown;
+                    status.is_standby_unencrypted |= other.is_standby_unencrypted;
                     (!other.link_up).then(|| match other.problem.as_str() {
                         "" => format!("shard {number} is connecting"),
                         problem => format!("shard {number}: {problem}"),
@@ -153,6 +155,9 @@ impl Overview {
             }
         }
 
+        if status.is_lag_unknown {
+            status.current_ms = 0;
+        }
         // A log index means nothing without its shard.
         status.index = 0;
         // The archive of unreplicated writes must include the last write of every shard.

@@ -40,10 +40,9 @@ pub(super) async fn run(region: Arc<Region>) {
             Role::Standby(Stage::Follows) => take_turn(&region, core, u64::MAX),
             _ => Ok(Turn::Done),
         });
-        shards.release_error.send_replace(match released.await {
-            Err(Error::Refused(text)) => Some(text),
-            _ => None,
-        });
+        let error = released.await.err();
+        let lasting = error.filter(|error| !matches!(error, Error::Interrupted(_)));
+        shards.release_error.send_replace(lasting);
     }
 }
 

@@ -28,6 +28,9 @@ use crate::admin::TargetArgs;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+const STANDBY_UNENCRYPTED: &str = "the source's disks are encrypted, but the standby stores the \
+    same data unencrypted; run `pontoon dev encrypt` on the standby";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
     /// Write the file from which a standby on another machine is created
@@ -320,11 +323,19 @@ impl Promote {
 
     /// Shows what a forced promotion loses, and lets a person decline.
     fn confirm(&self, status: &RegionStatus) -> anyhow::Result<()> {
-        eprintln!(
-            "The standby has the source's writes {}, which is {} behind. Later ones are left behind.",
-            extent(status),
-            seconds(status.lag_ms)
-        );
+        if status.is_lag_unknown {
+            eprintln!(
+                "The two services have different histories. Whatever only the other service has is \
+                 left behind."
+            );
+        } else {
+            eprintln!(
+                "The standby has the source's writes {}, which is {} behind. Later ones are left \
+                 behind.",
+                extent(status),
+                seconds(status.lag_ms)
+            );
+        }
         if status.link_up {
             eprintln!(
                 "The source was reachable seconds ago. If it still is, a promotion without --force \
@@ -444,6 +455,9 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
         _ => return None,
     };
 
+    if result["standby_unencrypted"] == true {
+        text += &format!("\n  warning: {STANDBY_UNENCRYPTED}");
+    }
     let progress = standby::progress(dir);
     if !progress.is_empty() && result["role"] != "source" {
         text += &format!("\n  copy: {progress}");
@@ -462,6 +476,10 @@ fn seconds(ms: u64) -> String {
 
 /// Describes up to where a standby has its source's writes.
 fn extent(status: &RegionStatus) -> String {
+    if status.current_ms == 0 {
+        return "that it had received".into();
+    }
+
     let time = stamp(status.current_ms);
     match status.index {
         0 => format!("up to {time}"),
@@ -503,16 +521,18 @@ fn describe(status: &RegionStatus) -> String {
 }
 
 fn document(status: &RegionStatus) -> Value {
+    let measured = (!status.is_lag_unknown).then_some(status);
     json!({
         "role": status.role,
         "generation": status.generation,
         "peer": status.peer,
         "link_up": status.link_up,
         "problem": status.problem,
-        "lag_ms": status.lag_ms,
-        "lag_bytes": status.lag_bytes,
+        "lag_ms": measured.map(|status| status.lag_ms),
+        "lag_bytes": measured.map(|status| status.lag_bytes),
         "current_time_ms": status.current_ms,
         "source_index": status.index,
         "needs_copy": status.needs_copy,
+        "standby_unencrypted": status.is_standby_unencrypted,
     })
 }
