@@ -31,6 +31,12 @@ pub enum Error {
     Refused(String),
 }
 
+/// Whether the service was restored, and refuses writes until the other region has reported its role.
+/// Unlike any other standby, it has never had its source's data up to some time.
+pub fn is_unconfirmed(status: &RegionStatus) -> bool {
+    status.role == "standby" && !status.needs_copy && status.index == 0 && status.current_ms == 0
+}
+
 /// A connection to the primary.
 pub struct Client(RegionClient);
 

@@ -322,6 +322,9 @@ impl Operations {
                 service.name
             )));
         }
+        if wanted == DesiredState::On {
+            self.check_can_power_on(&service)?;
+        }
         if wanted == DesiredState::Off && self.console.store.restored_with(id)?.len() > 1 {
             return Err(Error::Conflict(format!(
                 "the shards of {} are being restored; try again when that has finished",

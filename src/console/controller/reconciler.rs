@@ -357,7 +357,7 @@ impl Reconciler {
 
     /// Returns the planner's next action, with two exceptions. A node replacement is skipped during
     /// its cooldown. A restore becomes an alarm while it is backing off, if the console cannot stop
-    /// the service, or if it would make a standby region writable without a user's request.
+    /// the service, or if the service is a standby region, which gets its data from its source.
     fn next_action(&self, spec: &ServiceSpec, observed: &ServiceStatus) -> Option<Action> {
         let mut action = planner::next_with_disks(spec, observed, &self.encryption.disks);
 
@@ -385,9 +385,8 @@ impl Reconciler {
             && !spec.restore
             && pairs.is_standby(&self.service.id).unwrap_or(true)
         {
-            let why = "the disks of this standby region are lost; recover it from its archive, \
-                       which makes it writable, and then resync it. Or delete it, and create \
-                       another standby";
+            let why = "the disks of this standby region are lost; resync it. If its source is lost \
+                       too, recover it from its archive, and then promote it by force";
             action = Some(Action::Alarm(why.into()));
         }
         if action == Some(Action::Restore)

@@ -11,7 +11,7 @@ pub(crate) mod status;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pontoon_admin_client::region::{Client, Error as Failure};
+use pontoon_admin_client::region::{Client, Error as Failure, is_unconfirmed};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY, for_console};
 use pontoon_console_service_state::{EventLog, Services};
@@ -22,7 +22,7 @@ use pontoon_proto::RegionStatus;
 use pontoon_supervisor::region::{self, Invitation};
 use pontoon_supervisor::{Cluster, Spec};
 
-pub use status::{RESTORED, StandbyStatus};
+pub use status::{NO_PRIMARY, RESTORED, StandbyStatus};
 
 /// How long the primary may take to report its status. The reconciler waits for it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -134,7 +134,9 @@ impl Pairing<'_> {
         pair.is_restored = status.role == "none";
         pair.needs_copy = status.needs_copy;
         pair.is_superseded = status.superseded;
-        if !pair.is_restored {
+        // The generation of restored data is not that of the pair.
+        let is_unconfirmed = is_unconfirmed(status);
+        if !pair.is_restored && !is_unconfirmed {
             pair.generation = status.generation;
         }
         if !status.peer.is_empty() {
@@ -143,7 +145,8 @@ impl Pairing<'_> {
 
         if before.as_ref() != Some(&pair) {
             pairs.set(id, &pair)?;
-            if let Some((kind, text)) = describe_change(before.as_ref(), &pair) {
+            let change = describe_change(before.as_ref(), &pair).filter(|_| !is_unconfirmed);
+            if let Some((kind, text)) = change {
                 self.events.note(Some(id), kind, &text);
             }
         }

@@ -115,14 +115,14 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         "promote" => {
             operations.promote_standby(id, false).await?;
-            format!("{name} is the source now. Point your applications to its URI.")
+            format!("{name} is the source now. Give your applications its URI and CA certificate.")
         }
         "force" => {
             check_name()?;
             operations.promote_standby(id, true).await?;
             format!(
-                "{name} is the source now. Point your applications to its URI, and keep them away \
-                 from the old source."
+                "{name} is the source now. Give your applications its URI and CA certificate, and \
+                 keep them away from the old source."
             )
         }
         "resync" => {

@@ -13,6 +13,7 @@ pub mod http;
 pub mod invitation;
 pub mod legacy_keys;
 pub mod model;
+pub mod pair;
 pub mod plan;
 pub mod planner;
 pub mod resharding;

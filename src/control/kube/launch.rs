@@ -8,6 +8,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 pub use pontoon_backup::target::Target;
+use pontoon_control::pair::LastRole;
 
 /// Environment variables of a pod.
 pub mod env {
@@ -201,6 +202,9 @@ pub struct Restore {
     /// Without it, the node starts with those in the backup. Either way, the default user accepts
     /// only the cache's own password.
     pub rules_secret: Option<String>,
+    /// The cache's last role, if the restore replaces data that is paired with another region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pair: Option<LastRole>,
 }
 
 /// The point that a restore or a recovery reached.

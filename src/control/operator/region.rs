@@ -3,6 +3,7 @@
 //!
 //! - `link` gives them that file, and publishes or accepts the invitation.
 //! - `copy` gives a standby its first data, and new data when the nodes ask for it.
+//! - `resync` does that for a standby that has no primary.
 //! - `requests` passes on promotions, resyncs and detachments.
 //! - `rules` keeps the operator from changing a standby's replicated users and settings.
 //! - `report` describes the pair, and `advice` rewords the nodes' messages for Kubernetes.
@@ -15,13 +16,15 @@ mod copy;
 mod link;
 mod report;
 mod requests;
+mod resync;
 mod rules;
 
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use pontoon_admin_client::region::{Client, Error};
+use pontoon_admin_client::region::{Client, Error, is_unconfirmed};
+use pontoon_control::pair::LastRole;
 use pontoon_kube::names::reason;
 use pontoon_kube::region::{RegionOptions, Unreplicated};
 use pontoon_proto::RegionStatus;
@@ -84,12 +87,24 @@ impl Record {
     pub(crate) fn is_default(&self) -> bool {
         *self == Record::default()
     }
+
+    /// The role for a restore in place; `None` if no standby can have a copy of the cache.
+    fn last_role(&self) -> Option<LastRole> {
+        (self.role != Role::None || !self.is_link_unused).then(|| LastRole {
+            generation: self.generation,
+            is_writable: self.role != Role::Standby,
+            is_superseded: self.is_superseded,
+            peer: self.peer.clone(),
+        })
+    }
 }
 
 /// What is kept in memory between passes. Losing it only delays a copy or a warning.
 #[derive(Default)]
 pub(crate) struct Memory {
     link_down_since: Option<Instant>,
+    /// Since when a resync has been waiting for a primary.
+    resync_waiting_since: Option<Instant>,
     /// The cluster that was found to be superseded, and the index that its archive must reach.
     archive_goal: Option<(String, Option<u64>)>,
 }
@@ -117,6 +132,12 @@ impl Pass<'_> {
 
     pub(crate) fn is_standby(&self) -> bool {
         self.state.region.role == Role::Standby
+    }
+
+    /// What restored data needs to know about the pair, if the cache is part of one.
+    pub(crate) fn last_role(&self) -> Option<LastRole> {
+        self.region.link_file.as_ref()?;
+        self.state.region.last_role()
     }
 
     async fn region_client(&self) -> Result<Client, Error> {
@@ -154,7 +175,8 @@ impl Pass<'_> {
         record.generation = status.generation;
         record.is_superseded = status.superseded;
         record.has_followed |= status.link_up;
-        record.is_link_unused = role == Role::None && !record.has_followed;
+        record.is_link_unused =
+            role == Role::None && !record.has_followed && status.generation == 0;
         // A primary knows the address only after its first call.
         if !status.peer.is_empty() {
             record.peer.clone_from(&status.peer);
@@ -168,6 +190,9 @@ impl Pass<'_> {
             Role::None => "the cache is no longer paired, and accepts writes",
             Role::Source => "the cache is the source, and accepts writes",
             Role::Standby if status.superseded => "the cache gives way to the other region",
+            Role::Standby if is_unconfirmed(&status) => {
+                "the restored cache refuses writes until the other region has reported its role"
+            }
             Role::Standby => "the cache is the standby, and refuses writes",
         };
         self.region.status = Some(status);

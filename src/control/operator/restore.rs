@@ -203,6 +203,10 @@ impl Pass<'_> {
         let mut text = match (&origin, survivor) {
             (Origin::Restore(restore), _) => {
                 let text = describe(restore);
+                let origin = Origin::Restore(Restore {
+                    pair: self.last_role(),
+                    ..restore.clone()
+                });
                 let volume = self.volume();
                 self.state.add_node(false, origin, &volume, None);
                 text

@@ -23,9 +23,12 @@ use pontoon_config as config;
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_kube::launch::{Origin, RegionCopy, Restore, Restored, path};
 use pontoon_net::allowlist::Allow;
+use pontoon_net::region_link::FILE_NAME;
 use pontoon_net::tls::files::Pair;
 use pontoon_node::restore::{Capacity, NewNode, Request, restore_shard};
 use pontoon_raft::force_recover::Survivor;
+use pontoon_region::connector::LinkFile;
+use pontoon_region::restored;
 
 use crate::copy;
 use crate::pod::Pod;
@@ -264,12 +267,20 @@ async fn stage(
     let _unlocked = unlocked
         .map_err(|error| Error::Io(staging.display().to_string(), std::io::Error::other(error)))?;
 
+    let mut pair = None;
+    if let Some(last) = &restore.pair {
+        let link = LinkFile(pod.file(path::PEER, FILE_NAME));
+        let prepared = restored::prepare(&link, &last.peer, Some(last.peer_generation())).await;
+        pair = prepared.map_err(|error| Error::Content(format!("{error:#}")))?;
+    }
+
     let node = NewNode {
         id: pod.launch.id,
         member: pod.member(),
         cluster: pod.launch.cluster.clone(),
         rules: rules.clone(),
         capacity: Some(capacity),
+        pair,
     };
 
     let request = Request {

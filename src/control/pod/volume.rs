@@ -201,6 +201,7 @@ mod tests {
             target: Target::Newest,
             shift_expiry: false,
             rules_secret: None,
+            pair: None,
         })
     }
 

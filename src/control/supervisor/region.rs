@@ -4,6 +4,9 @@
 //! Invariants: a copy takes effect with one write of `cluster.json`, after all its nodes are
 //! complete. A standby that has no copy yet never starts as an empty service.
 
+pub mod last_role;
+pub mod resync;
+
 use std::fs::File;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};

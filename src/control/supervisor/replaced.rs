@@ -25,7 +25,10 @@ const DIR: &str = "replaced";
 /// The marker file in a replaced cluster's directory which records that all of its data is
 /// archived, so its nodes' data is no longer needed.
 const ARCHIVED: &str = "archived";
-/// How often [`next_archived`] looks for that marker.
+/// The marker file in a replaced cluster's directory which suspends its grace period, because its
+/// disks may hold the only copy of some writes.
+const KEPT: &str = "kept";
+/// How often [`next_archived`] looks for the marker [`ARCHIVED`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A cluster that a restore replaced.
@@ -77,6 +80,12 @@ impl ReplacedCluster {
     }
 
     pub(crate) fn has_expired(&self) -> bool {
+        // A removed shard has brought the marker along.
+        let has_marker = is_kept(&self.dir) || is_kept(&path(&self.dir, &self.spec.cluster_id));
+        if has_marker && !self.is_archived() {
+            return false;
+        }
+
         let saved = self.dir.join(spec::FILE).metadata();
         let age = saved
             .and_then(|file| file.modified())
@@ -95,6 +104,20 @@ pub(crate) fn unless_missing(result: std::io::Result<()>, path: &Path) -> anyhow
 /// Where the nodes of `cluster` are kept after a restore in the cluster directory `dir`.
 pub fn path(dir: &Path, cluster: &str) -> PathBuf {
     dir.join(DIR).join(cluster)
+}
+
+/// Makes the current nodes in `dir` outlast the grace period once they are replaced, until they are
+/// archived. Returns the directory in which they will be.
+pub fn keep(dir: &Path) -> anyhow::Result<PathBuf> {
+    let kept = path(dir, &spec::require(dir)?.cluster_id);
+    std::fs::create_dir_all(&kept).with_context(|| kept.display().to_string())?;
+    replace(&kept.join(KEPT), b"", true)?;
+    Ok(kept)
+}
+
+/// Whether [`keep`] has returned this directory.
+pub fn is_kept(kept: &Path) -> bool {
+    kept.join(KEPT).exists()
 }
 
 /// Whether `kept`, a directory below `replaced/`, is the whole directory of a removed shard. Only
@@ -235,9 +258,17 @@ mod tests {
         tidy(dir);
         assert!(list(dir).unwrap().is_empty() && node_dir(dir, 1).exists());
 
+        keep(dir).unwrap();
         let node = cluster.prepare_node().unwrap();
         cluster.become_restored(node, "new").unwrap();
         let old = list(dir).unwrap().remove(0);
+
+        // Nodes that must be kept do not expire before they are archived.
+        let saved = File::open(old.dir.join(spec::FILE)).unwrap();
+        saved.set_modified(SystemTime::now() - GRACE * 2).unwrap();
+        tidy(dir);
+        saved.set_modified(SystemTime::now()).unwrap();
+        assert!(old.node_dir(1).join("data").exists());
         assert_eq!(old.unarchived_nodes(), [1]);
         assert!(needs_volumes(dir, &old_id).unwrap());
         assert!(!is_ready(next_archived(dir)).await);
@@ -251,7 +282,6 @@ mod tests {
         assert!(!needs_volumes(dir, &old_id).unwrap());
         assert!(old.node_dir(1).join("log").exists());
 
-        let saved = File::open(old.dir.join(spec::FILE)).unwrap();
         saved.set_modified(SystemTime::now() - GRACE * 2).unwrap();
         tidy(dir);
         assert!(!old.dir.exists());

@@ -9,6 +9,7 @@
 
 pub mod held;
 pub mod mirror;
+pub mod restored;
 pub mod roles;
 #[cfg(test)]
 mod tests;
@@ -141,6 +142,7 @@ pub fn role(state: &EngineState) -> Role {
     match Following::of(&state.ks.system) {
         Some(following) => Role::Standby(following.stage),
         None if is_outranked(state) => Role::Standby(Stage::Superseded),
+        None if Pairing::of(&state.ks.system).is_some_and(restored::is_restored) => Role::Unpaired,
         None if Pairing::of(&state.ks.system).is_some() => Role::Source,
         None => Role::Unpaired,
     }

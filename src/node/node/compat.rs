@@ -62,6 +62,7 @@ pub async fn restore_with(
         cluster: cluster.into(),
         rules: rules.clone(),
         capacity: None,
+        pair: None,
     };
     let request = Request {
         target: match target.0 {

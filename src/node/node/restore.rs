@@ -28,6 +28,7 @@ use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
 
 pub use capacity::Capacity;
+pub use pontoon_engine::region::restored::Rejoin;
 
 /// The node that a restore creates: the only voter of a new cluster.
 #[derive(Clone)]
@@ -38,6 +39,8 @@ pub struct NewNode {
     pub rules: Replacement,
     /// The node's memory size. The restore fails if the data does not fit; `None` accepts any size.
     pub capacity: Option<Capacity>,
+    /// Set if the node replaces those of a service that is paired with another region.
+    pub pair: Option<Rejoin>,
 }
 
 /// What to restore.
@@ -185,7 +188,7 @@ async fn try_restore(
             on_load.chain(entries.into_iter().flatten()),
             (node.id, node.member),
             &node.cluster,
-            &node.rules,
+            (&node.rules, node.pair.as_ref()),
             &|data, installed| {
                 slots.replace(Slots {
                     own: Ownership::of(&data.ks.system).cloned(),

@@ -62,7 +62,13 @@ pub fn bootstrap_with_rules(
 ) -> anyhow::Result<(wal::Id, Installed)> {
     const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
     bootstrap_checked(
-        data_dir, checkpoint, entries, node, cluster, rules, ACCEPT_ANY,
+        data_dir,
+        checkpoint,
+        entries,
+        node,
+        cluster,
+        (rules, None),
+        ACCEPT_ANY,
     )
 }
 

@@ -24,6 +24,7 @@ use openraft::EntryPayload;
 
 use pontoon_common::data_dir::{CLUSTER, claim, mark};
 use pontoon_engine::EngineState;
+use pontoon_engine::region::restored::Rejoin;
 use pontoon_keyspace::mutation;
 use pontoon_keyspace::rules::{Installed, Replacement, Rules};
 use pontoon_store::{self as store, Store};
@@ -351,7 +352,8 @@ pub fn shift_after(last: wal::Id, by_ms: u64, (slice, slices): (u64, u64)) -> wa
 
 /// Builds a node's data directory from a backup: `checkpoint`, whose last entry is `at`,
 /// and the `entries` that follow it. `rules` may replace the backup's users and settings. The node
-/// becomes the only voter of the new cluster `cluster`, in a new term. Blocks.
+/// becomes the only voter of the new cluster `cluster`, in a new term. `pair` is set if that replaces
+/// a service that is paired with another region. Blocks.
 ///
 /// # Errors
 /// Fails if `data_dir` already holds a node, the checkpoint is corrupt, the entries are not
@@ -362,7 +364,7 @@ pub fn bootstrap_checked(
     entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
     (id, member): (NodeId, Member),
     cluster: &str,
-    rules: &Replacement,
+    (rules, pair): (&Replacement, Option<&Rejoin>),
     check: DataCheck<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
     /// The database count in the checkpoint's JSON metadata (`Position::extra`).
@@ -406,7 +408,7 @@ pub fn bootstrap_checked(
     });
 
     let opened = (store, Some(position));
-    let purpose = Purpose::Restore(check);
+    let purpose = Purpose::Restore(check, pair);
     let (last, installed) = replay(data_dir, opened, databases, entries, rules, purpose)?;
 
     let log = Log::open(data_dir.join("log"), wal::Options::default())?;

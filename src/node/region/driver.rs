@@ -119,6 +119,10 @@ async fn watch_standby(region: &Region, primary: Primary<'_>) -> Result<Duration
 }
 
 async fn follow(region: &Region, primary: Primary<'_>) -> Result<Duration, Error> {
+    let unconfirmed = primary.with(|core| region::restored::unconfirmed_generation(core));
+    if unconfirmed.await?.is_some() {
+        return crate::restored::settle(region, primary).await;
+    }
     if primary.with(|core| awaits_shard_0(region, core)).await? {
         return Ok(IDLE_INTERVAL);
     }

@@ -23,6 +23,7 @@ mod driver;
 mod gap;
 mod history;
 mod primary;
+pub mod restored;
 mod shards;
 mod source;
 mod standby;

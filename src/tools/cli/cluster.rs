@@ -510,7 +510,11 @@ impl Start {
             let Some(copy) = copy else {
                 return Ok(());
             };
-            copy.install(pontoon_supervisor::hold(&dir)?).await;
+            let can_cancel = copy.needs_download();
+            tokio::select! {
+                () = copy.install(pontoon_supervisor::hold(&dir)?) => {}
+                received = &mut signal, if can_cancel => return received,
+            }
             clusters = self.reopen(&dir, overrides)?;
         }
     }

@@ -112,11 +112,13 @@ def test_a_standby_is_created_promoted_and_detached(new_console, new_browser):
     me.follow("Promote by force")
     me.sees("This standby is behind by", "#standby-loss")
     me.sees("Nothing can stop a source that is unreachable")
+    me.sees("Clients need this service's CA certificate")
     me.confirm("east", "Promote and accept the loss")
     me.sees("nothing was changed", ".field-error")
     me.audit("force")
 
     me.follow("Cancel", "Promote")
+    me.sees("Clients need this service's CA certificate")
     me.audit("promote")
     me.follow("Promote standby")
     me.sees_linked("Source")

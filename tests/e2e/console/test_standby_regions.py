@@ -347,8 +347,6 @@ def test_a_standby_that_loses_its_disk_stays_read_only(new_console):
 
     (option,) = wait_for("the recovery options", lambda: west.api("GET")["left"])
     west.api("POST", "/recover", {"confirm": option["confirm"]}, 202)
-    wait_for("the recovery", lambda: "was restored" in west.pair()["problem"])
-    west.api("POST", "/standby/resync", expect=202)
     wait_following(east, west)
     assert west.client().get("later") == b"1"
 

@@ -287,7 +287,6 @@ def test_a_restored_source_is_paired_again_in_either_direction(namespace, far):
     restore_east()
     east.command("SET", "key", "replaced")
     assert not ask(west, "force-promote")
-    assert not ask(east, "resync")
     wait_following(west, east, region(west)["generation"])
     assert east.command("GET", "key") == "restored"
     assert region(east)["unreplicated"]["timeline"]

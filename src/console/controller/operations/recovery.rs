@@ -62,8 +62,8 @@ impl Operations {
         let pair = self.console.services.pairs.get(id)?;
         if pair.as_ref().is_some_and(|p| p.role == PairRole::Standby) {
             return Err(Error::Conflict(format!(
-                "{} is a standby region, and a restore would make it a second source; fork it, or \
-                 restore its source and then resync it",
+                "{} is a standby region, and gets its data from its source; resync it, which also \
+                 works without a primary. To read its backups, fork it",
                 service.name
             )));
         }
@@ -75,7 +75,9 @@ impl Operations {
             .prepare_restore(&service, &state)
             .await?;
         if pair.is_some() {
-            let text = "the standby region stops following, and keeps its data until you resync it";
+            let text = "the standby region stops following, and keeps its data until you resync it. \
+                        This service accepts writes only once that region has confirmed that it \
+                        was not promoted";
             warning = Some(warning.map_or(text.into(), |other| format!("{other}; {text}")));
         }
 

@@ -7,17 +7,17 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use pontoon_admin_client::region::Error as Failure;
+use pontoon_admin_client::region::{Client, Error as Failure};
 use pontoon_common::time::stamp;
 use pontoon_console_db::NewEvent;
 use pontoon_console_provisioning::catalog::{Plan, Runtime};
 use pontoon_console_provisioning::{Error, now_ms};
-use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY};
+use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY, for_console};
 use pontoon_control::events::{Details, Severity};
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_control::shards::service_of;
 use pontoon_proto::RegionStatus;
-use pontoon_supervisor::region;
+use pontoon_supervisor::region::{self, last_role, resync};
 
 use super::Operations;
 use crate::standby::status::RESTORED;
@@ -25,7 +25,9 @@ use crate::standby::{Pairing, StandbyStatus, conflict, parse_invitation};
 
 /// How long a promotion waits for a primary, and for the standby to catch up.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before a promotion is repeated after an interruption.
+/// How long a resync waits for an election, before the nodes are stopped for the copy.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a request is repeated after an interruption.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The service that a new standby follows.
@@ -226,6 +228,8 @@ impl Operations {
         };
         if before.role == "standby" {
             self.note_promotion(id, force, &before);
+            // If this fails, the supervisor repeats it.
+            let _ = last_role::record_promotion(&self.pairing().dir(id)?, &before);
         }
 
         // The reply should show the new roles. If these steps fail, the reconcilers repeat them.
@@ -288,17 +292,39 @@ impl Operations {
     /// region. The copy is taken in the background.
     ///
     /// # Errors
-    /// Fails if the service is the source, has no primary, or cannot reach the other region.
+    /// Fails if the service is the source, is powered off, or cannot reach the other region.
     pub async fn resync_standby(&self, id: &str) -> Result<(), Error> {
-        self.authorize_pair_change(id)?;
-        let mut client = self.pairing().connect(id).await.map_err(conflict)?;
-        client.resync().await.map_err(conflict)?;
+        let pair = self.authorize_pair_change(id)?;
+        let service = self.service(id)?;
+        if service.wanted != DesiredState::On {
+            let text = format!("{} is not powered on; power it on first", service.name);
+            return Err(Error::Conflict(text));
+        }
+
+        if let Some(mut client) = self.await_primary(id).await {
+            client.resync().await.map_err(conflict)?;
+        } else {
+            let dir = self.pairing().dir(id)?;
+            let requested = resync::request(&dir, &pair.peer.unwrap_or_default()).await;
+            requested.map_err(|error| Error::Conflict(for_console(&format!("{error:#}"))))?;
+        }
         let text = "resync requested: the data will be replaced with a new copy";
         self.note(Some(id), STANDBY, text);
 
         // If this fails, the reconciler repeats it.
         let _ = self.pairing().refresh(id).await;
         Ok(())
+    }
+
+    /// Connects to the primary, unless the service has none even after an election.
+    async fn await_primary(&self, id: &str) -> Option<Client> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            match self.pairing().connect(id).await {
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
+                connected => return connected.ok(),
+            }
+        }
     }
 
     /// Ends the pair at its source, or revokes an invitation. The source need not be running.
@@ -378,6 +404,39 @@ impl Operations {
         }
     }
 
+    /// The service on this console that was promoted in place of the source with this `pair`.
+    fn successor<'a>(&self, pair: &'a Pair) -> Result<Option<&'a str>, Error> {
+        let Some(peer) = pair.peer_service.as_deref() else {
+            return Ok(None);
+        };
+
+        let theirs = self.console.services.pairs.get(peer)?;
+        let is_promoted = theirs.is_some_and(|theirs| {
+            theirs.role == PairRole::Source
+                && !theirs.is_restored
+                && theirs.generation > pair.generation
+        });
+        Ok((is_promoted && pair.role == PairRole::Source).then_some(peer))
+    }
+
+    /// Fails if `service` is an old source that would start without learning of its successor.
+    pub(super) fn check_can_power_on(&self, service: &Service) -> Result<(), Error> {
+        let services = &self.console.services;
+        let pair = services.pairs.get(&service.id)?;
+        let Some(pair) = pair.filter(|_| service.wanted == DesiredState::Off) else {
+            return Ok(());
+        };
+
+        match self.successor(&pair)? {
+            Some(peer) if services.primary_access(peer).is_err() => Err(Error::Conflict(format!(
+                "{0} would accept writes, although {peer} was promoted in its place; start {peer} \
+                 first, so that {0} gives way to it. If {peer} is lost, detach {0}",
+                service.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if deleting the service could leave a standby without its source.
     pub(super) fn check_has_no_standby(&self, id: &str) -> Result<(), Error> {
         let service = self.service(id)?;
@@ -389,12 +448,7 @@ impl Operations {
         };
 
         // An old source that cannot start never learns that its standby was promoted by force.
-        if let Some(peer) = &pair.peer_service
-            && let Some(theirs) = pairs.get(peer)?
-            && theirs.role == PairRole::Source
-            && !theirs.is_restored
-            && theirs.generation > pair.generation
-        {
+        if self.successor(&pair)?.is_some() {
             return Ok(());
         }
 

@@ -145,7 +145,8 @@ impl Reconciler {
         // The supervisor releases the directory for a moment, and must not be started again then.
         // The cluster ID is read afterwards, so that one of the two shows the switch.
         let dir = self.pairing().dir(&id)?;
-        let is_between = !deployment.supervised && region::is_locked(&dir);
+        let is_between =
+            !deployment.supervised && region::is_locked(&dir) || region::resync::is_running(&dir);
         let spec = Cluster::at(&dir).spec().ok();
         let Some(cluster) = spec.filter(|spec| spec.formed).map(|spec| spec.cluster_id) else {
             return Ok(false);

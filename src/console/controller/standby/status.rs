@@ -12,7 +12,7 @@ use pontoon_console_monitoring::alerts::{self, Kind};
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated, for_console};
 use pontoon_control::model::DesiredState;
-use pontoon_supervisor::region::PROGRESS_FILE;
+use pontoon_supervisor::region::{PROGRESS_FILE, resync};
 
 use super::Pairing;
 
@@ -24,6 +24,8 @@ const COPY_FAILED: &str = "the copy failed";
 /// The problem of a paired service that was restored.
 pub const RESTORED: &str = "this service was restored, so it accepts writes and is no longer \
     linked to the other region; resync the service whose data is to be replaced, or detach this one";
+/// How the problem of a paired service that has no primary starts.
+pub const NO_PRIMARY: &str = "the service has no primary";
 const PASSWORD_OUTDATED: &str = "the source has revoked the password in this standby's URI; use \
     the source's password, and give it to this console with PUT /api/v1/services/ID/standby/password";
 
@@ -92,7 +94,10 @@ impl Pairing<'_> {
         let observed = pairs.observed(id);
         let is_on = service.wanted == DesiredState::On;
         let is_new = pair.generation == 0;
-        let wants_copy = pair.needs_copy || is_new && pair.role == PairRole::Standby;
+        let dir = self.dir(id).ok();
+        let is_rebuilding = dir.as_deref().is_some_and(resync::is_running);
+        let wants_copy =
+            pair.needs_copy || is_rebuilding || is_new && pair.role == PairRole::Standby;
         let progress = self.copy_progress(id).filter(|_| wants_copy && is_on);
 
         let current = observed.status.as_ref();
@@ -103,7 +108,11 @@ impl Pairing<'_> {
         let problem = match current {
             _ if !is_on => Some("the service is not powered on".into()),
             _ if is_new => observed.start_error.clone(),
-            None => Some("the service has no primary".into()),
+            None => Some(match dir.as_deref().and_then(resync::failure) {
+                Some(failure) => format!("{NO_PRIMARY}; last resync: {}", for_console(&failure)),
+                None if is_rebuilding || pair.role == PairRole::Source => NO_PRIMARY.into(),
+                None => format!("{NO_PRIMARY}; if its disks or their key are lost, resync it"),
+            }),
             Some(_) if link_up => password_problem(&pair, &observed),
             Some(status) => lasting_problem(&pair, &observed, progress.as_deref())
                 .or_else(|| Some(for_console(&status.problem)))

@@ -75,7 +75,8 @@ async fn promote_standby(
 /// Replaces a standby's data with a new copy from its source.
 ///
 /// The standby serves its old data during the copy, and then restarts. Poll it until
-/// `standby.link_up` is true.
+/// `standby.link_up` is true. This also works for a standby that has no primary, as after the loss
+/// of its disks or their key.
 #[utoipa::path(post, path = "/api/v1/services/{id}/standby/resync", security(("token" = [])),
     params(("id" = String, Path)),
     responses((status = 202, body = DetailedOverview), CommonErrors))]

@@ -109,6 +109,18 @@ impl Dialog<'_> {
         self.confirm(&title, "Create invitation", false, consequences)
     }
 
+    /// Renders the item about what clients need besides the new URI.
+    fn ca_advice(&self) -> Markup {
+        html! {
+            li {
+                strong { "Clients need this service's CA certificate." }
+                " Each region has its own, so a client that trusts only the old source's cannot "
+                "connect. Download it from the "
+                a href=(Tab::Overview.path(&self.service.id)) { "Overview" } "."
+            }
+        }
+    }
+
     fn promote(&self) -> Markup {
         let title = format!("Promote {}?", self.service.name);
         let consequences = html! {
@@ -122,6 +134,7 @@ impl Dialog<'_> {
                     "The URIs do not move. The old source answers writes with READONLY, so point "
                     "your applications to this service."
                 }
+                (self.ca_advice())
             }
         };
         self.confirm(&title, "Promote standby", false, consequences)
@@ -143,6 +156,7 @@ impl Dialog<'_> {
                     "You can then fork the lost writes on its page, for " (GRACE_DAYS) " days."
                 }
                 li { "The URIs do not move, so point your applications to this service." }
+                (self.ca_advice())
             }
         };
         self.confirm(&title, "Promote and accept the loss", true, consequences)
@@ -157,6 +171,10 @@ impl Dialog<'_> {
                     "which must be the source."
                 }
                 li { "The old data is served during the copy, so the disks need room for both." }
+                li {
+                    "A service that has no primary, as after the loss of its disks or their key, is "
+                    "stopped for the copy. Disks that may hold writes of their own are kept."
+                }
                 li { "The service then restarts as a standby, and its clients are disconnected." }
             }
         };

@@ -4,7 +4,7 @@
 
 use maud::{Markup, html};
 
-use pontoon_console_controller::standby::{RESTORED, StandbyStatus};
+use pontoon_console_controller::standby::{NO_PRIMARY, RESTORED, StandbyStatus};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::pairs::{PairRole, Unreplicated};
 use pontoon_control::model::{DesiredState, Role, Service};
@@ -204,6 +204,7 @@ pub(super) fn loss(pair: &StandbyStatus) -> Markup {
 }
 
 fn actions(path: &str, pair: &StandbyStatus) -> Markup {
+    let problem = pair.problem.as_deref().unwrap_or_default();
     html! {
         @if pair.generation > 0 {
             @match pair.role {
@@ -220,7 +221,7 @@ fn actions(path: &str, pair: &StandbyStatus) -> Markup {
                         p.hint { "To swap the roles, promote the standby on its own page." }
                     }
                     div.actions {
-                        @if pair.problem.as_deref() == Some(RESTORED) {
+                        @if problem == RESTORED || problem.starts_with(NO_PRIMARY) {
                             (opener(path, "resync", "Resync", true))
                         }
                         (opener(path, "detach", "Detach", true))

@@ -64,6 +64,7 @@ pub(super) fn choose(
             target,
             shift_expiry: shift_expiry || repeated.is_some_and(|origin| origin.shift_expiry),
             rules_secret: None,
+            pair: None,
         });
     }
 

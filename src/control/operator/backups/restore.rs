@@ -264,6 +264,7 @@ pub(crate) async fn source_of(
                 target,
                 shift_expiry: from.point.shift_expiry == Some(true),
                 rules_secret: None,
+                pair: None,
             })
         }
         _ => Err(Refused(

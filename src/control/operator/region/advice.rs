@@ -56,6 +56,7 @@ mod tests {
             include_str!("../../../node/region/decision.rs"),
             include_str!("../../../node/region/driver.rs"),
             include_str!("../../../node/region/gap.rs"),
+            include_str!("../../../node/region/restored.rs"),
             include_str!("../../../node/region/source.rs"),
             include_str!("../../../node/region/standby.rs"),
         ];

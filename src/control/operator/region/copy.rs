@@ -73,6 +73,10 @@ impl Pass<'_> {
     /// has.
     pub(crate) async fn copy_if_needed(&mut self) -> anyhow::Result<bool> {
         self.memory.backups.is_copy_waiting = false;
+        if self.rebuild_if_requested().await? {
+            return Ok(true);
+        }
+
         let Some(status) = self.region.status.as_ref().filter(|s| s.needs_copy) else {
             return Ok(false);
         };
@@ -193,7 +197,11 @@ impl Pass<'_> {
     }
 
     /// `can_return` is whether the current nodes could serve again.
-    async fn start_copy(&mut self, can_return: bool, cause: String) -> anyhow::Result<()> {
+    pub(super) async fn start_copy(
+        &mut self,
+        can_return: bool,
+        cause: String,
+    ) -> anyhow::Result<()> {
         let is_kept =
             |node: &&NodeRecord| can_return || self.observed.objects[&node.id].loss.is_none();
         self.state.previous = Some(Previous {

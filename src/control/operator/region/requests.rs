@@ -126,7 +126,7 @@ impl Ledger {
         }
     }
 
-    fn answer(&mut self, request: &Request, error: Option<String>) {
+    pub(super) fn answer(&mut self, request: &Request, error: Option<String>) {
         let values = self.answered.entry(request.kind).or_default();
         values.push(request.value.clone());
         values.drain(..values.len().saturating_sub(REMEMBERED_MAX));
@@ -143,6 +143,11 @@ impl Ledger {
 impl Pass<'_> {
     pub(super) fn pending_request(&self) -> Option<Request> {
         self.state.region.requests.pending(self.cache.annotations())
+    }
+
+    pub(super) fn pending_resync(&self) -> Option<Request> {
+        let pending = self.pending_request();
+        pending.filter(|request| request.kind == Kind::Resync)
     }
 
     pub(super) fn is_forced_promotion_pending(&self) -> bool {
@@ -217,7 +222,11 @@ impl Pass<'_> {
         }
     }
 
-    async fn refuse_request(&mut self, request: &Request, why: String) -> anyhow::Result<()> {
+    pub(super) async fn refuse_request(
+        &mut self,
+        request: &Request,
+        why: String,
+    ) -> anyhow::Result<()> {
         let text = format!("{} failed: {why}", request.kind.annotation());
         self.state.region.requests.answer(request, Some(why));
         self.save().await?;

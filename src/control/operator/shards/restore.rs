@@ -443,6 +443,7 @@ mod tests {
             target,
             shift_expiry: false,
             rules_secret: None,
+            pair: None,
         }
     }
 

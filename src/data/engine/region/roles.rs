@@ -231,7 +231,7 @@ pub fn begin_promotion(state: &mut EngineState, cut_ms: u64, generation: u64) {
     store_following(state, Some(&following));
 }
 
-fn start_writing(state: &mut EngineState, pairing: Option<&Pairing>) {
+pub(super) fn start_writing(state: &mut EngineState, pairing: Option<&Pairing>) {
     store_pairing(state, pairing);
     store_following(state, None);
     held::discard(state);

@@ -17,6 +17,7 @@ use futures_util::stream;
 use openraft::storage::RaftStateMachine;
 
 use pontoon_engine::command::Settings;
+use pontoon_engine::region::restored::{self, Rejoin};
 use pontoon_engine::{Engine, thread_waker, tiering};
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_keyspace::types::Seed;
@@ -32,8 +33,9 @@ use crate::types::Entry;
 pub(super) enum Purpose<'a> {
     /// The service continues, and keeps its role in a pair of regions.
     Recovery,
-    /// The data starts a service of its own, if it passes the check.
-    Restore(DataCheck<'a>),
+    /// The data starts a new cluster, if it passes the check. That is a service of its own, unless
+    /// it replaces one that is paired with another region.
+    Restore(DataCheck<'a>, Option<&'a Rejoin>),
 }
 
 /// Applies `entries` to the store of `data_dir`, which is at `position`, installs the users and
@@ -82,10 +84,11 @@ pub(super) fn replay(
     let mut core = engine.lock();
     let mut effects = Effects::default();
     let mut installed = rules.install(&mut core.ks, &mut effects, last)?;
-    if let Purpose::Restore(check) = purpose {
-        installed
-            .notes
-            .extend(region::unpair(&mut core.ks, &mut effects));
+    if let Purpose::Restore(check, pair) = purpose {
+        installed.notes.extend(match pair {
+            Some(known) => restored::rejoin(&mut core.ks, &mut effects, known)?,
+            None => region::unpair(&mut core.ks, &mut effects),
+        });
         check(&core, &mut installed)?;
     }
 

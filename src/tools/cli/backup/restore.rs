@@ -4,6 +4,7 @@
 //! Invariants: a restore never modifies a backup file, and a failed restore leaves existing data
 //! unchanged.
 
+mod pair;
 mod service;
 
 use std::net::IpAddr;
@@ -25,7 +26,7 @@ use pontoon_config as config;
 use pontoon_control::plan::Plan;
 use pontoon_gateway::loading_responder::PROGRESS;
 use pontoon_keyspace::shard::Shard;
-use pontoon_node::restore::{Capacity, NewNode, Request, Restored, Slots, restore_shard};
+use pontoon_node::restore::{Capacity, NewNode, Rejoin, Request, Restored, Slots, restore_shard};
 use pontoon_raft::types::Member;
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 
@@ -147,6 +148,8 @@ struct Job {
     rules: Option<SavedRules>,
     new_password: bool,
     source_memory_mib: Option<u64>,
+    /// Set in a restore in place of a service that is paired with another region.
+    pair: Option<Rejoin>,
 }
 
 /// The point that was reached, the rules in force, the archive with its damage, and the slots.
@@ -189,6 +192,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         rules: rules.clone(),
         new_password: args.new_password,
         source_memory_mib: args.source_memory,
+        pair: None,
     };
     let mut jobs: Vec<Job> = sources.into_iter().map(job).collect();
 
@@ -434,6 +438,7 @@ impl Job {
                 maxmemory_percent: config::MAXMEMORY_PERCENT,
                 source_memory_mib: self.source_memory_mib,
             }),
+            pair: self.pair.clone(),
         };
 
         // The progress file is only informational, so errors in writing it are ignored.
@@ -480,6 +485,7 @@ impl Job {
                 source_memory_mib: self.source_memory_mib,
                 ..Capacity::of(&config)
             }),
+            pair: pair::of_node(&config).await?,
         };
 
         // Restore into a staging directory, so that the node never finds a partial restore.
@@ -618,6 +624,7 @@ mod tests {
                 rules: None,
                 new_password: false,
                 source_memory_mib: None,
+                pair: None,
             }];
             let mut restore = pin!(service::create(&mut jobs, &to, &overrides));
             let polled = poll_fn(|cx| Poll::Ready(restore.as_mut().poll(cx))).await;

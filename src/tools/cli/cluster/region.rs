@@ -1,8 +1,12 @@
 //! The commands for a pair of regions: `invite`, `promote`, `resync` and `detach`, and the pair's
-//! part of `status`. `standby` creates a standby, and replaces its data with a `copy`.
+//! part of `status`. `standby` creates a standby, and replaces its data with a `copy`. `rebuild`
+//! does that for a service without a primary.
 
 mod copy;
 pub(super) mod standby;
+
+mod rebuild;
+mod resync;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -12,14 +16,14 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use pontoon_admin_client::region::{Client, Error as RequestError, REQUEST_TIMEOUT};
+use pontoon_admin_client::region::{Client, Error as RequestError};
 use pontoon_common::input;
 use pontoon_common::time::stamp;
 use pontoon_proto::RegionStatus;
-use pontoon_supervisor::region::{self, Invitation};
+use pontoon_supervisor::region::{self, Invitation, last_role};
 use pontoon_supervisor::shards::{self, resize};
-use pontoon_supervisor::{Cluster, managed, read_spec};
-use pontoon_term::progress::{grouped, reported, waited};
+use pontoon_supervisor::{Cluster, managed};
+use pontoon_term::progress::{grouped, waited};
 
 use super::Target;
 use crate::admin::TargetArgs;
@@ -68,6 +72,9 @@ Examples:
     ///
     /// The standby serves its old data during the copy, and then restarts. Its old nodes are kept as
     /// after a restore.
+    ///
+    /// This also works for a standby that is stopped or has no primary, as after the loss of its
+    /// disks or their key. It then does not serve during the copy.
     #[command(after_help = "Example:\n  pontoon cluster resync --dir ./west --yes")]
     Resync {
         #[command(flatten)]
@@ -237,7 +244,7 @@ impl Action {
                 out,
             } => invite(&target, standby.as_deref(), &out).await,
             Action::Promote(args) => args.run().await,
-            Action::Resync { target, yes } => resync(&target, yes).await,
+            Action::Resync { target, yes } => resync::run(&target, yes).await,
             Action::Detach { target, yes } => detach(&target, yes).await,
         }
     }
@@ -301,16 +308,21 @@ impl Promote {
             status
         };
         let is_changed = before.role == "standby";
+        if is_changed && let Err(error) = last_role::record_promotion(&dir, &before) {
+            eprintln!("warning: cannot record the new role: {error:#}");
+        }
+
         let text = match (is_changed, self.force) {
             (false, _) => "the service already is the source".into(),
             (true, false) => format!(
-                "promoted: this service accepts writes, and {} is its standby",
+                "promoted: this service accepts writes, and {} is its standby\n\
+                 clients need this service's URI, and must trust its CA, which is not the old source's",
                 before.peer
             ),
             (true, true) => format!(
                 "promoted by force: this service accepts writes, and has those {}\n\
                  the old source accepts writes too until it sees this one; keep clients away from it\n\
-                 if it was restored, it gives way only when you run `pontoon dev resync` there",
+                 clients need this service's URI, and must trust its CA, which is not the old source's",
                 extent(&before)
             ),
         };
@@ -366,56 +378,6 @@ fn end_resharding(dir: &Path, before: &RegionStatus) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn resync(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
-    let dir = target.dir()?;
-    let cluster = Cluster::at(&dir);
-    let old_id = cluster.spec()?.cluster_id;
-    ensure!(
-        region::link(&dir)?.is_some(),
-        "the service is not paired with another region; create a standby with `pontoon dev \
-         --standby-of DIR`"
-    );
-    ensure!(
-        is_confirmed,
-        "this replaces the data in {} with the other region's; confirm with --yes",
-        dir.display()
-    );
-    ensure!(
-        cluster.status()?.supervisor.is_some(),
-        "nothing was changed, because the supervisor takes the copy, and is not running; start it \
-         with `pontoon dev --dir {}`",
-        dir.display()
-    );
-    connect(&dir).await?.resync().await.map_err(explain)?;
-
-    let follows_again = async {
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let is_new = read_spec(&dir)?.is_some_and(|spec| spec.cluster_id != old_id);
-            match query(&dir).await {
-                Ok(status) if is_new && status.link_up => return anyhow::Ok(status),
-                Ok(status) if status.role == "source" => {
-                    bail!("the service was promoted meanwhile")
-                }
-                _ => {}
-            }
-
-            // The supervisor's lock is free for a moment while it switches to the copy.
-            let is_stopped = || Ok::<_, anyhow::Error>(cluster.status()?.supervisor.is_none());
-            if is_stopped()? {
-                tokio::time::sleep(REQUEST_TIMEOUT).await;
-                ensure!(
-                    !is_stopped()?,
-                    "the supervisor has stopped; it takes the copy at its next start"
-                );
-            }
-        }
-    };
-    let status = reported("resync", || standby::progress(&dir), follows_again).await?;
-    target.print(describe(&status), document(&status));
-    Ok(())
-}
-
 async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
     let dir = target.dir()?;
     let mut client = connect(&dir).await?;
@@ -449,7 +411,9 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
     let (mut text, mut result) = match status {
         Some(status) if has_link || status.role != "none" => (describe(&status), document(&status)),
         None if has_link => (
-            "region: unknown without a primary".into(),
+            "region: unknown without a primary; if a standby's disks or their key are lost, run \
+             `pontoon dev resync`"
+                .into(),
             json!({ "role": "unknown" }),
         ),
         _ => return None,

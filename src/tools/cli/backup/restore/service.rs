@@ -22,7 +22,7 @@ use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides
 
 use super::super::shards::Printout;
 use super::super::{discard, rules};
-use super::{Job, NodeRestored, Outcome, RESTORE_GAP_MAX_MS, is_unused, remove_leftovers};
+use super::{Job, NodeRestored, Outcome, RESTORE_GAP_MAX_MS, is_unused, pair, remove_leftovers};
 
 /// What a restore writes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,12 +138,18 @@ pub(super) async fn replace(
         dirs = vec![dirs.swap_remove(jobs[0].shard_number())];
     }
     let held = dirs.iter().map(|dir| Shard::hold(dir));
+    let held = held.collect::<anyhow::Result<_>>()?;
+
+    let keeps_first_shard = jobs[0].shard_number() != 0;
+    let pair = pair::of_service(root, keeps_first_shard).await?;
+    jobs.iter_mut().for_each(|job| job.pair.clone_from(&pair));
+
     let restore = Restore {
         jobs,
         root,
         scope,
         ports,
-        shards: held.collect::<anyhow::Result<_>>()?,
+        shards: held,
         outcomes: Vec::new(),
     };
     restore.run().await

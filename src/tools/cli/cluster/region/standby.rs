@@ -11,15 +11,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 use pontoon_common::transfer::Meter;
-use pontoon_proto::RegionStatus;
-use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE};
+use pontoon_proto::{RegionRole, RegionStatus};
+use pontoon_region::connector::LinkFile;
+use pontoon_region::restored::ask;
+use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE, last_role, resync};
 use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{Cluster, ClusterDir, SpecOverrides, read_spec};
 use pontoon_term::progress::reported;
 
 use super::copy::{self, ServiceCopy};
-use super::{check_can_invite, query};
+use super::rebuild::Rebuild;
+use super::{check_can_invite, connect, query};
 use crate::backup::destination::Destination;
 
 /// How often the primary is asked whether it needs a copy.
@@ -114,24 +117,58 @@ pub(crate) async fn take_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     built.context(context)?.install(cluster).await
 }
 
-/// A copy whose nodes are complete. No forced promotion can start while this exists.
-pub(crate) struct ReadyCopy {
-    copy: ServiceCopy,
-    _lock: File,
+/// A copy for which the nodes must stop. No forced promotion can start while this exists.
+pub(crate) struct ReadyCopy(Stage);
+
+enum Stage {
+    /// The new nodes are complete.
+    Built { copy: Box<ServiceCopy>, _lock: File },
+    /// The service has no primary, and is copied once it has stopped.
+    Rebuild(Box<Rebuild>),
 }
 
 impl ReadyCopy {
     /// Switches the stopped `cluster` to the copy. After a failure its old nodes ask for another.
     pub(crate) async fn install(self, cluster: ClusterDir) {
-        match self.copy.install(cluster).await {
-            Ok(()) => tracing::info!("starting the nodes of the new copy"),
-            Err(error) => tracing::warn!("cannot switch to the new copy (will retry): {error:#}"),
+        match self.0 {
+            Stage::Built { copy, _lock } => match copy.install(cluster).await {
+                Ok(()) => tracing::info!("starting the nodes of the new copy"),
+                Err(error) => {
+                    tracing::warn!("cannot switch to the new copy (will retry): {error:#}");
+                }
+            },
+            Stage::Rebuild(rebuild) => rebuild.complete(cluster).await,
+        }
+    }
+
+    /// Whether [`ReadyCopy::install`] has yet to download the data, and can be cancelled.
+    pub(crate) fn needs_download(&self) -> bool {
+        matches!(self.0, Stage::Rebuild(_))
+    }
+}
+
+/// Completes when the nodes of the cluster in `dir` must stop for a new copy.
+pub(crate) async fn next_copy(dir: &Path) -> ReadyCopy {
+    tokio::select! {
+        copy = next_built_copy(dir) => copy,
+        rebuild = next_rebuild(dir) => ReadyCopy(Stage::Rebuild(Box::new(rebuild))),
+    }
+}
+
+/// Completes when another process has asked for a copy without the primary, and that can start.
+async fn next_rebuild(dir: &Path) -> Rebuild {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match Rebuild::answer(dir).await {
+            Ok(Some(rebuild)) => return rebuild,
+            Ok(None) => {}
+            Err(error) => tracing::warn!("cannot answer a request for a new copy: {error:#}"),
         }
     }
 }
 
-/// Completes when the cluster in `dir` has asked for a new copy, and that is ready.
-pub(crate) async fn next_copy(dir: &Path) -> ReadyCopy {
+/// Completes when the primary has asked for a new copy, and that is ready.
+async fn next_built_copy(dir: &Path) -> ReadyCopy {
     let mut retry_delay = RETRY_DELAY_MIN;
     set_progress(dir, "");
 
@@ -161,6 +198,15 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
     let Ok(status) = query(dir).await else {
         return Ok(None);
     };
+    if let Err(error) = last_role::record(dir, &status) {
+        tracing::debug!("cannot record the service's role: {error:#}");
+    }
+    if status.link_up {
+        resync::clear_failure(dir)?;
+    }
+    if status.role == "none" && status.generation == 0 {
+        return give_way_if_outranked(dir).await.map(|()| None);
+    }
     if !status.needs_copy {
         return follow_shards(dir, &status).await.map(|()| None);
     }
@@ -182,7 +228,25 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
     let is_unchanged = now.needs_copy
         && now.generation == status.generation
         && now.superseded == status.superseded;
-    Ok(is_unchanged.then_some(ReadyCopy { copy, _lock: lock }))
+    let built = Stage::Built {
+        copy: Box::new(copy),
+        _lock: lock,
+    };
+    Ok(is_unchanged.then_some(ReadyCopy(built)))
+}
+
+/// Stops the writes of a service that has lost its record of the pair, if the other region is the
+/// source. That happens in a forced recovery from a disk that is older than the pair.
+async fn give_way_if_outranked(dir: &Path) -> anyhow::Result<()> {
+    let Some(last) = last_role::read(dir).filter(|last| !last.is_link_unused()) else {
+        return Ok(());
+    };
+
+    let theirs = ask(&LinkFile(region::link_path(dir)), &last.peer).await;
+    if theirs.is_ok_and(|theirs| theirs.role() == RegionRole::Source) {
+        connect(dir).await?.resync().await?;
+    }
+    Ok(())
 }
 
 /// Gives the running standby in `root` as many shards as its source has.
@@ -279,7 +343,11 @@ fn set_progress(dir: &Path, text: &str) {
 }
 
 /// Awaits `copying`, and meanwhile describes its progress for other processes.
-async fn with_progress<T>(dir: &Path, meter: &Meter, copying: impl Future<Output = T>) -> T {
+pub(super) async fn with_progress<T>(
+    dir: &Path,
+    meter: &Meter,
+    copying: impl Future<Output = T>,
+) -> T {
     let mut copying = std::pin::pin!(copying);
     let result = loop {
         match tokio::time::timeout(POLL_INTERVAL, &mut copying).await {
