@@ -10,7 +10,7 @@ use anyhow::Context;
 
 use pontoon_console_provisioning::now_ms;
 use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
-use pontoon_supervisor::replaced;
+use pontoon_supervisor::{archive_key, replaced};
 
 use crate::backups::Backups;
 
@@ -51,6 +51,7 @@ impl Backups {
         let results = [
             tokio::fs::remove_dir_all(dir.join(UNREPLICATED_STORE)).await,
             tokio::fs::remove_file(dir.join(UNREPLICATED_KEY)).await,
+            tokio::fs::remove_dir_all(dir.join(archive_key::DATA_KEY_DIR)).await,
         ];
         let mut errors = results.into_iter().filter_map(Result::err);
         let removed = match errors.find(|error| error.kind() != ErrorKind::NotFound) {

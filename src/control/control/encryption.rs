@@ -30,7 +30,7 @@ pub enum EncryptionState {
 pub struct NodeDisk {
     /// The number of the node's shard; 0 without shards.
     pub shard: u16,
-    /// Node ID.
+    /// Node ID, or 0 for the archive of a superseded source's unreplicated writes.
     pub node: u64,
     /// Whether the disk is encrypted.
     pub encrypted: bool,

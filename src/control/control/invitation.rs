@@ -23,6 +23,9 @@ pub struct Invitation {
     pub plan: Plan,
     /// The memory of each of the source's data nodes.
     pub memory_mib: u64,
+    /// Whether the source's disks are encrypted. An invitation of release 0.5.0 does not say.
+    #[serde(default)]
+    pub encrypted_disks: bool,
 }
 
 /// Why a text cannot be used as an invitation.

@@ -28,6 +28,9 @@ pub struct RegionOptions {
     /// The HOST:PORT of the other region. Set it only if that has changed since the pairing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_endpoint: Option<String>,
+    /// Confirms that the standby may store an encrypted source's data unencrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allow_unencrypted: Option<bool>,
 }
 
 /// The state of the pair, as this cache's primary last reported it.
@@ -56,6 +59,8 @@ pub struct RegionReport {
     pub request: Option<RegionRequestReport>,
     /// Where the data is that this cache had before it gave way to the other region.
     pub unreplicated: Option<Unreplicated>,
+    /// A risk that does not stop the replication, and what to do about it.
+    pub warning: Option<String>,
 }
 
 /// The outcome of a request about the pair.

@@ -14,6 +14,7 @@
 mod advice;
 mod copy;
 mod link;
+mod plaintext;
 mod report;
 mod requests;
 mod resync;
@@ -196,6 +197,7 @@ impl Pass<'_> {
             Role::Standby => "the cache is the standby, and refuses writes",
         };
         self.region.status = Some(status);
+        self.report_plaintext().await;
         if has_new_role || has_started {
             self.wake_paired_caches();
         }

@@ -12,6 +12,7 @@
 //! - The crate links neither RocksDB nor openraft. Work that needs them runs in a child process
 //!   ([`self_exec`]).
 
+pub mod archive_key;
 pub mod certs;
 mod cluster;
 mod cluster_dir;

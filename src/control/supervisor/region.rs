@@ -121,6 +121,7 @@ impl Invitation {
             service_password: input::read_password(&service_password).ok(),
             plan: spec.plan,
             memory_mib: spec.memory_mib,
+            encrypted_disks: spec.disk_key.is_some(),
         };
         own.write(&link_path(dir))?;
         Ok(Invitation(invitation))

@@ -510,9 +510,8 @@ fn create_master_key(file: &Path) -> anyhow::Result<()> {
 }
 
 fn read_master_key(file: &Path) -> anyhow::Result<MasterKey> {
-    let path = file.display().to_string();
-    let text = input::read_text(file).with_context(|| path.clone())?;
-    MasterKey::parse(&text).context(path)
+    let text = pontoon_supervisor::archive_key::read(file)?;
+    MasterKey::parse(&text).context(file.display().to_string())
 }
 
 impl ArchiveArgs {

@@ -105,6 +105,9 @@ pub(super) struct Start {
     /// its plan and memory. It refuses writes until `promote`
     #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["shards", "single_shard", "engines", "console"])]
     standby_of: Option<PathBuf>,
+    /// Confirm that the standby of an encrypted source is created without a disk key
+    #[arg(long, requires = "standby_of")]
+    allow_unencrypted: bool,
     /// Supervise only the shard in --dir, as a console does
     #[arg(long, hide = true, conflicts_with_all = ["shards", "check"])]
     single_shard: bool,
@@ -398,7 +401,10 @@ impl Start {
         let runtime = runtime(2)?;
         let mut overrides = self.overrides();
         let source = match &self.standby_of {
-            Some(source) => runtime.block_on(Source::find(source, &dir, &mut overrides))?,
+            Some(source) => {
+                let finding = Source::find(source, &dir, &mut overrides, self.allow_unencrypted);
+                runtime.block_on(finding)?
+            }
             None => None,
         };
 

@@ -379,6 +379,9 @@ spec:
                   Pairs this cache with one in another region, as its source or its standby. The
                   current role is in status.region.
                 properties:
+                  allowUnencrypted:
+                    description: Confirms that the standby may store an encrypted source's data unencrypted.
+                    type: boolean
                   endpoint:
                     description: >-
                       The HOST:PORT at which the other region reaches the Service NAME. The default
@@ -1731,6 +1734,9 @@ spec:
                         description: Its archive, for spec.restore.timeline of a new cache.
                         type: string
                     type: object
+                  warning:
+                    description: A risk that does not stop the replication, and what to do about it.
+                    type: string
                 type: object
               reshardingTo:
                 description: The number of shards that an unfinished change leads to.

@@ -8,6 +8,7 @@ use pontoon_console_provisioning::names::{checked_name, new_id};
 use pontoon_console_provisioning::service::new_service;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::settings::Settings;
+use pontoon_control::invitation::Invitation;
 use pontoon_control::model::{Create, Role, Service};
 use pontoon_control::shards;
 use pontoon_control::tiering;
@@ -24,7 +25,8 @@ pub struct CreateOptions {
     /// Names and values as users write them. They take precedence over the workload's.
     pub settings: Vec<(String, String)>,
     pub is_protected: bool,
-    /// Whether the disks are encrypted. By default they are only if a standby's source has them so.
+    /// Whether the disks are encrypted. By default they are only if a standby's source has them so,
+    /// and the console has a key.
     pub is_encrypted: Option<bool>,
     /// The number of shards. The default is 1.
     pub shards: Option<u64>,
@@ -36,6 +38,13 @@ pub struct CreateOptions {
 }
 
 impl CreateOptions {
+    fn has_encrypted_invitation(&self) -> bool {
+        let Some(StandbySource::Invitation(text)) = &self.standby else {
+            return false;
+        };
+        Invitation::parse(text).is_ok_and(|invitation| invitation.encrypted_disks)
+    }
+
     fn shard_count(&self, inherited: Option<&Inherited>) -> Result<u16, Error> {
         let count = shards::checked_count(self.shards.unwrap_or(1)).map_err(Error::Invalid)?;
         match inherited.map(|inherited| inherited.shards) {
@@ -95,8 +104,9 @@ impl Operations {
                     console.services.tierings.mark_disk_applied(&shard)?;
                 }
             }
-            if is_encrypted {
-                console.services.encryptions.request(&id, true)?;
+            // The record of a refusal keeps a standby from being reported as unencrypted.
+            if is_encrypted || options.standby.is_some() && options.is_encrypted.is_some() {
+                console.services.encryptions.request(&id, is_encrypted)?;
             }
             if options.is_protected {
                 self.store_protection(&id, true)?;
@@ -224,8 +234,10 @@ impl Operations {
         options: &CreateOptions,
         source: Option<&Service>,
     ) -> anyhow::Result<bool> {
+        let encryptions = &self.console.services.encryptions;
         match (options.is_encrypted, source) {
-            (None, Some(source)) => self.console.services.encryptions.is_wanted(&source.id),
+            (None, Some(source)) => encryptions.is_wanted(&source.id),
+            (None, None) => Ok(options.has_encrypted_invitation() && encryptions.key().is_some()),
             (chosen, _) => Ok(chosen == Some(true)),
         }
     }

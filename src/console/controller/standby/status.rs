@@ -29,6 +29,9 @@ pub const NO_PRIMARY: &str = "the service has no primary";
 const PASSWORD_OUTDATED: &str = "the source has revoked the password in this standby's URI; use \
     the source's password, and give it to this console with PUT /api/v1/services/ID/standby/password";
 
+const UNENCRYPTED: &str = "the source's disks are encrypted, but the standby stores the same data \
+    unencrypted; turn on encrypted disks for the standby";
+
 /// A service's part in a pair of regions.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct StandbyStatus {
@@ -51,6 +54,8 @@ pub struct StandbyStatus {
     pub current_at: Option<String>,
     /// What is wrong with the pair, and what to do about it; null if nothing is.
     pub problem: Option<String>,
+    /// A risk that does not stop the replication, and what to do about it; null if there is none.
+    pub warning: Option<String>,
     /// The progress of a copy from the source; null if none is being taken.
     pub copy: Option<String>,
     /// The data that the service had when it last gave way to the other region, which may hold
@@ -77,6 +82,11 @@ fn lasting_problem(pair: &Pair, observed: &Observed, progress: Option<&str>) -> 
 fn password_problem(pair: &Pair, observed: &Observed) -> Option<String> {
     let is_outdated = observed.is_password_outdated && pair.role == PairRole::Standby;
     is_outdated.then(|| PASSWORD_OUTDATED.into())
+}
+
+fn encryption_warning(observed: &Observed) -> Option<String> {
+    let status = observed.status.as_ref()?;
+    status.is_standby_unencrypted.then(|| UNENCRYPTED.into())
 }
 
 impl Pairing<'_> {
@@ -134,6 +144,7 @@ impl Pairing<'_> {
             lag_bytes: measured.map(|status| status.lag_bytes),
             current_at: measured.map(|status| stamp(status.current_ms)),
             problem,
+            warning: encryption_warning(&observed),
             copy,
             unreplicated: unreplicated.filter(|data| now_ms() < data.kept_until_ms),
         }))
@@ -141,7 +152,7 @@ impl Pairing<'_> {
 
     /// The alert conditions of the service `id`, by their pseudo node IDs. Without a primary, the
     /// last ones remain.
-    pub(crate) fn conditions(&self, id: &str) -> anyhow::Result<[Conditions; 3]> {
+    pub(crate) fn conditions(&self, id: &str) -> anyhow::Result<[Conditions; 4]> {
         let pairs = &self.services.pairs;
         let observed = pairs.observed(id);
         let pair = pairs.get(id)?.filter(|pair| pair.generation > 0);
@@ -151,6 +162,11 @@ impl Pairing<'_> {
         let stopped = pair.as_ref();
         let stopped = stopped.and_then(|p| lasting_problem(p, &observed, progress.as_deref()));
         let password = pair.as_ref().and_then(|p| password_problem(p, &observed));
+        // A standby whose encryption a user has chosen needs no alert.
+        let is_standby = pair.as_ref().is_some_and(|p| p.role == PairRole::Standby);
+        let is_unintended = is_standby && self.services.encryptions.requested(id)?.is_none();
+        let unencrypted = encryption_warning(&observed).filter(|_| is_unintended);
+
         let status = observed.status.filter(|_| pair.is_some());
         let late = status.filter(|s| s.lag_ms > LAG_MAX_MS && !s.needs_copy && stopped.is_none());
         let late = late.map(|status| {
@@ -173,6 +189,7 @@ impl Pairing<'_> {
             condition(alerts::REGION_LAG, late),
             condition(alerts::REGION_STOPPED, stopped),
             condition(alerts::REGION_PASSWORD, password),
+            condition(alerts::REGION_UNENCRYPTED, unencrypted),
         ])
     }
 }

@@ -22,6 +22,7 @@ use crate::tabs::Tab;
 use crate::user::SessionUser;
 
 const INVITATION: &str = "invitation";
+const ALLOW_UNENCRYPTED: &str = "allow_unencrypted";
 
 pub(super) async fn show(caller: SessionUser) -> PageResult {
     let allowed = caller.operations.may(Role::Operator);
@@ -46,11 +47,29 @@ pub(super) async fn submit(caller: SessionUser, Form(mut fields): Form<Fields>) 
 fn accept(caller: &SessionUser, invitation: &str, fields: &Fields) -> Result<Response, FieldError> {
     caller.operations.may(Role::Operator)?;
     // `create_with` repeats this check, but its errors do not say which form field is at fault.
-    if let Err(error) = Invitation::parse(invitation) {
+    let parsed = Invitation::parse(invitation).map_err(|error| {
         let message = format!("cannot use this text, because {error}; paste the whole invitation");
-        return Err(FieldError(INVITATION, Error::Invalid(message)));
+        FieldError(INVITATION, Error::Invalid(message))
+    })?;
+
+    if parsed.encrypted_disks && !can_encrypt(caller) && !allows_unencrypted(fields) {
+        let message = "the source's disks are encrypted, but this console has no disk key; start \
+                       it with --disk-key FILE, or select this box and paste the invitation again";
+        return Err(FieldError(
+            ALLOW_UNENCRYPTED,
+            Error::Invalid(message.into()),
+        ));
     }
     perform(caller, StandbySource::Invitation(invitation.into()), fields)
+}
+
+/// A standby cannot run in Kubernetes, so only the console's own key counts.
+fn can_encrypt(caller: &SessionUser) -> bool {
+    caller.console().services.encryptions.key().is_some()
+}
+
+fn allows_unencrypted(fields: &Fields) -> bool {
+    field(fields, ALLOW_UNENCRYPTED) == "yes"
 }
 
 fn render(caller: &SessionUser, state: &FormState) -> Response {
@@ -98,6 +117,11 @@ pub(super) fn form(caller: &SessionUser, source: Option<&Service>, form: &FormSt
                 (region.value(elsewhere.unwrap_or_default()))
                 (plan.hint("It needs at least the source's memory."))
             }
+            @if source.is_none() && !can_encrypt(caller) {
+                (form.checkbox("allow-unencrypted", ALLOW_UNENCRYPTED,
+                               "Store the data unencrypted, even if the source encrypts it")
+                    .hint("This console has no disk key."))
+            }
             (form.error_at(""))
             div.actions {
                 button name="action" value="create" { "Create standby" }
@@ -126,6 +150,7 @@ pub(super) fn perform(
     };
     let options = CreateOptions {
         standby: Some(source),
+        is_encrypted: allows_unencrypted(fields).then_some(false),
         ..CreateOptions::default()
     };
     let service = caller.operations.create_with(&request, &options)?;

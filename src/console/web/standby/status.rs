@@ -102,6 +102,9 @@ pub(super) fn card(
             @if let Some(problem) = &pair.problem {
                 p.notice.warning role="status" { (capitalized(problem)) }
             }
+            @if let Some(warning) = &pair.warning {
+                p.notice.warning role="status" { (capitalized(warning)) }
+            }
             @if may_change { (actions(&path, pair)) }
         }
         @if let Some(data) = &pair.unreplicated { (unreplicated(&path, data, may_change)) }
@@ -272,6 +275,7 @@ mod tests {
             lag_bytes: Some(1536),
             current_at: Some("2026-12-26T14:03:07Z".into()),
             problem: Some("cannot reach <b>".into()),
+            warning: None,
             copy: None,
             unreplicated: None,
         }

@@ -208,6 +208,7 @@ impl Pass<'_> {
             service_password: None,
             plan: self.plan,
             memory_mib: self.state.memory_mib,
+            encrypted_disks: self.encrypts(),
         };
         secret.set(INVITATION_KEY, serde_json::to_string_pretty(&invitation)?);
         match secret.save(ctx, cache).await {

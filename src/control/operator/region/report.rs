@@ -121,6 +121,7 @@ impl Pass<'_> {
             replicated_until: measured.filter(|_| !is_up).map(|s| stamp(s.current_ms)),
             invitation_secret: self.region.has_invitation.then_some(invitation),
             request: record.requests.last.clone(),
+            warning: self.plaintext_warning(),
             unreplicated: unreplicated
                 .filter(|data| millis(&data.kept_until).is_ok_and(|until| now_ms() < until)),
         })

@@ -19,8 +19,10 @@ use crate::replaced::{self, ReplacedCluster};
 use crate::run::read_processes;
 use crate::spec::{Node, Spec};
 use crate::status_file::node_dir;
-use crate::unlisted;
+use crate::{archive_key, unlisted};
 
+/// The node ID under which the archive of unreplicated writes is listed. No node has it.
+const ARCHIVE_NODE: u64 = 0;
 /// The file in a node's directory that says why the node cannot start with its key.
 pub(crate) const KEY_ERROR_FILE: &str = "disk-key-error";
 /// The file in a container node's directory with the fingerprint that the node last reported.
@@ -86,6 +88,9 @@ pub fn list_disks(dir: &Path, spec: &Spec, shard: u16) -> anyhow::Result<Vec<Nod
 
     for (node, data) in unlisted::list(dir, spec)? {
         disks.push(disk(node, key_ids_of(&data).ok().flatten(), true));
+    }
+    if let Some(data) = archive_key::disk(dir) {
+        disks.push(disk(ARCHIVE_NODE, key_ids_of(&data).ok().flatten(), true));
     }
     Ok(disks)
 }
@@ -165,6 +170,7 @@ pub fn rewrap_idle(dir: &Path, spec: &Spec, keys: &Keys) -> anyhow::Result<()> {
     for old in replaced::list_nested(dir)? {
         idle.extend(old.spec.nodes.iter().map(|node| data_of(&old.dir, node)));
     }
+    idle.extend(archive_key::disk(dir));
     if !held(dir) && !read_processes(dir)?.values().any(Identity::is_running) {
         idle.extend(spec.nodes.iter().map(|node| data_of(dir, node)));
     }

@@ -67,12 +67,9 @@ impl Destination {
             .with_context(|| format!("{} is corrupt; take a backup to replace it", path.display()))
     }
 
-    /// A directory as the store. It and the master key are created if they do not exist.
+    /// A directory as the store. It is created if it does not exist.
     pub(crate) fn local(store: &Path, master_key: PathBuf) -> anyhow::Result<Destination> {
         std::fs::create_dir_all(store).with_context(|| store.display().to_string())?;
-        if !pontoon_common::fs::exists(&master_key)? {
-            super::create_master_key(&master_key)?;
-        }
 
         let store = store.display().to_string();
         Ok(Destination { store, master_key })

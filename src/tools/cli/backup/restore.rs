@@ -182,6 +182,14 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let time_ms = time_ms.map_err(|reason| anyhow!(reason))?;
     let rules = args.rules.as_deref().map(rules::given).transpose()?;
 
+    // A fork of an encrypted service's unreplicated writes must not expose them by default.
+    let key_file = &args.place.master_key;
+    let given_key = args.disk_key.key();
+    let access = supervisor::archive_key::is_encrypted(key_file)
+        .then(|| supervisor::archive_key::open(key_file, given_key.as_ref()))
+        .transpose()?;
+    let disk_key = given_key.or(access.as_ref().map(|access| access.disk_key.clone()));
+
     let sources = match &args.shard_sources {
         Some(text) => given_sources(&args.place, text).await?,
         None => selected_sources(&args, time_ms).await?,
@@ -206,7 +214,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
                 service_host: args.service_host,
                 engines: args.engines,
                 name: args.name.unwrap_or_default(),
-                disk_key: args.disk_key.key(),
+                disk_key,
                 ..SpecOverrides::default()
             };
             service::create(&mut jobs, &dir, &overrides).await?

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use pontoon_control::encryption::EncryptionStatus;
 use pontoon_supervisor::replaced::ReplacedCluster;
-use pontoon_supervisor::{Cluster, DiskKey, Spec, encryption, managed, shards};
+use pontoon_supervisor::{Cluster, DiskKey, Spec, archive_key, encryption, managed, shards};
 use pontoon_term::progress::reported;
 
 use self::replace::Replacer;
@@ -200,6 +200,16 @@ async fn pass(
 
     let mut idle_result = Ok(None);
     for (number, (spec, dir)) in (0..).zip(shards).filter(|(_, (spec, _))| uses_key(spec)) {
+        // This comes first, because only the nodes name the key while encryption is turned off.
+        if archive_key::is_mismatched(&dir, &spec) {
+            let dir = dir.clone();
+            let key = spec.disk_key.clone();
+            let convert = move || archive_key::convert(&dir, key.as_ref());
+            if let Err(error) = tokio::task::spawn_blocking(convert).await? {
+                idle_result = Err(error);
+            }
+        }
+
         // A node that has not found its key at the previous place is down, so this costs nothing.
         let locked = encryption::disk_status(&dir, &spec).locked;
         if let Some(id) = encryption::outdated(&spec).intersection(&locked).next() {

@@ -3,6 +3,7 @@
 //! does that for a service without a primary.
 
 mod copy;
+mod plaintext;
 pub(super) mod standby;
 
 mod rebuild;
@@ -31,9 +32,6 @@ use crate::admin::TargetArgs;
 /// How long `status` waits for a primary that may hang.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-const STANDBY_UNENCRYPTED: &str = "the source's disks are encrypted, but the standby stores the \
-    same data unencrypted; run `pontoon dev encrypt` on the standby";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
@@ -420,7 +418,7 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
     };
 
     if result["standby_unencrypted"] == true {
-        text += &format!("\n  warning: {STANDBY_UNENCRYPTED}");
+        text += &format!("\n  warning: {}", plaintext::STATUS_WARNING);
     }
     let progress = standby::progress(dir);
     if !progress.is_empty() && result["role"] != "source" {

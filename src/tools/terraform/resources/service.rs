@@ -355,10 +355,11 @@ impl Resource for Service {
             state["id"] = json!(id);
             started?;
 
-            return Ok(is_resumed.then(|| Warning {
+            let resumed = is_resumed.then(|| Warning {
                 summary: "Resumed an earlier creation",
                 detail: format!("An earlier run has created the service {id}."),
-            }));
+            });
+            return Ok(pair::warn_of_plaintext(api, id, state).await.or(resumed));
         }
     }
 

@@ -133,6 +133,10 @@ async fn build_shard(
     let header = download.sizes;
     check_memory(&header, replacement.spec.memory_mib)?;
     let is_encrypted = replacement.spec.disk_key.is_some();
+    if header.is_encrypted && !is_encrypted {
+        tracing::warn!("{}", super::plaintext::STATUS_WARNING);
+    }
+
     let scratch = unlock_scratch(&replacement.download_dir(), is_encrypted);
     let checkpoint = download.finish(replacement.download_dir(), meter).await?;
 

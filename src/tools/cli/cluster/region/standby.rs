@@ -17,7 +17,7 @@ use pontoon_region::restored::ask;
 use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE, last_role, resync};
 use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
 use pontoon_supervisor::shards::{self, resize};
-use pontoon_supervisor::{Cluster, ClusterDir, SpecOverrides, read_spec};
+use pontoon_supervisor::{Cluster, ClusterDir, SpecOverrides, archive_key, read_spec};
 use pontoon_term::progress::reported;
 
 use super::copy::{self, ServiceCopy};
@@ -46,6 +46,7 @@ impl Source {
         source: &Path,
         dir: &Path,
         overrides: &mut SpecOverrides,
+        allows_unencrypted: bool,
     ) -> anyhow::Result<Option<Source>> {
         let existing = read_spec(dir)?;
         let has_run = existing.as_ref().is_some_and(|spec| spec.formed);
@@ -76,6 +77,11 @@ impl Source {
             (Source::Dir(source.into()), spec.plan, spec.memory_mib)
         } else {
             let invitation = Invitation::read(source)?;
+            let saved_key = existing.as_ref().and_then(|spec| spec.disk_key.as_ref());
+            if invitation.encrypted_disks && overrides.disk_key.is_none() && saved_key.is_none() {
+                super::plaintext::check_creation(allows_unencrypted)?;
+            }
+
             let plan = invitation.plan;
             let memory_mib = invitation.memory_mib;
             (Source::Invited(Box::new(invitation)), plan, memory_mib)
@@ -299,6 +305,9 @@ async fn change_count(root: &Path, count: u16) -> anyhow::Result<()> {
 /// Backs up the running cluster in `dir` to a store in that directory, which needs no other
 /// machine.
 async fn archive_unreplicated(dir: &Path) -> anyhow::Result<()> {
+    let owner = dir.to_path_buf();
+    tokio::task::spawn_blocking(move || archive_key::create(&owner)).await??;
+
     let store = dir.join(UNREPLICATED_STORE);
     let destination = Destination::local(&store, dir.join(UNREPLICATED_KEY))?;
     // The archive of shard 0 lists the others, so they must exist first.

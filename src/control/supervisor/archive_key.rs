@@ -1,0 +1,194 @@
+//! The master key of the archive in which a superseded source keeps its unreplicated writes.
+//!
+//! The key lies beside its archive, so an encrypted service encrypts it. It gets a data key of its
+//! own for that, in a directory that follows a change of the disk key as a retired node's disk does.
+//!
+//! Invariants: an encrypted service never writes the key unencrypted. The file is only ever replaced
+//! atomically, and by one with the same key.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+
+use pontoon_common::{fs, input};
+use pontoon_disk_key::file::{self, Cipher, HEADER_LEN};
+use pontoon_disk_key::{DataKey, MasterKey, Unlocked, key_for, unlock, unlock_existing};
+
+use crate::DiskKey;
+use crate::region::UNREPLICATED_KEY;
+use crate::replaced::unless_missing;
+use crate::spec::{self, Spec};
+
+/// The directory with the data key that encrypts [`UNREPLICATED_KEY`], which is beside it.
+pub const DATA_KEY_DIR: &str = "unreplicated.disk";
+
+/// Lets this process read an encrypted key for as long as it exists.
+pub struct Access {
+    /// The disk key that has opened it.
+    pub disk_key: DiskKey,
+    _unlocked: Unlocked,
+}
+
+fn data_key_dir(file: &Path) -> PathBuf {
+    file.with_file_name(DATA_KEY_DIR)
+}
+
+/// Whether `file` is an encrypted master key. A pipe is not, and is left unread.
+pub fn is_encrypted(file: &Path) -> bool {
+    file.is_file() && std::fs::read(file).is_ok_and(|bytes| file::check_value_in(&bytes).is_some())
+}
+
+/// Creates the key of the cluster in `dir`, unless it has one. Blocks.
+///
+/// # Errors
+/// Fails if the cluster's disk key is unavailable, or if the disk fails.
+pub fn create(dir: &Path) -> anyhow::Result<()> {
+    let file = dir.join(UNREPLICATED_KEY);
+    if fs::exists(&file)? {
+        return Ok(());
+    }
+
+    // A master key of backups has the same form as one of disks.
+    let key = MasterKey::generate();
+    write(&file, &key, spec::require(dir)?.disk_key.as_ref())
+}
+
+fn write(file: &Path, key: &str, disk_key: Option<&DiskKey>) -> anyhow::Result<()> {
+    let dir = data_key_dir(file);
+    let Some(disk_key) = disk_key else {
+        spec::replace(file, key.as_bytes(), true)?;
+        return unless_missing(std::fs::remove_dir_all(&dir), &dir);
+    };
+
+    let _unlocked = unlock(&dir, Some(&disk_key.source()))?;
+    let data_key = unlocked_data_key(file)?;
+    let header = file::new_header(&data_key);
+    let mut encrypted = key.as_bytes().to_vec();
+    Cipher::new(&data_key, &header).apply(HEADER_LEN as u64, &mut encrypted);
+    spec::replace(file, &[&header[..], &encrypted].concat(), true)
+}
+
+fn unlocked_data_key(file: &Path) -> anyhow::Result<DataKey> {
+    let dir = data_key_dir(file);
+    key_for(&dir)?.with_context(|| {
+        format!(
+            "{} is encrypted, and needs the directory {}; put that back",
+            file.display(),
+            dir.display()
+        )
+    })
+}
+
+/// Unlocks the encrypted `file` with the disk key of the cluster in the same directory, or else with
+/// the `given` one. Blocks.
+///
+/// # Errors
+/// Fails if neither key is available and opens it.
+pub fn open(file: &Path, given: Option<&DiskKey>) -> anyhow::Result<Access> {
+    let mut candidates = Vec::new();
+    if let Ok(Some(spec)) = spec::read_unchecked(&file.with_file_name("")) {
+        // While encryption is being turned off, only the nodes still name the key.
+        candidates.extend(spec.disk_key);
+        candidates.extend(spec.nodes.into_iter().filter_map(|node| node.disk_key));
+    }
+    candidates.extend(given.cloned());
+    candidates.dedup();
+
+    let mut failure = anyhow::anyhow!("no disk key is known; pass --disk-key to the restore");
+    for disk_key in candidates {
+        match unlock_existing(&data_key_dir(file), Some(&disk_key.source())) {
+            Ok(_unlocked) => {
+                return Ok(Access {
+                    disk_key,
+                    _unlocked,
+                });
+            }
+            Err(error) => failure = error.into(),
+        }
+    }
+
+    let shown = file.display();
+    Err(failure.context(format!("{shown} is encrypted with its service's disk key")))
+}
+
+/// Returns the text of the master key in `file`, which may be that of any archive. Blocks.
+///
+/// # Errors
+/// Fails if the file is unreadable, or if it is encrypted and [`open`] fails.
+pub fn read(file: &Path) -> anyhow::Result<String> {
+    let shown = || file.display().to_string();
+    if !is_encrypted(file) {
+        return input::read_text(file).with_context(shown);
+    }
+
+    let is_open = matches!(key_for(&data_key_dir(file)), Ok(Some(_)));
+    let _access = (!is_open).then(|| open(file, None)).transpose()?;
+    let data_key = unlocked_data_key(file)?;
+
+    let mut bytes = std::fs::read(file).with_context(shown)?;
+    ensure!(
+        file::check_value_in(&bytes) == Some(data_key.check_value()),
+        "{} belongs to another directory {DATA_KEY_DIR} than the one beside it; put that back",
+        shown()
+    );
+
+    let corrupt = || format!("{} is corrupt", shown());
+    let (header, key) = bytes.split_first_chunk_mut().with_context(corrupt)?;
+    Cipher::new(&data_key, header).apply(HEADER_LEN as u64, key);
+    Ok(str::from_utf8(key).ok().with_context(corrupt)?.into())
+}
+
+/// Whether the cluster `spec` in `dir` has a key whose encryption differs from that of its new nodes.
+pub fn is_mismatched(dir: &Path, spec: &Spec) -> bool {
+    let file = dir.join(UNREPLICATED_KEY);
+    file.is_file() && is_encrypted(&file) != spec.disk_key.is_some()
+}
+
+/// Encrypts the key of the cluster in `dir` with `disk_key`, or decrypts it if there is none. Blocks.
+///
+/// # Errors
+/// Fails if a disk key is unavailable, or if the disk fails.
+pub fn convert(dir: &Path, disk_key: Option<&DiskKey>) -> anyhow::Result<()> {
+    let file = dir.join(UNREPLICATED_KEY);
+    let converted = read(&file).and_then(|key| write(&file, &key, disk_key));
+    converted.with_context(|| format!("cannot change the encryption of {}", file.display()))
+}
+
+/// If the cluster in `dir` has a key, returns the directory that holds its data key or would.
+pub(crate) fn disk(dir: &Path) -> Option<PathBuf> {
+    let file = dir.join(UNREPLICATED_KEY);
+    fs::may_exist(&file).then(|| data_key_dir(&file))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+
+    fn new_disk_key(path: PathBuf) -> DiskKey {
+        std::fs::write(&path, MasterKey::generate()).unwrap();
+        DiskKey::File(path)
+    }
+
+    #[test]
+    fn an_encrypted_key_opens_only_with_its_disk_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(UNREPLICATED_KEY);
+        let own = new_disk_key(dir.path().join("own"));
+        let other = new_disk_key(dir.path().join("other"));
+        std::fs::write(&file, KEY).unwrap();
+
+        convert(dir.path(), Some(&own)).unwrap();
+        let stored = std::fs::read(&file).unwrap();
+        assert!(!String::from_utf8_lossy(&stored).contains(KEY));
+        assert!(format!("{:#}", read(&file).unwrap_err()).contains("pass --disk-key"));
+        assert!(open(&file, Some(&other)).is_err());
+
+        let _access = open(&file, Some(&own)).unwrap();
+        assert_eq!(read(&file).unwrap(), KEY);
+        convert(dir.path(), None).unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), KEY);
+        assert!(!data_key_dir(&file).exists());
+    }
+}
