@@ -4,10 +4,9 @@
 
 mod copy;
 mod plaintext;
-pub(super) mod standby;
-
 mod rebuild;
 mod resync;
+pub(super) mod standby;
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
