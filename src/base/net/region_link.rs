@@ -14,7 +14,6 @@ use anyhow::{Context, ensure};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
@@ -156,15 +155,14 @@ impl Link {
 
     fn roots(&self) -> anyhow::Result<RootCertStore> {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(self.ca.as_bytes())?)?;
+        roots.add(pontoon_pem::certificates(self.ca.as_bytes())?.remove(0))?;
         Ok(roots)
     }
 
     fn identity(&self) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
-        let certificate = CertificateDer::from_pem_slice(self.certificate.as_bytes())?;
-        // The parser's error could quote the key.
-        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).ok();
-        Ok((vec![certificate], key.context("invalid private key")?))
+        let chain = pontoon_pem::certificates(self.certificate.as_bytes())?;
+        let key = pontoon_pem::private_key(self.key.as_bytes());
+        Ok((chain, key.context("invalid private key")?))
     }
 
     fn client_config(&self) -> anyhow::Result<ClientConfig> {

@@ -29,7 +29,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A file does not have the expected PEM content.
-    #[error("{path}: {reason}; expected a PEM file with {wanted}")]
+    #[error("{path}: {reason}; expected {wanted} in PEM or DER")]
     Pem {
         /// The file.
         path: PathBuf,
@@ -39,7 +39,7 @@ pub enum Error {
         wanted: &'static str,
     },
     /// The certificate and key do not match, or cannot be used.
-    #[error("{path}: {source}")]
+    #[error("{path}: {}", unusable(source))]
     Unusable {
         /// The certificate's file.
         path: PathBuf,
@@ -77,6 +77,17 @@ pub enum Error {
     /// The list of trusted roots cannot be used.
     #[error("cannot use the cluster's CA: {0}")]
     Roots(String),
+}
+
+fn unusable(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InconsistentKeys(_) => {
+            "the private key belongs to another certificate; use the key that was issued with the \
+             first certificate of this file"
+                .into()
+        }
+        other => other.to_string(),
+    }
 }
 
 /// The cryptography provider. It is always passed explicitly, so no process-wide default is needed.

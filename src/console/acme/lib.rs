@@ -174,7 +174,7 @@ async fn renew(challenges: &Arc<Challenges>, dir: &Path, options: &Options) -> a
 /// Returns the root CA, in PEM format, with which clients verify the certificate in `file`.
 fn root(file: &Path, options: &Options) -> anyhow::Result<String> {
     if let Some(path) = &options.root {
-        return pontoon_common::input::read_text(path).with_context(|| path.display().to_string());
+        return Ok(files::authorities_text(path)?);
     }
     let chain = files::certificates(file)?;
     let trusted = rustls_native_certs::load_native_certs().certs;
@@ -333,8 +333,7 @@ impl Client {
             .timeout(REQUEST_TIMEOUT)
             .https_only(true);
         if let Some(path) = &options.server_ca {
-            let text = pontoon_common::input::read_text(path);
-            let text = text.with_context(|| path.display().to_string())?;
+            let text = files::authorities_text(path)?;
             let ca = reqwest::Certificate::from_pem_bundle(text.as_bytes())?;
             client = client.tls_certs_merge(ca);
         }

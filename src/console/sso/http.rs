@@ -13,7 +13,6 @@ use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use serde_json::Value;
 use url::{Host, Url};
 
-use pontoon_common::input;
 use pontoon_console_provisioning::install_crypto_provider;
 
 /// How long one request may take, including its response body.
@@ -121,9 +120,8 @@ impl<'c> AsyncHttpClient<'c> for TokenClient<'_> {
 }
 
 fn read_roots(path: &Path) -> anyhow::Result<Vec<reqwest::Certificate>> {
-    let roots = reqwest::Certificate::from_pem_bundle(input::read_text(path)?.as_bytes())?;
-    ensure!(!roots.is_empty(), "the file contains no PEM certificate");
-    Ok(roots)
+    let text = pontoon_pem::server_authorities_text(&pontoon_pem::read(path)?)?;
+    Ok(reqwest::Certificate::from_pem_bundle(text.as_bytes())?)
 }
 
 fn is_loopback(url: &Url) -> bool {

@@ -136,9 +136,10 @@ impl UserCertificate {
         let chain = required(CERT)?;
         let key = required(KEY)?;
 
+        pontoon_pem::certificates(chain.as_bytes()).map_err(|error| anyhow!("{CERT}: {error}"))?;
+        pontoon_pem::private_key(key.as_bytes()).map_err(|error| anyhow!("{KEY}: {error}"))?;
         let dir = stage(&[(CERT, chain), (KEY, key)])?;
-        // Replace the loader's error, which names the temporary files and may quote the private
-        // key.
+        // Replace the loader's error, which names the temporary files.
         let loaded = pair_in(&dir).load().map_err(|_| {
             anyhow!("{CERT} and {KEY} must be a PEM certificate chain and its private key")
         })?;
@@ -156,8 +157,17 @@ impl UserCertificate {
         Ok(UserCertificate {
             chain: chain.into(),
             key: key.into(),
-            ca: text(CA).map_or_else(|| files::pem(issuer), String::from),
+            ca: text(CA).map_or_else(|| files::pem(issuer), for_clients),
         })
+    }
+}
+
+/// Converts CAs to the PEM text that every client reads. Text that is such already stays as it is,
+/// because a change would start a rotation.
+fn for_clients(ca: &str) -> String {
+    match pontoon_pem::normalize(ca.as_bytes(), pontoon_pem::Content::ServerAuthorities) {
+        Ok(converted) if converted != ca.trim() => converted + "\n",
+        _ => ca.into(),
     }
 }
 

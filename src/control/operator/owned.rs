@@ -98,12 +98,14 @@ pub(crate) fn digest(value: &Value) -> String {
     format!("{hash:016x}")
 }
 
-/// The text values of a Secret.
+/// The text values of a Secret. Certificates, revocation lists and keys in DER become PEM.
 pub(crate) fn data_of(secret: &core::Secret) -> Data {
     let text = |value: &ByteString| match pontoon_common::input::decode(&value.0) {
         // Only UTF-16 is converted, so that the operator reads back exactly what it wrote.
         Ok(decoded) if value.0.contains(&0) => decoded,
-        _ => String::from_utf8_lossy(&value.0).into_owned(),
+        Ok(_) => String::from_utf8_lossy(&value.0).into_owned(),
+        Err(_) => pontoon_pem::from_der(&value.0)
+            .unwrap_or_else(|| String::from_utf8_lossy(&value.0).into_owned()),
     };
     let entries = secret.data.iter().flatten();
     entries.map(|(key, v)| (key.clone(), text(v))).collect()

@@ -27,7 +27,7 @@ const AZURE_KEY: &str = "AZURE_STORAGE_ACCOUNT_KEY";
 const AZURE_SAS: &str = "AZURE_STORAGE_SAS_TOKEN";
 const AZURE_CLIENT: &str = "AZURE_CLIENT_ID";
 const AZURE_TENANT: &str = "AZURE_TENANT_ID";
-const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
+pub(super) const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 
 /// The format that a credential's value must have. Values are validated first because the
 /// `object_store` client panics on some that are invalid in an HTTP header or a URL, and quotes

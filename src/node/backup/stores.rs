@@ -9,6 +9,7 @@ use std::sync::Arc;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 
+use super::credentials::GOOGLE_KEY;
 use super::{Error, StoreCredentials};
 
 /// The environment variable that Azure sets where a managed identity is available. Unlike Azure's
@@ -60,8 +61,35 @@ fn remote(
     // if there is one already.
     let _ =
         rustls::crypto::CryptoProvider::install_default((*pontoon_net::tls::provider()).clone());
-    let (store, path) = object_store::parse_url_opts(url, options)?;
+
+    let options = options.into_iter().map(|(name, value)| {
+        let value: String = value.into();
+        let is_account = name.as_ref().eq_ignore_ascii_case(GOOGLE_KEY);
+        let repaired = is_account.then(|| with_plain_key(&value)).flatten();
+        (name, repaired.unwrap_or(value))
+    });
+    let (store, path) = object_store::parse_url_opts(url, options).map_err(without_key)?;
     Ok((store.into(), path))
+}
+
+/// Rewrites a Google service account, whose private key may have lost its line breaks.
+fn with_plain_key(account: &str) -> Option<String> {
+    let mut account: serde_json::Value = serde_json::from_str(account).ok()?;
+    let key = account.get_mut("private_key")?;
+    *key = pontoon_pem::private_key_text(key.as_str()?.as_bytes())
+        .ok()?
+        .into();
+    Some(account.to_string())
+}
+
+/// Replaces the error of the library's PEM parser, which can quote the whole private key.
+fn without_key(error: object_store::Error) -> Error {
+    if !error.to_string().contains("Error reading pem file") {
+        return error.into();
+    }
+    let advice = "the private_key of the Google service account is not valid PEM; use the JSON key \
+                  file exactly as Google has issued it";
+    Error::Reach(advice.into())
 }
 
 /// Returns the environment variables that belong to the cloud provider of `scheme`. `object_store`
@@ -90,6 +118,19 @@ mod tests {
     use std::os::unix::ffi::OsStringExt;
 
     use super::*;
+
+    #[test]
+    fn an_error_never_quotes_a_service_accounts_key() {
+        let key = "-----BEGIN PRIVATE KEY----- c2VjcmV0";
+        let account =
+            format!(r#"{{"client_email":"e","private_key":"{key}","private_key_id":"i"}}"#);
+        let options = vec![(GOOGLE_KEY, account)];
+        let error = remote(&parse("gs://bucket").unwrap(), options).unwrap_err();
+        assert!(
+            error.to_string().ends_with("as Google has issued it"),
+            "{error}"
+        );
+    }
 
     #[test]
     fn each_provider_gets_only_its_own_variables() {

@@ -304,6 +304,11 @@ pub fn open_with_token(
     let mut uri = uri.clone();
     uri.password = input::read_token(path)
         .with_context(|| format!("cannot read the token in {}", path.display()))?;
+    anyhow::ensure!(
+        !uri.password.is_empty(),
+        "the token file {} is empty; write the token to it first",
+        path.display()
+    );
 
     let mut conn = Conn::open_with(&uri, tls, tick, halt)?;
     let stream = conn.stream.clone();

@@ -15,12 +15,9 @@ use anyhow::Context;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
     SignatureScheme,
@@ -28,7 +25,6 @@ use rustls::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
-use pontoon_common::input::read_text;
 use pontoon_net::tls::{files, provider};
 
 /// How much of a server's certificate is verified.
@@ -80,7 +76,7 @@ impl TlsOptions {
             algorithms: provider().signature_verification_algorithms,
         };
         if let Some(ca) = &self.ca {
-            verifier.given = files::certificates(ca)?;
+            verifier.given = files::authorities(ca)?;
             let given = verifier.given.iter().cloned();
             verifier.roots.add_parsable_certificates(given);
         } else if self.verify != Verify::Nothing {
@@ -93,22 +89,14 @@ impl TlsOptions {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let config = match &self.identity {
-            Some(pair) => builder.with_client_cert_resolver(Arc::new(identity(pair)?)),
+            Some(pair) => {
+                let identity = SingleCertAndKey::from(files::client_identity(pair)?);
+                builder.with_client_cert_resolver(Arc::new(identity))
+            }
             None => builder.with_no_client_auth(),
         };
         Ok(ClientConnection::new(Arc::new(config), requested)?)
     }
-}
-
-/// Loads a client certificate and its key. Unlike [`files::Pair::load`], accepts X.509 version 1.
-fn identity(pair: &files::Pair) -> anyhow::Result<SingleCertAndKey> {
-    let unusable = || format!("cannot read an unencrypted key from {}", pair.key.display());
-    let text = read_text(&pair.key).with_context(unusable)?;
-    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
-    let key = key.with_context(unusable)?;
-    let key = provider().key_provider.load_private_key(key);
-    let chain = files::certificates(&pair.cert)?;
-    Ok(CertifiedKey::new(chain, key.with_context(unusable)?).into())
 }
 
 #[derive(Debug)]

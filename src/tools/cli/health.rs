@@ -91,7 +91,8 @@ async fn ping(args: &Args) -> anyhow::Result<String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string())?;
     let mut config = tls::trusting(tls::files::roots(&args.ca)?)?;
     if let Some(pair) = args.certificate.to_pair() {
-        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair.load()?));
+        let identity = tls::files::client_identity(&pair)?;
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     }
     let tcp = TcpStream::connect(&args.addr).await?;
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config))

@@ -33,6 +33,7 @@ mod outbound;
 mod redact;
 mod service;
 mod service_args;
+mod setting_file;
 
 use std::process::ExitCode;
 

@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use reqwest::{Method, RequestBuilder, StatusCode};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde_json::Value as Json;
 use url::Url;
 
@@ -212,15 +210,13 @@ fn roots(config: &Json) -> anyhow::Result<rustls::RootCertStore> {
     let file = std::env::var_os("PONTOON_CONSOLE_CA").filter(|path| !path.is_empty());
     match (config["ca"].as_str(), file) {
         (Some(pem), _) => {
-            // A certificate in a heredoc is often indented.
-            let lines: Vec<&str> = pem.lines().map(input::trim).collect();
-            let pem = lines.join("\n");
-            roots.add_parsable_certificates(
-                CertificateDer::pem_slice_iter(pem.as_bytes()).flatten(),
-            );
+            let certificates = pontoon_pem::server_authorities(pem.as_bytes());
+            roots.add_parsable_certificates(certificates.map_err(|error| {
+                anyhow!("ca holds no certificate ({error}); to read a file, use file(\"ca.pem\")")
+            })?);
             ensure!(
                 !roots.is_empty(),
-                "ca holds no certificate in PEM format; to read a file, use file(\"ca.pem\")"
+                "ca holds only corrupt certificates; copy the CA again"
             );
         }
         (None, Some(path)) => {

@@ -374,7 +374,7 @@ def test_check_validates_the_file(site):
     for old, new, message in [
         ("https:", "ftp:", "must use https"),
         ("client-secret", "absent", "cannot read client_secret_file"),
-        ("ca.pem", "client-secret", "no PEM certificate"),
+        ("ca.pem", "client-secret", "no certificate found"),
         ("viewer", "owner", "unknown role"),
     ]:
         file.write_text(valid.replace(old, new))

@@ -107,9 +107,10 @@ impl Authority {
 
     /// Opens the CA that [`Authority::create`] wrote into `dir`.
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        let cert_pem = super::files::read(&dir.join(CA_CERT))?;
-        let key = KeyPair::from_pem(&super::files::read(&dir.join(CA_KEY))?)?;
-        let issuer = Issuer::from_ca_cert_pem(&cert_pem, key)?;
+        let certificates = super::files::certificates(&dir.join(CA_CERT))?;
+        let key = KeyPair::try_from(&super::files::private_key(&dir.join(CA_KEY))?)?;
+        let issuer = Issuer::from_ca_cert_der(&certificates[0], key)?;
+        let cert_pem = certificates.iter().map(super::files::pem).collect();
         Ok(Self {
             dir: dir.to_owned(),
             cert_pem,

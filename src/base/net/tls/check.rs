@@ -41,10 +41,7 @@ pub fn pair(pair: &Pair) -> anyhow::Result<()> {
         Err(Error::Unusable {
             source: rustls::Error::InconsistentKeys(_),
             ..
-        }) => bail!(
-            "{key} is not the private key of the certificate {cert}; use the key that was issued \
-             with it"
-        ),
+        }) => bail!(files::mismatch(pair)),
         Err(Error::Unusable { source, .. }) => bail!(
             "cannot use {cert} with the key {key}: {source}; use an X.509 version 3 certificate \
              with an RSA, ECDSA or Ed25519 key"

@@ -8,10 +8,9 @@
 //! one of the two has been replaced yet, is an error, and the next poll tries again.
 
 use super::Error;
-use base64::Engine;
-use pontoon_common::input;
+use anyhow::Context;
+use pontoon_pem::Content;
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::net::IpAddr;
@@ -26,7 +25,7 @@ pub const POLL_EVERY: Duration = Duration::from_secs(2);
 /// A certificate with more than this many seconds left is never overdue for renewal.
 const OVERDUE_MAX_S: i64 = 14 * 24 * 3600;
 
-/// A certificate chain (leaf first) and its private key, both PEM.
+/// A certificate chain (leaf first) and its private key, in any form that `pontoon_pem` reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pair {
     /// The chain's file.
@@ -39,12 +38,7 @@ impl Pair {
     /// Reads both files and checks that the key matches the certificate.
     pub fn load(&self) -> Result<CertifiedKey, Error> {
         let chain = certificates(&self.cert)?;
-        let key =
-            PrivateKeyDer::from_pem_slice(read(&self.key)?.as_bytes()).map_err(|e| Error::Pem {
-                path: self.key.clone(),
-                reason: e.to_string(),
-                wanted: "an unencrypted private key",
-            })?;
+        let key = private_key(&self.key)?;
         CertifiedKey::from_der(chain, key, &super::provider()).map_err(|source| Error::Unusable {
             path: self.cert.clone(),
             source,
@@ -52,28 +46,80 @@ impl Pair {
     }
 }
 
-/// Reads all certificates of a PEM file. Fails if there are none.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let text = read(path)?;
-    let pem_error = |reason: String| Error::Pem {
-        path: path.to_owned(),
-        reason,
-        wanted: "certificates",
-    };
+/// Like [`Pair::load`], for a client's certificate, which only its server judges. It may be X.509
+/// version 1, or have a critical extension that webpki does not know.
+pub fn client_identity(pair: &Pair) -> anyhow::Result<CertifiedKey> {
+    let mut chain = certificates(&pair.cert)?;
+    let key = super::provider()
+        .key_provider
+        .load_private_key(private_key(&pair.key)?);
+    let key = key.with_context(|| {
+        let path = pair.key.display();
+        format!("cannot use the key {path}; use RSA of 2,048 bits or more, P-256, P-384 or Ed25519")
+    })?;
 
-    let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(|e| pem_error(e.to_string()))?;
-    if found.is_empty() {
-        return Err(pem_error("no certificate found".into()));
-    }
-    Ok(found)
+    let public_key = key.public_key();
+    let has_key = |der: &CertificateDer<'_>| {
+        let parsed = x509_parser::parse_x509_certificate(der);
+        parsed.is_ok_and(|(_, parsed)| Some(parsed.public_key().raw) == public_key.as_deref())
+    };
+    let leaf = chain
+        .iter()
+        .position(has_key)
+        .with_context(|| mismatch(pair))?;
+    chain[..=leaf].rotate_right(1);
+    Ok(CertifiedKey::new(chain, key))
 }
 
-/// Reads the certificates of a PEM file as trusted roots.
+/// The error for a key that belongs to another certificate.
+pub(super) fn mismatch(pair: &Pair) -> String {
+    format!(
+        "{} is not the private key of the certificate {}; use the key that was issued with it",
+        pair.key.display(),
+        pair.cert.display()
+    )
+}
+
+/// Reads a file and decodes it with `decode`.
+fn read<T>(
+    path: &Path,
+    wanted: &'static str,
+    decode: fn(&[u8]) -> Result<T, pontoon_pem::Error>,
+) -> Result<T, Error> {
+    let bytes = pontoon_pem::read(path).map_err(|source| Error::Io {
+        path: path.to_owned(),
+        source,
+    })?;
+    decode(&bytes).map_err(|error| Error::Pem {
+        path: path.to_owned(),
+        reason: error.to_string(),
+        wanted,
+    })
+}
+
+pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    read(path, "an unencrypted private key", pontoon_pem::private_key)
+}
+
+/// Reads all certificates of a file. Fails if there are none.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    read(path, "certificates", pontoon_pem::certificates)
+}
+
+/// Reads the certificates of a file that may verify servers. Fails if there are none.
+pub fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    read(path, "CA certificates", pontoon_pem::server_authorities)
+}
+
+/// Reads the [`authorities`] of a file as PEM text that can be given to any client.
+pub fn authorities_text(path: &Path) -> Result<String, Error> {
+    Ok(authorities(path)?.iter().map(pem).collect())
+}
+
+/// Reads the [`authorities`] of a file as trusted roots.
 pub fn roots(path: &Path) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    for root in certificates(path)? {
+    for root in authorities(path)? {
         roots.add(root)?;
     }
     Ok(roots)
@@ -118,13 +164,7 @@ pub(super) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
 
 /// Encodes a certificate as PEM.
 pub fn pem(der: &CertificateDer<'_>) -> String {
-    let text = base64::engine::general_purpose::STANDARD.encode(der);
-    let lines = text.as_bytes().chunks(64).map(String::from_utf8_lossy);
-    let lines: Vec<_> = lines.collect();
-    format!(
-        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
-        lines.join("\n")
-    )
+    Content::ServerAuthorities.encode(der)
 }
 
 /// The roots whose subject is the issuer of the chain's last certificate.
@@ -175,22 +215,6 @@ pub fn names(path: &Path) -> Result<Vec<String>, Error> {
     Ok(found.map_or_else(Vec::new, |f| {
         f.value.general_names.iter().filter_map(name).collect()
     }))
-}
-
-/// Reads a PEM file. Each line is trimmed, because the parser would skip a certificate that is
-/// indented, or that follows a byte order mark in a concatenation of files.
-pub(super) fn read(path: &Path) -> Result<String, Error> {
-    let bytes = std::fs::read(path).map_err(|source| Error::Io {
-        path: path.to_owned(),
-        source,
-    })?;
-
-    // Comments between the certificates may be in any encoding.
-    let text = input::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
-    Ok(text
-        .lines()
-        .flat_map(|line| [input::trim(line), "\n"])
-        .collect())
 }
 
 /// A file's ctime in nanoseconds, length and inode. `None` if the file is missing.

@@ -620,7 +620,7 @@ impl Provider for Local {
         // A supervisor may have exited without updating the status file, on a full disk for
         // example, so check that its processes still exist.
         let is_running = |pid: u32| supervised || Path::new(&format!("/proc/{pid}")).exists();
-        let ca = pontoon_common::input::read_text(&file.ca).unwrap_or_default();
+        let ca = pontoon_net::tls::files::authorities_text(&file.ca).unwrap_or_default();
         let connection = (!file.uri.is_empty()).then_some(Connection {
             uri: file.uri,
             host: file.host,

@@ -49,8 +49,14 @@ fn convert(kind: Kind, value: &str) -> Result<String, String> {
             }
             items.join(" ")
         }
-        // Browsers send every line break of a text area as CRLF.
-        Kind::Document(_) => value.lines().collect::<Vec<_>>().join("\n"),
+        Kind::Document(_) => {
+            // The nodes store other forms of certificates as PEM, and report what is invalid.
+            let as_pem = |content| pontoon_pem::normalize(value.as_bytes(), content).ok();
+            let pem = pontoon_pem::Content::of(kind).and_then(as_pem);
+            // Browsers send every line break of a text area as CRLF.
+            let lines = pem.as_deref().unwrap_or(value).lines();
+            lines.collect::<Vec<_>>().join("\n")
+        }
         Kind::Subcommands => input::list(value).join(" "),
         Kind::Number(_, _, Unit::Milliseconds) => input::milliseconds(value)?.to_string(),
         Kind::Number(_, _, Unit::Seconds) => input::seconds(value)?.to_string(),

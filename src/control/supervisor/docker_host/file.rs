@@ -196,15 +196,21 @@ fn path(value: &Spanned<String>) -> PathBuf {
     input::trim_path(value.get_ref()).into()
 }
 
-/// Checks that a TLS file is plain PEM, without a byte order mark or indentation. The Docker client
-/// library opens the file itself, and accepts nothing else.
+/// Checks that a TLS file is plain PEM, with its line breaks and without a byte order mark or
+/// indentation. The Docker client library opens the file itself, accepts nothing else, and may quote
+/// a key in its error.
 fn check_encoding(path: &Path) -> anyhow::Result<()> {
     let bytes = std::fs::read(path)?;
-    let mut lines = bytes.split(|&byte| byte == b'\n' || byte == b'\r');
+    let text = String::from_utf8_lossy(&bytes);
+    let lines = text.split(['\n', '\r']);
+    let markers = lines.filter_map(|line| line.trim_end().strip_prefix("-----BEGIN "));
+    let labels: Vec<&str> = markers.map(|rest| rest.trim_end_matches('-')).collect();
+
+    let is_known = |label: &&str| *label == "CERTIFICATE" || label.ends_with("PRIVATE KEY");
     ensure!(
-        lines.any(|line| line.starts_with(b"-----BEGIN ")),
+        labels.iter().any(is_known) && !labels.iter().any(|label| label.contains('-')),
         "the Docker client cannot read {}; save it as UTF-8 without a byte order mark or \
-         indentation",
+         indentation, in PEM with its line breaks",
         path.display()
     );
     Ok(())

@@ -12,6 +12,7 @@ use pontoon_term::{ExitStatus, Output, print};
 
 use super::modes::Modes;
 use super::target::Cluster;
+use crate::setting_file;
 
 pub(super) const ABOUT: &str =
     "Run a Redis command with admin rights, including restricted commands";
@@ -49,7 +50,12 @@ pub(super) async fn command(
 ) -> anyhow::Result<ExitStatus> {
     let mut words = command.words.clone();
     if let Some(path) = &command.last_from {
-        let text = input::read_text(path);
+        let text = match &words[..] {
+            [first, .., name] if first.eq_ignore_ascii_case("config") => {
+                setting_file::read(name, path)
+            }
+            _ => input::read_text(path).map_err(Into::into),
+        };
         words.push(text.with_context(|| format!("--last-from {}", path.display()))?);
     }
 

@@ -6,10 +6,9 @@ use anyhow::Context;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
-use pontoon_common::input;
-
 use super::lookup::ServiceSelector;
 use super::text::{items, str_field, titled_table};
+use crate::setting_file;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {
@@ -67,7 +66,8 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
         } => {
             let mut settings: BTreeMap<String, String> = set.into_iter().collect();
             for (name, path) in set_file {
-                let text = input::read_text(&path).with_context(|| format!("--set-file {path}"))?;
+                let text = setting_file::read(&name, path.as_ref());
+                let text = text.with_context(|| format!("--set-file {path}"))?;
                 settings.insert(name, text);
             }
 
