@@ -1,7 +1,9 @@
 //! The fuzz targets for the parsers of this crate; see tests/fuzz/README.md.
 
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use pontoon_pem::Content;
 
 use crate::Rules;
 use crate::certificates::{Authorities, Revocations, Trust, UserField};
@@ -26,15 +28,23 @@ pub fn token(data: &[u8]) {
     }
 }
 
-/// Reads the input as PEM text, as a certificate, and as a revocation list.
+/// Reads the input as a file in any form, as a certificate, and as a revocation list.
 pub fn certificate(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let _ = (Authorities::parse(&text), Revocations::parse(&text));
 
-    let body = STANDARD.encode(data);
-    let pem = |label| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----");
-    let authorities = Authorities::parse(&pem("CERTIFICATE")).unwrap_or_default();
-    let revocations = Revocations::parse(&pem("X509 CRL")).unwrap_or_default();
+    let _ = (pontoon_pem::private_key(data), pontoon_pem::from_der(data));
+    for content in [Content::ClientAuthorities, Content::RevocationLists] {
+        if let Ok(stored) = pontoon_pem::normalize(data, content) {
+            let objects = pontoon_pem::only(stored.as_bytes(), content);
+            assert_eq!(objects, pontoon_pem::only(data, content));
+        }
+    }
+
+    let authorities = Authorities::parse(&Content::ClientAuthorities.encode(data));
+    let authorities = authorities.unwrap_or_default();
+    let revocations = Revocations::parse(&Content::RevocationLists.encode(data));
+    let revocations = revocations.unwrap_or_default();
 
     let trust = Trust::new(authorities, revocations, &Authorities::default());
     let _ = trust.verify(&[data.into(), data.into()], 1_800_000_000);

@@ -5,6 +5,7 @@ import http.client
 import json
 import socket
 import ssl
+import subprocess
 import time
 
 import pytest
@@ -88,6 +89,55 @@ def test_certificates_get_the_answers_of_valkey(new_cluster, new_peer, tmp_path)
         lambda client: client.config_get("tls-auth-clients", "tls-auth-clients-user"),
     ]:
         assert probe(servers[0][0]) == probe(servers[1][0])
+
+
+def self_signed(directory, name, *extensions):
+    """Returns a file with a certificate of the user app, and one that also has its key."""
+    public, both = directory / f"{name}.crt", directory / f"{name}.pem"
+    command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-config", "/dev/null"]
+    command += ["-subj", f"/O={name}/CN=app", "-keyout", both, "-out", public]
+    command += [word for extension in extensions for word in ("-addext", extension)]
+    subprocess.run(command, check=True, capture_output=True)
+    both.write_text(both.read_text() + public.read_text())
+    return public, both
+
+
+def issued_by(issuer, *extensions):
+    """Returns a file with a certificate of the user default, and its key."""
+    path = issuer.with_suffix(".issued")
+    command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-config", "/dev/null"]
+    command += ["-subj", "/CN=default", "-CA", issuer, "-keyout", "-"]
+    command += [word for extension in extensions for word in ("-addext", extension)]
+    path.write_bytes(subprocess.run(command, check=True, capture_output=True).stdout)
+    return path
+
+
+@pytest.mark.long_lease
+def test_pinned_certificates_get_the_answers_of_valkey(new_cluster, new_peer, tmp_path):
+    no_ca = "basicConstraints=critical,CA:FALSE"
+    pinned = {
+        "client": self_signed(tmp_path, "client", no_ca),
+        "unmarked": self_signed(tmp_path, "unmarked", "extendedKeyUsage=clientAuth"),
+        "ca": self_signed(tmp_path, "ca", "basicConstraints=critical,CA:TRUE"),
+    }
+    (bundle := tmp_path / "all.crt").write_text("".join(p.read_text() for p, _ in pinned.values()))
+
+    cluster, port = new_cluster("hobbyist", "--unrestricted"), free_port()
+    files = ["--tls-cert-file", cluster.dir / "server.pem"]
+    files += ["--tls-key-file", cluster.dir / "server.key", "--tls-ca-cert-file", bundle]
+    peer = new_peer("valkey-9.1", "--tls-port", port, "--requirepass", "secret", *files)
+    cluster.client().config_set("tls-client-ca", bundle.read_text())
+    for client in cluster.client(), peer.client(password="secret"):
+        add_users(client)
+        client.config_set("tls-auth-clients", "yes", "tls-auth-clients-user", "CN")
+
+    def answers(certificate):
+        return [whoami(at, cluster.status()["ca"], certificate) for at in (cluster.port(), port)]
+
+    for name, (_, own) in pinned.items():
+        expected = "default" if name == "ca" else CLOSED
+        assert answers(issued_by(own, no_ca)) == [expected] * 2, name
+        assert answers(own) == ["app"] * 2, name
 
 
 def resume(cluster, context, session=None):

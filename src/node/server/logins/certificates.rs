@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -17,6 +17,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureSc
 
 use pontoon_common::background;
 use pontoon_login::certificates::{Authorities, Refusal, Trust, UserField};
+use pontoon_login::certificates::{verify_tls12_signature, verify_tls13_signature};
 use pontoon_net::tls::{Identity, files, provider};
 
 use super::documents::{AUTHORITIES, REVOCATIONS};

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use pontoon_common::{background, input};
 use pontoon_login::certificates::{Authorities, InvalidPem, Revocations};
 use pontoon_login::{InvalidRules, Rules};
-use pontoon_settings::{DOCUMENT_LEN_MAX, Setting};
+use pontoon_pem::Content;
+use pontoon_settings::{DOCUMENT_LEN_MAX, Format, Kind};
 
 use super::{CLIENT_CA, CLIENT_CRL, TOKEN_RULES};
 
@@ -68,15 +69,51 @@ impl<T: Send + Sync> Parser<T> {
     }
 }
 
+/// Why a value is not the text of a document.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidText {
+    #[error("the text is not valid UTF-8")]
+    Encoding,
+    #[error("the text is larger than {} KiB", DOCUMENT_LEN_MAX / 1024)]
+    Size,
+    #[error(transparent)]
+    Pem(#[from] InvalidPem),
+}
+
+/// Converts a value to the text that is stored. Certificates and lists may come in any form, but are
+/// stored as PEM.
+pub(crate) fn stored_text(value: &[u8], format: Format) -> Result<String, InvalidText> {
+    // UTF-16 takes twice the space of the text that it becomes.
+    if value.trim_ascii().len() > 2 * DOCUMENT_LEN_MAX {
+        return Err(InvalidText::Size);
+    }
+
+    let text = match Content::of(Kind::Document(format)) {
+        Some(content) => pontoon_pem::normalize(value, content)?,
+        None => input::trim(std::str::from_utf8(value).map_err(|_| InvalidText::Encoding)?).into(),
+    };
+    if text.len() > DOCUMENT_LEN_MAX {
+        return Err(InvalidText::Size);
+    }
+    Ok(text)
+}
+
 /// Whether `value` for the setting `name` is long, and has yet to be parsed. With `starts`, another
 /// thread then parses it.
 pub(crate) fn is_pending(name: &[u8], value: &[u8], starts: bool) -> bool {
-    let text = std::str::from_utf8(value).map_or("", input::trim);
-    let is = |setting: &Setting| name.eq_ignore_ascii_case(setting.name.as_bytes());
-    (KEPT_LEN_MIN..=DOCUMENT_LEN_MAX).contains(&text.len())
-        && (is(CLIENT_CA) && AUTHORITIES.is_pending(text, starts)
-            || is(CLIENT_CRL) && REVOCATIONS.is_pending(text, starts)
-            || is(TOKEN_RULES) && RULES.is_pending(text, starts))
+    let mut settings = [CLIENT_CA, CLIENT_CRL, TOKEN_RULES].into_iter();
+    let setting = settings.find(|setting| name.eq_ignore_ascii_case(setting.name.as_bytes()));
+    let Some(Kind::Document(format)) = setting.map(|setting| setting.kind) else {
+        return false;
+    };
+
+    let text = stored_text(value, format).unwrap_or_default();
+    text.len() >= KEPT_LEN_MIN
+        && match format {
+            Format::Certificates => AUTHORITIES.is_pending(&text, starts),
+            Format::RevocationLists => REVOCATIONS.is_pending(&text, starts),
+            Format::TokenRules => RULES.is_pending(&text, starts),
+        }
 }
 
 #[cfg(test)]

@@ -5,14 +5,13 @@
 
 use std::borrow::Cow;
 
-use pontoon_common::input;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::table;
 use pontoon_net::allowlist::Allow;
 use pontoon_resp::number;
-use pontoon_settings::{DOCUMENT_LEN_MAX, Format, Kind, Unit};
+use pontoon_settings::{Format, Kind, Unit};
 
-use crate::logins::documents::{AUTHORITIES, REVOCATIONS, RULES};
+use crate::logins::documents::{self, AUTHORITIES, REVOCATIONS, RULES};
 use crate::tls_policy::Versions;
 
 /// The reason for rejecting a value, in Redis's wording.
@@ -67,11 +66,8 @@ pub(super) fn parse(kind: Kind, value: &[u8], current: &str) -> Result<String, P
 }
 
 fn parse_document(value: &[u8], format: Format) -> Result<String, ParseError> {
-    let text = std::str::from_utf8(value).map_err(|_| "the text is not valid UTF-8")?;
-    let text = input::trim(text);
-    if text.len() > DOCUMENT_LEN_MAX {
-        return Err(format!("the text is larger than {} KiB", DOCUMENT_LEN_MAX / 1024).into());
-    }
+    let text = documents::stored_text(value, format).map_err(|error| error.to_string())?;
+    let text = text.as_str();
 
     let problem = match format {
         Format::Certificates => problem_of(&AUTHORITIES.parse(text)),
