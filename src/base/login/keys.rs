@@ -84,7 +84,9 @@ impl Key {
             Material::Point { crv, .. } => crv == "P-256" || crv == "P-384",
             Material::Edwards { crv, .. } => crv == "Ed25519",
         };
-        let is_for_signing = json.get("use").is_none_or(|usage| usage == "sig");
+        // A SPIFFE bundle marks its keys for tokens as jwt-svid, and its CAs as x509-svid.
+        let usage = json.get("use");
+        let is_for_signing = usage.is_none_or(|usage| usage == "sig" || usage == "jwt-svid");
         let is_small = serde_json::to_vec(&key).ok()?.len() <= KEY_LEN_MAX;
         (is_supported && is_for_signing && is_small).then_some(key)
     }
@@ -132,21 +134,85 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// Reads a set as an issuer publishes it.
+    /// Reads the fixed keys of a rule.
     pub fn from_json(json: &Value) -> Result<KeySet, InvalidKeys> {
-        let listed = json["keys"].as_array().ok_or(InvalidKeys::Syntax)?;
-        let is_secret = |key: &Value| key.get("d").is_some() || key.get("k").is_some();
-        if listed.iter().any(is_secret) {
+        if listed(json)?.iter().any(is_secret) {
             return Err(InvalidKeys::Secret);
         }
+        let set = KeySet::from_published(json)?;
+        set.problem().map_or(Ok(set), Err)
+    }
 
+    /// Reads a set as an issuer publishes it. Every set is an answer, even one without a usable key.
+    /// A key whose secret has been published is not usable.
+    pub fn from_published(json: &Value) -> Result<KeySet, InvalidKeys> {
+        let public = listed(json)?.iter().filter(|key| !is_secret(key));
+        let mut keys: Vec<Key> = public.filter_map(Key::from_json).collect();
         // Some issuers list their keys in a random order, which must not count as a change.
-        let mut keys: Vec<Key> = listed.iter().filter_map(Key::from_json).collect();
         keys.sort_by(|a, b| a.kid.cmp(&b.kid));
-        match keys.len() {
-            0 => Err(InvalidKeys::Empty),
-            1..=KEYS_MAX => Ok(KeySet { keys }),
-            _ => Err(InvalidKeys::TooMany),
+        Ok(KeySet { keys })
+    }
+
+    /// Why the set cannot be used in full.
+    pub fn problem(&self) -> Option<InvalidKeys> {
+        match self.keys.len() {
+            0 => Some(InvalidKeys::Empty),
+            1..=KEYS_MAX => None,
+            _ => Some(InvalidKeys::TooMany),
         }
+    }
+
+    /// The keys to use once this set has been published instead of `previous`. A key that it lacks
+    /// is always withdrawn. If it is too large, no key is added.
+    pub fn replacing(self, previous: Option<&KeySet>) -> KeySet {
+        if self.keys.len() <= KEYS_MAX {
+            return self;
+        }
+        let mut kept = previous.cloned().unwrap_or_default();
+        kept.keys.retain(|key| self.keys.contains(key));
+        kept
+    }
+}
+
+fn listed(set: &Value) -> Result<&[Value], InvalidKeys> {
+    match set.get("keys") {
+        Some(Value::Array(keys)) => Ok(keys),
+        // Go writes an empty list as null.
+        Some(Value::Null) => Ok(&[]),
+        _ => Err(InvalidKeys::Syntax),
+    }
+}
+
+fn is_secret(key: &Value) -> bool {
+    key.get("d").is_some() || key.get("k").is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn key(kid: usize, usage: &str) -> Value {
+        json!({"kty": "OKP", "crv": "Ed25519", "x": "AA", "kid": kid.to_string(), "use": usage})
+    }
+
+    #[test]
+    fn every_published_set_withdraws_the_keys_that_it_lacks() {
+        let previous = KeySet::from_json(&json!({"keys": [key(0, "sig"), key(1, "sig")]})).unwrap();
+        let many: Vec<Value> = (1..100).map(|kid| key(kid, "sig")).collect();
+        for (keys, expected) in [
+            (json!([]), 0),
+            (json!(null), 0),
+            (json!([{"kty": "oct", "k": "AA"}, {"kty": "AKP"}]), 0),
+            (json!([key(2, "x509-svid"), key(3, "jwt-svid")]), 1),
+            (json!(many), 1),
+        ] {
+            let published = KeySet::from_published(&json!({"keys": keys})).unwrap();
+            assert_eq!(published.replacing(Some(&previous)).keys.len(), expected);
+        }
+
+        let error_page = KeySet::from_published(&json!({"error": "busy"}));
+        assert_eq!(error_page, Err(InvalidKeys::Syntax));
     }
 }

@@ -17,8 +17,11 @@ use crate::keys::KeySet;
 /// The value of `keys_url` that stands for the API server of the node's own Kubernetes cluster.
 pub const KUBERNETES: &str = "kubernetes";
 
+/// The claims that list scopes, separated by spaces (RFC 8693, section 4.2).
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+
 const RULES_MAX: usize = 1000;
-/// The number of places from which each node fetches keys.
+/// The number of addresses from which each node fetches keys.
 const SOURCES_MAX: usize = 16;
 
 /// Why a value of `token-rules` is refused.
@@ -64,31 +67,67 @@ pub struct KeySource {
     pub issuer: String,
     pub keys_url: Option<String>,
     pub ca: Option<String>,
+    name: String,
 }
 
 impl KeySource {
-    /// The name under which the keys are stored.
-    pub fn name(&self) -> &str {
+    fn of(rule: &Rule) -> KeySource {
+        let is_kubernetes = rule.keys_url.as_deref() == Some(KUBERNETES);
+        let is_used = |ca: &String| !is_kubernetes && !input::trim(ca).is_empty();
+        let mut source = KeySource {
+            issuer: rule.issuer.clone(),
+            keys_url: rule.keys_url.clone(),
+            ca: rule.ca.clone().filter(is_used),
+            name: String::new(),
+        };
+
+        source.name = source.address().into();
+        if let Some(ca) = &source.ca {
+            let text: String = ca.split_whitespace().collect();
+            source.name += &format!("#ca-{:016x}", short_hash(text.as_bytes()));
+        }
+        source
+    }
+
+    /// The address of the keys, or of the issuer whose discovery document has it.
+    pub fn address(&self) -> &str {
         self.keys_url.as_deref().unwrap_or(&self.issuer)
     }
+
+    /// The name under which the keys are stored. It depends on the CA too, so that a rule only uses
+    /// keys from a server that its own CA has verified.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+fn short_hash(bytes: &[u8]) -> u64 {
+    let hash = digest(&SHA256, bytes);
+    u64::from_be_bytes(*hash.as_ref().first_chunk().expect("a hash has 32 bytes"))
 }
 
 impl Rule {
     /// Identifies the tokens that the rule admits. Changing only its keys keeps the id.
     pub fn id(&self) -> u64 {
         let identity = (&self.user, &self.issuer, &self.audience, &self.claims);
-        let hash = digest(&SHA256, &serde_json::to_vec(&identity).unwrap_or_default());
-        let bytes = hash.as_ref().first_chunk().expect("a hash has 32 bytes");
-        u64::from_be_bytes(*bytes)
+        short_hash(&serde_json::to_vec(&identity).unwrap_or_default())
     }
 
     /// Returns `None` if the rule has fixed keys.
     pub fn key_source(&self) -> Option<KeySource> {
-        self.keys.is_none().then(|| KeySource {
-            issuer: self.issuer.clone(),
-            keys_url: self.keys_url.clone(),
-            ca: self.ca.clone(),
-        })
+        self.keys.is_none().then(|| KeySource::of(self))
+    }
+
+    pub(crate) fn accepts_issuer(&self, token: &Value) -> bool {
+        match token.get("iss") {
+            Some(issuer) => *issuer == *self.issuer,
+            // A SPIFFE token need not name its issuer, which is then its subject's trust domain.
+            None => {
+                let subject = token["sub"].as_str().unwrap_or_default();
+                let path = subject.strip_prefix(&self.issuer);
+                self.issuer.starts_with("spiffe://") && path.is_some_and(|p| p.starts_with('/'))
+            }
+        }
     }
 
     pub(crate) fn accepts_audience(&self, token: &Value) -> bool {
@@ -102,7 +141,10 @@ impl Rule {
             } else {
                 token.get(name)
             };
-            actual.is_some_and(|actual| elements(actual).any(|one| satisfies(one, required)))
+            actual.is_some_and(|actual| {
+                elements(actual).any(|one| satisfies(one, required))
+                    || SCOPE_CLAIMS.contains(&name.as_str()) && has_scopes(actual, required)
+            })
         })
     }
 
@@ -133,7 +175,7 @@ impl Rule {
     }
 
     fn problem_with_keys(&self) -> Option<String> {
-        if let Some(error) = self.ca.as_ref().and_then(|ca| Authorities::parse(ca).err()) {
+        if let Some(Err(error)) = self.ca.as_deref().map(Authorities::parse_for_servers) {
             return Some(format!("ca: {error}"));
         }
 
@@ -170,6 +212,22 @@ fn satisfies(actual: &Value, required: &Value) -> bool {
     }
 }
 
+/// Whether a claim has each of the required scopes, in any order.
+fn has_scopes(actual: &Value, required: &Value) -> bool {
+    let words = |value: &Value| -> Vec<Value> {
+        let words = value.as_str().unwrap_or_default().split(' ');
+        words
+            .filter(|word| !word.is_empty())
+            .map(Value::from)
+            .collect()
+    };
+    let granted: Vec<Value> = elements(actual).flat_map(words).collect();
+    let required = words(required);
+
+    let is_granted = |scope: &Value| granted.iter().any(|one| satisfies(one, scope));
+    !required.is_empty() && required.iter().all(is_granted)
+}
+
 /// The rules of a service, in the order in which they are tried.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Rules(pub Vec<Rule>);
@@ -191,7 +249,10 @@ impl Rules {
                 return Err(InvalidRules::Rule { number, problem });
             }
         }
-        if rules.key_sources().len() > SOURCES_MAX {
+
+        let sources = rules.key_sources();
+        let addresses: BTreeSet<&str> = sources.iter().map(KeySource::address).collect();
+        if addresses.len() > SOURCES_MAX {
             return Err(InvalidRules::TooManySources);
         }
         Ok(rules)
@@ -254,6 +315,43 @@ mod tests {
             invalid[field] = value;
             let error = Rules::parse(&json!([rule(), invalid]).to_string()).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_rule_requires_some_of_the_scopes() {
+        let token = json!({"scope": "openid cache.read mail", "scp": ["a", "b"], "name": "a b"});
+        for (claims, expected) in [
+            (json!({"scope": "cache.read"}), true),
+            (json!({"scope": "mail openid"}), true),
+            (json!({"scope": "cache.*"}), true),
+            (json!({"scp": "b a"}), true),
+            (json!({"scope": "cache"}), false),
+            (json!({"scope": "mail cache.write"}), false),
+            (json!({"scope": " "}), false),
+            (json!({"/scope": "mail"}), false),
+            (json!({"name": "a"}), false),
+        ] {
+            let rule = Rule {
+                claims: serde_json::from_value(claims.clone()).unwrap(),
+                ..Rule::default()
+            };
+            assert_eq!(rule.accepts_claims(&token), expected, "{claims}");
+        }
+    }
+
+    #[test]
+    fn only_a_spiffe_token_may_lack_its_issuer() {
+        for (issuer, subject, expected) in [
+            ("spiffe://a.test", "spiffe://a.test/web", true),
+            ("spiffe://a.test", "spiffe://a.test.other/web", false),
+            ("https://a.test", "https://a.test/web", false),
+        ] {
+            let rule = Rule {
+                issuer: issuer.into(),
+                ..Rule::default()
+            };
+            assert_eq!(rule.accepts_issuer(&json!({"sub": subject})), expected);
         }
     }
 

@@ -181,7 +181,7 @@ struct Entry {
 
 impl Entry {
     fn check(&self, token: &Token<'_>) -> Result<(), Refusal> {
-        if token.claims["iss"] != *self.rule.issuer {
+        if !self.rule.accepts_issuer(&token.claims) {
             return Err(Refusal::Issuer);
         }
         if !self.rule.accepts_audience(&token.claims) {

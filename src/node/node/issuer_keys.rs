@@ -29,7 +29,7 @@ pub(crate) fn fetch(source: KeySource) -> BoxFuture<'static, anyhow::Result<KeyS
             Some(url) => get(url, &source).await?,
             None => get(&discover(&source).await?, &source).await?,
         };
-        Ok(KeySet::from_json(&json)?)
+        Ok(KeySet::from_published(&json)?)
     })
 }
 
@@ -72,7 +72,7 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
 fn roots(ca: Option<&str>) -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     match ca {
-        Some(pem) => roots.extend(Authorities::parse(pem)?.anchors()),
+        Some(pem) => roots.extend(Authorities::parse_for_servers(pem)?.anchors()),
         None => {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
@@ -96,6 +96,10 @@ async fn from_kubernetes() -> anyhow::Result<Value> {
         let directory = Path::new(SERVICE_ACCOUNT);
         let token = input::read_token(directory.join("token"));
         let token = token.context("cannot read the pod's service account token")?;
+        ensure!(
+            !token.is_empty(),
+            "the pod's service account token is empty"
+        );
         anyhow::Ok((token, tls::files::roots(&directory.join("ca.crt"))?))
     })
     .await??;

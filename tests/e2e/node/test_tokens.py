@@ -22,7 +22,7 @@ from chromium import node_modules
 from disk_keys import replace_text
 from harness import BIN, pontoon, wait_for
 from http_clients import HttpClient
-from logins import PEM, Issuer, new_key, open_connection
+from logins import PEM, Ca, Issuer, new_key, open_connection
 from regions import dev, start_standby
 from resp import CLOSED, encode
 from shards import KEYS, Sharded
@@ -142,6 +142,61 @@ def test_keys_rotate_and_outlast_an_outage_and_a_restart(new_cluster, issuer):
     cluster.wait_healthy()
     wait_for("a failed fetch", lambda: cluster.client().info("stats")["token_key_fetch_errors"])
     assert sign_in(cluster, "app", issuer.token()) == "app"
+
+
+@pytest.mark.long_lease
+def test_a_set_without_a_usable_key_withdraws_the_old_ones(new_cluster, issuer):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    token, published = issuer.token(), issuer.key_set()
+
+    for number, keys in enumerate([[], [{"kty": "EC", "crv": "P-521", "x": "AA", "y": "AA"}]]):
+        issuer.key_set = lambda: published
+        set_rules(cluster, issuer.rule())
+        wait_for("a login", lambda: sign_in(cluster, "app", token) == "app")
+
+        # A change of the rules makes the node fetch the keys.
+        issuer.key_set = lambda keys=keys: {"keys": keys}
+        set_rules(cluster, issuer.rule(), issuer.rule(sub=str(number)))
+        wait_for("the withdrawal", lambda: sign_in(cluster, "app", token) == WRONGPASS, 20)
+
+
+@pytest.mark.long_lease
+def test_each_rule_fetches_keys_with_its_own_ca(new_cluster, issuer, tmp_path):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    wrong = {**issuer.rule("first"), "ca": Ca(tmp_path, "wrong").pem}
+    set_rules(cluster, wrong, issuer.rule("second"))
+    wait_for("a login", lambda: sign_in(cluster, "second", issuer.token()) == "second", 20)
+    assert sign_in(cluster, "first", issuer.token()) == WRONGPASS
+
+
+@pytest.mark.long_lease
+def test_a_rule_requires_one_scope_among_several(new_cluster, issuer):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    set_rules(cluster, {**issuer.rule(scope="cache"), "keys": issuer.key_set()})
+    assert sign_in(cluster, "app", issuer.token(scope="openid cache mail")) == "app"
+    assert sign_in(cluster, "app", issuer.token(scope="openid cache.read")) == WRONGPASS
+
+
+@pytest.mark.long_lease
+def test_keys_come_from_a_spiffe_bundle(new_cluster, issuer):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    subject = "spiffe://example.org/web"
+
+    def token():
+        algorithm, key = issuer.keys[issuer.kid]
+        claims = {"sub": subject, "aud": ["pontoon"], "exp": int(time.time()) + 600}
+        return jwt.encode(claims, key, algorithm, {"kid": issuer.kid})
+
+    by_ca_key = token()
+    issuer.add_key("ES256")
+    for_certificates, for_tokens = issuer.key_set()["keys"]
+    keys = [{**for_certificates, "use": "x509-svid"}, {**for_tokens, "use": "jwt-svid"}]
+    issuer.key_set = lambda: {"keys": keys, "spiffe_sequence": 1}
+
+    source = {"issuer": "spiffe://example.org", "keys_url": f"{issuer.url}/keys"}
+    set_rules(cluster, {**issuer.rule(sub=subject), **source})
+    wait_for("a login", lambda: sign_in(cluster, "app", token()) == "app", 20)
+    assert sign_in(cluster, "app", by_ca_key) == WRONGPASS
 
 
 def test_a_session_ends_with_its_token_or_rule_wherever_it_runs(new_cluster, issuer):

@@ -4,7 +4,8 @@
 //! stores them with the service's settings, so that a node which starts during an issuer's outage,
 //! or cannot reach the issuer, has them too.
 //!
-//! Invariants: a failed fetch never removes a key, and a slow issuer delays no other.
+//! Invariants: a failed fetch never removes a key, but every key set that an issuer publishes
+//! removes the keys that it lacks. A slow issuer delays no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -106,9 +107,14 @@ pub(super) fn adopt(server: &Server, settings: &Settings) {
     }
 
     let stored: BTreeMap<String, KeySet> = serde_json::from_str(&stored_text).unwrap_or_default();
-    for (name, keys) in &stored {
-        if state.stored.get(name) != Some(keys) || !state.current.contains_key(name) {
-            state.current.insert(name.clone(), Arc::new(keys.clone()));
+    let sources = state.rules.key_sources();
+    for source in &sources {
+        let name = source.name();
+        if let Some(keys) = stored_keys(&stored, source, &sources)
+            && (stored_keys(&state.stored, source, &sources) != Some(keys)
+                || !state.current.contains_key(name))
+        {
+            state.current.insert(name.into(), Arc::new(keys.clone()));
         }
     }
     state.stored = stored;
@@ -117,6 +123,18 @@ pub(super) fn adopt(server: &Server, settings: &Settings) {
     logins.keys.publish(state);
     logins.changed.notify_one();
     server.live.policy_version.fetch_add(1, Relaxed);
+}
+
+/// The stored keys of a source. Release 0.5.0 stores them under the address alone, for any CA.
+fn stored_keys<'a>(
+    stored: &'a BTreeMap<String, KeySet>,
+    source: &KeySource,
+    sources: &[KeySource],
+) -> Option<&'a KeySet> {
+    let address = source.address();
+    let is_taken = || sources.iter().any(|other| other.name() == address);
+    let unclaimed = || stored.get(address).filter(|_| !is_taken());
+    stored.get(source.name()).or_else(unclaimed)
 }
 
 /// Fetches the keys until the server stops.
@@ -171,21 +189,24 @@ async fn fetch_one(server: Arc<Server>, source: KeySource, fetch: Fetch) {
     let state = &mut *logins.keys.state.lock();
     state.fetching.remove(&name);
     let previous_error = state.errors.remove(&name);
-    match fetched.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
-        Ok(keys) => {
-            let keys = Arc::new(keys);
-            if state.current.insert(name, keys.clone()) != Some(keys) {
+    let error = match fetched.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out"))) {
+        Ok(published) => {
+            let problem = published.problem();
+            let keys = Arc::new(published.replacing(state.current.get(&name).map(Arc::as_ref)));
+            if state.current.insert(name.clone(), keys.clone()) != Some(keys) {
                 logins.keys.publish(state);
             }
+            problem.map(|problem| problem.to_string())
         }
-        Err(error) => {
-            logins.fetch_errors.fetch_add(1, Relaxed);
-            let error = format!("{error:#}");
-            if previous_error.as_ref() != Some(&error) {
-                tracing::warn!(source = name, "cannot fetch the keys for tokens: {error}");
-            }
-            state.errors.insert(name, error);
+        Err(error) => Some(format!("{error:#}")),
+    };
+
+    if let Some(error) = error {
+        logins.fetch_errors.fetch_add(1, Relaxed);
+        if previous_error.as_ref() != Some(&error) {
+            tracing::warn!(source = name, "cannot fetch the keys for tokens: {error}");
         }
+        state.errors.insert(name, error);
     }
 }
 
