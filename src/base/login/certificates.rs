@@ -11,6 +11,7 @@
 mod certificate;
 mod constraints;
 mod handshake;
+pub(crate) mod list;
 mod name;
 mod path;
 mod policies;

@@ -4,9 +4,12 @@
 //! Invariants: nothing here does I/O or reads a clock, and no error contains a token or a key.
 
 pub mod certificates;
+pub mod console_cas;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod keys;
+pub mod pem_blocks;
+pub mod revocation_lists;
 mod rules;
 pub mod token;
 

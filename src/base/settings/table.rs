@@ -295,8 +295,8 @@ pub const SETTINGS: &[Setting] = &[
         kind: Document(RevocationLists),
         group: LOGINS,
         label: "Revoked client certificates",
-        about: "Certificate revocation lists of those CAs, in PEM; a revoked certificate's \
-                connections are closed",
+        about: "Certificate revocation lists of those CAs, in PEM. A new value adds to the \
+                earlier revocations, and a revoked certificate's connections are closed",
         ..PONTOON
     },
     Setting {

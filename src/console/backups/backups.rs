@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use pontoon_backup as backup;
 use pontoon_backup::inventory::Inventory;
-use pontoon_backup::key::MasterKey;
+use pontoon_backup::key::{DatabaseKey, MasterKey};
 use pontoon_backup::manifest::Kind;
 use pontoon_backup::stall::stalled;
 use pontoon_backup::{ManifestCache, Repository, events};
@@ -111,6 +111,11 @@ impl Archives {
 /// Makes verifications use `dir` instead of the scratch directory, which may be in memory.
 pub fn verify_in(archives: &mut Archives, dir: PathBuf) {
     archives.verify_dir = dir;
+}
+
+/// The key with which the console encrypts the private keys in its database.
+pub fn database_key(archives: &Archives) -> DatabaseKey {
+    DatabaseKey::of(&archives.key)
 }
 
 /// The part of the output of `pontoon backup prove` that the console reads.

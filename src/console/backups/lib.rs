@@ -28,7 +28,8 @@ pub mod turns;
 mod window;
 
 pub use backups::{
-    Archives, Backups, GRACE_DAYS, GRACE_MS, MASTER_KEY, Read, adopt_archive, verify_in,
+    Archives, Backups, GRACE_DAYS, GRACE_MS, MASTER_KEY, Read, adopt_archive, database_key,
+    verify_in,
 };
 pub use choice::{Resolved, RestoreOption};
 pub use window::{FullBackup, RecoveryWindow, Verification};

@@ -20,8 +20,10 @@ pub fn archives(dir: &Path) -> Archives {
 #[cfg(test)]
 pub(crate) fn backups(dir: &Path) -> std::sync::Arc<crate::Backups> {
     let (services, events) = pontoon_console_service_state::testing::open(dir);
-    let admin = pontoon_console_service_admin::ServiceAdmin::new(&services, &events);
-    crate::Backups::new(services, events, admin.rules, archives(dir)).into()
+    let archives = archives(dir);
+    let key = crate::database_key(&archives);
+    let admin = pontoon_console_service_admin::ServiceAdmin::new(&services, &events, key);
+    crate::Backups::new(services, events, admin.rules, archives).into()
 }
 
 /// Like [`backups`], with the service `s-1` of the organization `o-1`.

@@ -10,7 +10,7 @@ use anyhow::ensure;
 use url::Url;
 
 use pontoon_console_backups::deletion::{self, Deletions};
-use pontoon_console_backups::{Archives, Backups, adopt_archive, schedule};
+use pontoon_console_backups::{Archives, Backups, adopt_archive, database_key, schedule};
 use pontoon_console_db::Store;
 use pontoon_console_monitoring::Monitoring;
 use pontoon_console_provisioning::catalog::{self, Catalog};
@@ -88,6 +88,7 @@ impl Console {
     ) -> anyhow::Result<Arc<Console>> {
         let console = Console::connect(config, integrations)?;
 
+        console.admin.logins.encrypt_stored_keys()?;
         console.events.webhooks.start()?;
         console.adopt()?;
         console
@@ -100,6 +101,8 @@ impl Console {
         if let Ok(kubernetes) = console.launcher.kubernetes() {
             kubernetes.clone().watch();
         }
+        let admin = console.admin.clone();
+        tokio::spawn(async move { admin.logins.keep_revoked().await });
         let users = console.admin.users.clone();
         tokio::spawn(schedule::schedule(console.backups.clone(), users));
         Ok(Arc::new(console))
@@ -124,7 +127,8 @@ impl Console {
             services.encryptions.set_key(key);
         }
         let events = Arc::new(EventLog::new(&services, config.hooks));
-        let admin = Arc::new(ServiceAdmin::new(&services, &events));
+        let key = database_key(&config.archives);
+        let admin = Arc::new(ServiceAdmin::new(&services, &events, key));
         let monitoring = Monitoring::new(services.clone(), events.clone(), dir.join("metrics"));
         let rules = admin.rules.clone();
         let backups = Backups::new(

@@ -9,6 +9,7 @@
 pub mod accounts;
 pub mod command_events;
 mod destinations;
+mod erasure;
 mod events;
 pub mod forks;
 mod kubernetes;

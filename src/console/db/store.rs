@@ -161,6 +161,8 @@ impl Store {
             .with_context(|| path.display().to_string())?;
         db.pragma_update(None, "journal_mode", "WAL")?;
         db.pragma_update(None, "synchronous", "FULL")?;
+        // Overwrite deleted rows, some of which hold secrets.
+        db.pragma_update(None, "secure_delete", true)?;
 
         let version = schema_version(&db, path)?;
         for (before, migration) in MIGRATIONS.iter().enumerate().skip(version) {

@@ -19,6 +19,7 @@ mod workload;
 
 use std::sync::Arc;
 
+use pontoon_backup::key::DatabaseKey;
 use pontoon_console_service_state::{EventLog, Services};
 
 use browser::Browser;
@@ -45,13 +46,14 @@ pub struct ServiceAdmin {
 }
 
 impl ServiceAdmin {
-    pub fn new(services: &Arc<Services>, events: &Arc<EventLog>) -> ServiceAdmin {
+    /// `key` encrypts the keys of the CAs that issue client certificates.
+    pub fn new(services: &Arc<Services>, events: &Arc<EventLog>, key: DatabaseKey) -> ServiceAdmin {
         let browser = Arc::new(Browser::new(services.clone()));
         let rules = Arc::new(RulesCopier::new(services.clone(), events.clone()));
         let settings = Arc::new(Settings::new(services.clone(), rules.clone()));
         let workloads = Workloads::new(services, settings.clone());
         let users = Users::new(services.clone(), events.clone(), rules.clone());
-        let logins = Logins::new(services.clone(), settings.clone());
+        let logins = Logins::new(services.clone(), events.clone(), settings.clone(), key);
         let imports = Arc::new(Importer::new(
             services.clone(),
             events.clone(),

@@ -7,23 +7,29 @@
 
 mod authority;
 pub mod certificates;
-mod pem;
+mod migration;
+mod revocations;
 pub mod tokens;
 
 use std::sync::Arc;
 
+use pontoon_backup::key::DatabaseKey;
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_state::Services;
+use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::Service;
 
 use crate::settings::{Set, Settings};
+use authority::Issued;
 use certificates::Certificate;
-use tokens::TokenRule;
+use tokens::{KeyErrors, TokenRule};
 
 /// Manages the client certificates and token rules of services.
 pub struct Logins {
     services: Arc<Services>,
+    events: Arc<EventLog>,
     settings: Arc<Settings>,
+    /// Encrypts the CAs' private keys.
+    key: DatabaseKey,
 }
 
 /// The certificates and token rules of all users of a service.
@@ -31,6 +37,7 @@ pub struct Logins {
 pub struct ServiceLogins {
     pub certificates: Vec<Certificate>,
     pub token_rules: Vec<TokenRule>,
+    pub key_errors: KeyErrors,
 }
 
 /// The settings of a service, as its primary has reported them.
@@ -48,8 +55,18 @@ impl Current {
 type Changes = Vec<(String, String)>;
 
 impl Logins {
-    pub(crate) fn new(services: Arc<Services>, settings: Arc<Settings>) -> Logins {
-        Logins { services, settings }
+    pub(crate) fn new(
+        services: Arc<Services>,
+        events: Arc<EventLog>,
+        settings: Arc<Settings>,
+        key: DatabaseKey,
+    ) -> Logins {
+        Logins {
+            services,
+            events,
+            settings,
+            key,
+        }
     }
 
     async fn current(&self, service: &Service) -> Result<Current, Error> {
@@ -59,9 +76,17 @@ impl Logins {
     /// Reads the logins from the service's primary.
     pub async fn list(&self, service: &Service) -> Result<ServiceLogins, Error> {
         let current = self.current(service).await?;
+        let token_rules = tokens::list(&current)?;
+        let key_errors = if token_rules.is_empty() {
+            KeyErrors::default()
+        } else {
+            self.key_errors(service).await?
+        };
+
         Ok(ServiceLogins {
             certificates: self.certificates(service, &current)?,
-            token_rules: tokens::list(&current)?,
+            token_rules,
+            key_errors,
         })
     }
 
@@ -69,8 +94,10 @@ impl Logins {
     /// in as a later user of the same name.
     pub async fn remove_all(&self, service: &Service, user: &str) -> Result<(), Error> {
         let current = self.current(service).await?;
-        let mut changes = self.revocation(service, &current, |issued| issued.user == user)?;
-        changes.extend(tokens::removal(&current, |rule| rule.user == user)?);
-        self.settings.set(&service.id, &changes).await
+        let changes = tokens::removal(&current, |rule| rule.user == user)?;
+        let is_own = |issued: &Issued| issued.user == user;
+        self.revoke_matching(service, &current, is_own, changes)
+            .await?;
+        Ok(())
     }
 }

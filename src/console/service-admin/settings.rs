@@ -16,6 +16,8 @@ use pontoon_backup::rules::SavedRules;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::Services;
 use pontoon_control::http;
+use pontoon_login::console_cas::CLIENT_CRL;
+use pontoon_login::revocation_lists;
 use pontoon_resp::Value;
 use pontoon_settings::SETTINGS;
 
@@ -142,16 +144,23 @@ impl Settings {
 
     /// Applies the settings atomically.
     pub async fn set(&self, id: &str, changes: &[(String, String)]) -> Result<(), Error> {
-        let changes = Settings::normalize_settings(changes)?;
-        let mut words = vec!["CONFIG", "SET"];
-        for (name, value) in &changes {
-            words.extend([name.as_str(), value.as_str()]);
-        }
+        let mut changes = Settings::normalize_settings(changes)?;
         if changes.is_empty() {
             return Ok(());
         }
 
         let mut session = self.services.admin_session(id).await?;
+        // A node of release 0.5.0 would replace its revocations.
+        if let Some((_, lists)) = changes.iter_mut().find(|(name, _)| name == CLIENT_CRL) {
+            let current = config_value(&mut session, CLIENT_CRL).await?;
+            let added = revocation_lists::add(&current, lists);
+            *lists = added.map_err(|error| Error::Invalid(format!("{CLIENT_CRL}: {error}")))?;
+        }
+
+        let mut words = vec!["CONFIG", "SET"];
+        for (name, value) in &changes {
+            words.extend([name.as_str(), value.as_str()]);
+        }
         execute(&mut session, &words).await?;
 
         if let Some((_, value)) = changes.iter().find(|(name, _)| name == http::SETTING) {
@@ -161,6 +170,13 @@ impl Settings {
         self.rules.copy_change_if_local(id).await;
         Ok(())
     }
+}
+
+/// Reads a parameter with CONFIG GET. The value is empty if the service's release lacks it.
+pub(crate) async fn config_value(session: &mut AdminSession, name: &str) -> Result<String, Error> {
+    let reply = execute(session, &["CONFIG", "GET", name]).await?;
+    let value = reply.as_slice().and_then(|pair| pair.get(1)?.as_bytes());
+    Ok(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
 }
 
 /// Reads a setting as the primary stores it. Returns `None` if it was never set, or if the

@@ -14,6 +14,8 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_control::http::HttpAccess;
 use pontoon_kube::names::{CLIENT_PORT, reason, request};
 use pontoon_kube::spec::PASSWORD_OVERLAP_SECONDS;
+use pontoon_login::console_cas::{self, CLIENT_CA, CLIENT_CRL, Current};
+use pontoon_login::revocation_lists::InvalidChange;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_net::uri::service_uri;
 use pontoon_resp::Value;
@@ -222,7 +224,16 @@ impl Pass<'_> {
                 };
 
                 let value = wanted.get(name).unwrap_or(&original).clone();
-                let reply = session.ask(&["CONFIG", "SET", name, &value]).await;
+                let is_omitted = !wanted.contains_key(name);
+                let sent = match value_to_set(&mut session, name, &value, is_omitted).await? {
+                    Ok(sent) => sent,
+                    Err(why) => {
+                        self.problems.push(format!("cannot set {name}: {why}"));
+                        continue;
+                    }
+                };
+
+                let reply = session.ask(&["CONFIG", "SET", name, &sent]).await;
                 match reply.with_context(|| format!("cannot set {name}"))? {
                     Value::Error(text) if !text.starts_with("ERR ") => {
                         bail!("cannot set {name}: {text}");
@@ -235,11 +246,11 @@ impl Pass<'_> {
                         ));
                     }
                     _ => {
-                        changed.push(format!("{name} = {}", quoted(name, &value)));
+                        changed.push(format!("{name} = {}", quoted(name, &sent)));
                         let value = recorded(name, &value);
                         let setting = AppliedSetting { value, original };
                         self.state.settings.insert(name.into(), setting);
-                        if !wanted.contains_key(name) {
+                        if is_omitted {
                             self.state.settings.remove(name);
                         }
                     }
@@ -291,6 +302,27 @@ fn quoted(name: &str, value: &str) -> String {
     } else {
         format!("{value:?}")
     }
+}
+
+/// Returns `value` with the revocations that the cache has, and with what the certificates from
+/// the console need. The state records only `value`, so those never count as a difference.
+async fn value_to_set(
+    session: &mut AdminSession,
+    name: &str,
+    value: &str,
+    is_omitted: bool,
+) -> anyhow::Result<Result<String, InvalidChange>> {
+    if !console_cas::concerns(name) {
+        return Ok(Ok(value.into()));
+    }
+
+    let authorities = current_value(session, CLIENT_CA).await?;
+    let revocations = current_value(session, CLIENT_CRL).await?;
+    let current = Current {
+        authorities: &authorities.unwrap_or_default(),
+        revocations: &revocations.unwrap_or_default(),
+    };
+    Ok(current.value_to_set(name, value, is_omitted))
 }
 
 /// Reads a setting with `CONFIG GET`. Returns `None` if the node does not know the setting.

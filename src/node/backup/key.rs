@@ -17,7 +17,7 @@ const KEY_LEN: usize = 32;
 /// The length in bytes of the nonce that is stored in front of a wrapped (encrypted) data key.
 const NONCE_LEN: usize = 12;
 
-/// The administrator's key-encryption key. It encrypts data keys and nothing else.
+/// The administrator's key-encryption key. It encrypts data keys, and yields the [`DatabaseKey`].
 pub struct MasterKey([u8; KEY_LEN]);
 
 impl MasterKey {
@@ -35,30 +35,57 @@ impl MasterKey {
 
     /// Encrypts the data key of `service`, for storage next to its backups.
     pub fn wrap(&self, key: &DataKey, service: &str) -> Result<Vec<u8>, Error> {
-        let nonce: [u8; NONCE_LEN] = rand::random();
-        let payload = Payload {
-            msg: &key.0,
-            aad: service.as_bytes(),
-        };
-        let sealed = Aes256Gcm::new(&self.0.into())
-            .encrypt(&nonce.into(), payload)
-            .map_err(|_| Error::WrongKey(service.into()))?;
-        Ok([&nonce[..], &sealed].concat())
+        encrypt(&self.0, &key.0, service).ok_or_else(|| Error::WrongKey(service.into()))
     }
 
     /// Decrypts the data key of `service`. Fails if it was wrapped by another master key or for
     /// another service.
     pub fn unwrap(&self, wrapped: &[u8], service: &str) -> Result<DataKey, Error> {
-        let wrong = || Error::WrongKey(service.into());
-        let (nonce, sealed) = wrapped.split_first_chunk::<NONCE_LEN>().ok_or_else(wrong)?;
-        let payload = Payload {
-            msg: sealed,
-            aad: service.as_bytes(),
-        };
-        let key = Aes256Gcm::new(&self.0.into())
-            .decrypt(&(*nonce).into(), payload)
-            .map_err(|_| wrong())?;
-        Ok(DataKey(key.try_into().map_err(|_| wrong())?))
+        let key = decrypt(&self.0, wrapped, service).and_then(|key| key.try_into().ok());
+        key.map(DataKey)
+            .ok_or_else(|| Error::WrongKey(service.into()))
+    }
+}
+
+/// Returns a random nonce, followed by `secret` encrypted for `owner`.
+fn encrypt(key: &[u8; KEY_LEN], secret: &[u8], owner: &str) -> Option<Vec<u8>> {
+    let nonce: [u8; NONCE_LEN] = rand::random();
+    let payload = Payload {
+        msg: secret,
+        aad: owner.as_bytes(),
+    };
+    let encrypted = Aes256Gcm::new(&(*key).into()).encrypt(&nonce.into(), payload);
+    Some([&nonce[..], &encrypted.ok()?].concat())
+}
+
+fn decrypt(key: &[u8; KEY_LEN], stored: &[u8], owner: &str) -> Option<Vec<u8>> {
+    let (nonce, encrypted) = stored.split_first_chunk::<NONCE_LEN>()?;
+    let payload = Payload {
+        msg: encrypted,
+        aad: owner.as_bytes(),
+    };
+    let cipher = Aes256Gcm::new(&(*key).into());
+    cipher.decrypt(&(*nonce).into(), payload).ok()
+}
+
+/// The key of the private keys in the console's database, which is derived from the master key. A
+/// rotation does not encrypt those again, so it suits only keys that the console can replace.
+pub struct DatabaseKey([u8; KEY_LEN]);
+
+impl DatabaseKey {
+    pub fn of(master: &MasterKey) -> DatabaseKey {
+        let purpose = Sha256::digest("the private keys in the console's database");
+        DatabaseKey(DataKey(master.0).derive(&purpose.into()))
+    }
+
+    /// Encrypts a secret of `owner`. Returns `None` if it is too long for AES-GCM.
+    pub fn encrypt(&self, secret: &[u8], owner: &str) -> Option<Vec<u8>> {
+        encrypt(&self.0, secret, owner)
+    }
+
+    /// Returns `None` if the secret was encrypted under another master key or for another owner.
+    pub fn decrypt(&self, encrypted: &[u8], owner: &str) -> Option<Vec<u8>> {
+        decrypt(&self.0, encrypted, owner)
     }
 }
 

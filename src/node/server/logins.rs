@@ -30,6 +30,7 @@ use crate::Server;
 use crate::dispatch::wall_us;
 pub(crate) use expiry::end_subscriber_grace;
 pub use keys::Fetch;
+pub(crate) use keys::key_errors;
 
 pub(crate) const AUTH_CLIENTS: &Setting = Setting::declared("tls-auth-clients");
 const USER_FIELD: &Setting = Setting::declared("tls-auth-clients-user");

@@ -42,6 +42,15 @@ HOSTILE = "'\"></textarea></title><img/src=x/onerror=alert(1)>&amp;"
 SCREENSHOTS = os.environ.get("PONTOON_SCREENSHOTS")
 LOOKS = list(itertools.product((DESKTOP, PHONE), ("light", "dark")))
 SHORT_AUDIT = {"new", "overview", "refused-form"}
+# The pixels between a new certificate's two texts and their buttons.
+DISTANCES_TO_COPY_BUTTONS = """
+return ["certificate", "private-key"].map(id => {
+  const pre = document.getElementById(id);
+  const text = pre.getBoundingClientRect();
+  const button = pre.nextElementSibling.getBoundingClientRect();
+  const gaps = [button.left - text.right, button.top - text.bottom, text.top - button.bottom];
+  return Math.max(...gaps);
+})"""
 # Prices are shown only for regions that are not local. No test creates a service in these.
 DOCKER_HOSTS = 'image = "pontoon"\n[[engine]]\nname = "a"\nurl = "unix://{}"\naddress = "127.0.0.1"'
 DOCKER_REGIONS = """
@@ -607,6 +616,20 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(
     me.fill("#check-command", f"GET {json.dumps(HOSTILE + ':other')}")
     me.follow("Check")
     audit("verdict", "#verdict")
+    me.go(one + "/users?logins=app")
+    me.fill("#issuer", HOSTILE)
+    me.fill("#audience", "cache")
+    me.fill("#claims", "sub=web")
+    # The nodes do not trust the console's certificate, so they cannot fetch these keys.
+    me.fill("#keys-url", f"https://127.0.0.1:{console.port}/keys")
+    me.follow("Add token rule")
+    me.sees("cannot fetch the keys", ".notice.error")
+    audit("unfetched-keys", ".notice.error")
+    me.follow("Issue certificate")
+    for width in (DESKTOP, PHONE):
+        me.emulate(width, "light")
+        assert max(me.script(DISTANCES_TO_COPY_BUTTONS)) < 16
+    audit("new-certificate")
     me.go(f"/services/{console.create('hobbyist', HOSTILE, shards=2)}")
     me.sees("8192")
     audit("sharded-overview", "h1")

@@ -1,6 +1,7 @@
 """Client certificates from the console, token rules on its pages, and users without a password."""
 
 import base64
+import contextlib
 import json
 import socket
 import subprocess
@@ -13,6 +14,7 @@ from test_settings_form import Form
 
 from harness import Console, pontoon, wait_for
 from kube.certificates import Authority
+from logins import Issuer
 
 ISSUER = "https://id.test"
 
@@ -248,3 +250,26 @@ def test_token_rules_in_the_forms(logins, tmp_path):
     change = ["--set-file", f"token-rules={file}", "--dir", logins.console.dir]
     pontoon("service", "settings", logins.path.split("/")[-1], *change)
     assert logins.settings()["token-rules"] == text
+
+
+def test_the_page_says_why_keys_cannot_be_fetched_and_takes_a_private_ca(logins, tmp_path):
+    browser, path = Session(logins.console), logins.path + "/users"
+    logins.api("PATCH", "/settings", settings={"token-rules": ""})
+    logins.add_user("batch")
+
+    with contextlib.closing(Issuer(tmp_path)) as issuer:
+        rule = {"action": "add-rule", "name": "batch", "issuer": issuer.url, "audience": "pontoon"}
+        browser.post(path, **rule, claims="sub=other")
+
+        def page():
+            return browser.get(path + "?logins=batch").text
+
+        wait_for("the error", lambda: f"cannot fetch the keys of {issuer.url}" in page())
+        assert "certificate" in page().partition("cannot fetch the keys")[2].partition("Until")[0]
+        assert "Keys cannot be fetched" in browser.get(path).text
+
+        refused = browser.post(path, **rule, claims="sub=web", ca="ca.pem")
+        assert refused.status == 422 and "not its name" in refused.text
+        browser.post(path, **rule, claims="sub=web", ca=issuer.ca.pem.replace("\n", "\r\n"))
+        wait_for("the keys", lambda: "Fetched" in page())
+        assert logins.service.client(username="batch", password=issuer.token()).ping()

@@ -62,14 +62,16 @@ impl Operations {
 
     /// Lets the tokens that match a rule sign in as the rule's user.
     pub async fn add_token_rule(&self, id: &str, rule: &TokenRule) -> Result<(), Error> {
-        let (service, _guard) = self.lock_logins(id).await?;
+        let (service, guard) = self.lock_logins(id).await?;
         let admin = &self.console.admin;
         admin.users.get(id, &rule.user).await?;
         admin.logins.add_token_rule(&service, rule).await?;
+        drop(guard);
 
         let TokenRule { user, issuer, .. } = rule;
         let text = format!("token rule for the issuer {issuer:?} added to user {user}");
         self.note(Some(id), "user", &text);
+        admin.logins.await_keys(&service, rule).await;
         Ok(())
     }
 

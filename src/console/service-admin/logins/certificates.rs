@@ -1,4 +1,4 @@
-//! Issues, lists and revokes the client certificates of a service's users.
+//! Issues and lists the client certificates of a service's users.
 //!
 //! The console stores each CA under its organization, and a service has those that are in its
 //! setting `tls-client-ca`. A fork or a standby region can thus revoke what it has inherited.
@@ -16,9 +16,12 @@ use utoipa::ToSchema;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_control::model::Service;
 use pontoon_control::shards::service_of;
+use pontoon_login::console_cas::{self, AUTH_CLIENTS, AUTH_CLIENTS_USER, CLIENT_CA, CLIENT_CRL};
+use pontoon_login::pem_blocks;
 
 use super::authority::{self, Authority, DAY_MS, Issued};
-use super::{Changes, Current, Logins, pem};
+use super::{Changes, Current, Logins};
+use crate::settings::Set;
 
 /// How long a certificate is valid, unless the request says otherwise.
 pub const DEFAULT_DAYS: u64 = 90;
@@ -28,10 +31,8 @@ const DAYS_MAX: u64 = 825;
 /// entries in the revocation lists. Issuing another is refused.
 const CERTIFICATES_MAX: usize = 1000;
 
-const CLIENT_CA: &str = "tls-client-ca";
-const CLIENT_CRL: &str = "tls-client-crl";
-const AUTH_CLIENTS: &str = "tls-auth-clients";
-const AUTH_CLIENTS_USER: &str = "tls-auth-clients-user";
+/// The prefix of the console's settings that store CAs, each as `ORGANIZATION/NAME`.
+pub(super) const AUTHORITIES: &str = "client-ca";
 
 /// A client certificate that the console has issued.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -78,7 +79,7 @@ pub struct NewCertificate {
 
 /// The prefix of the console's settings that store the CAs of the service's organization.
 fn prefix(service: &Service) -> String {
-    format!("client-ca/{}", service.org)
+    format!("{AUTHORITIES}/{}", service.org)
 }
 
 fn setting_of(service: &Service, authority: &Authority) -> String {
@@ -117,15 +118,15 @@ fn is_uri(user: &str) -> bool {
 
 impl Logins {
     /// The CAs of the service's organization: those that the service trusts, and the others.
-    fn authorities(
+    pub(super) fn authorities(
         &self,
         service: &Service,
         current: &Current,
     ) -> anyhow::Result<(Vec<Authority>, Vec<Authority>)> {
-        let blocks = pem::blocks(current.value(CLIENT_CA)).into_iter();
+        let blocks = pem_blocks::blocks(current.value(CLIENT_CA)).into_iter();
         let trusted: BTreeSet<Vec<u8>> = blocks.map(|block| block.der).collect();
         let is_trusted = |authority: &Authority| {
-            let own = pem::blocks(&authority.certificate);
+            let own = pem_blocks::blocks(&authority.certificate);
             own.iter().any(|block| trusted.contains(&block.der))
         };
 
@@ -191,6 +192,7 @@ impl Logins {
             expires_ms: now_ms + days.cast_signed() * DAY_MS,
         };
         let (mut trusted, others) = self.authorities(service, &current)?;
+        self.prune_revocations(service, &current, &trusted).await;
         let reused = self.take_issuer(service, &mut trusted, issued.expires_ms)?;
         let is_spent = |ca: &Authority| ca.issued.iter().all(|c| c.is_long_expired(now_ms));
         trusted.retain(is_spent);
@@ -198,27 +200,22 @@ impl Logins {
         // Drop the CAs that have no valid certificates, so that the settings do not grow forever.
         let is_dropped =
             |name: Option<String>| trusted.iter().any(|ca| Some(&ca.name) == name.as_ref());
-        let mut cas = pem::without(current.value(CLIENT_CA), |der| {
-            is_dropped(authority::subject_of(der))
-        });
-        let lists = pem::without(current.value(CLIENT_CRL), |der| {
-            is_dropped(authority::issuer_of(der))
+        let mut cas = pem_blocks::without(current.value(CLIENT_CA), |der| {
+            is_dropped(console_cas::subject_of(der))
         });
         let mut issuer = match reused {
             Some(issuer) => issuer,
             None => {
-                let new = Authority::create(&service.id, self.peer(service)?, now_ms)?;
-                cas = pem::with(&cas, &new.certificate);
+                let new = Authority::create(&self.key, &service.id, self.peer(service)?, now_ms)?;
+                cas = pem_blocks::with(&cas, &new.certificate);
                 new
             }
         };
-        for (name, value) in [(CLIENT_CA, cas), (CLIENT_CRL, lists)] {
-            if value != current.value(name) {
-                changes.push((name.into(), value));
-            }
+        if cas != current.value(CLIENT_CA) {
+            changes.push((CLIENT_CA.into(), cas));
         }
 
-        let (certificate, key) = issuer.sign(&issued, is_uri(user))?;
+        let (certificate, key) = issuer.sign(&self.key, &issued, is_uri(user))?;
         self.settings.set(&service.id, &changes).await?;
         issuer.issued.retain(|old| !old.is_long_expired(now_ms));
         issuer.issued.push(issued.clone());
@@ -264,62 +261,35 @@ impl Logins {
             authority.service == service.id
                 && authority.peer == peer
                 && authority.expires_ms() > expires_ms
+                && authority.can_sign(&self.key)
                 && services.iter().all(|s| s.created_ms < authority.created_ms)
         });
         Ok(position.map(|position| trusted.swap_remove(position)))
     }
 
-    /// Revokes a certificate, which closes its connections. Returns the certificate as it was.
-    pub async fn revoke(&self, service: &Service, serial: &str) -> Result<Certificate, Error> {
-        // OpenSSL prints serial numbers in upper case, and sometimes with colons.
-        let serial = serial.trim().replace(':', "").to_ascii_lowercase();
-        let current = self.current(service).await?;
-        let mut certificates = self.certificates(service, &current)?.into_iter();
-        let found = certificates.find(|certificate| certificate.serial == serial);
-        let found = found.ok_or_else(|| {
-            Error::Missing(format!(
-                "the service has no unexpired certificate with the serial number {serial:?}"
-            ))
-        })?;
-
-        let changes = self.revocation(service, &current, |issued| issued.serial == serial)?;
-        self.settings.set(&service.id, &changes).await?;
-        Ok(found)
-    }
-
-    /// The changes that revoke the matching certificates. There are none if those are revoked.
-    pub(super) fn revocation(
+    /// Fails if `value` for `tls-client-ca` lacks a CA of the console that has a valid certificate.
+    pub fn check_cas_kept(
         &self,
         service: &Service,
-        current: &Current,
-        matches: impl Fn(&Issued) -> bool,
-    ) -> anyhow::Result<Changes> {
-        let mut lists = current.value(CLIENT_CRL).to_string();
-        let mut revocations = authority::revocations_in(&lists);
-        let now_ms = now_ms();
-
-        for authority in self.authorities(service, current)?.0 {
-            let old = revocations.remove(&authority.name).unwrap_or_default();
-            let valid = authority.issued.iter();
-            let valid = valid.filter(|issued| !issued.is_long_expired(now_ms));
-            let entries = valid.filter_map(|issued| {
-                let at_ms = old.get(&issued.serial).copied();
-                let at_ms = at_ms.or(matches(issued).then_some(now_ms))?;
-                Some((issued.serial.clone(), at_ms))
-            });
-            let new: authority::Revocations = entries.collect();
-
-            if new.keys().any(|serial| !old.contains_key(serial)) {
-                let is_own =
-                    |der: &[u8]| authority::issuer_of(der).as_ref() == Some(&authority.name);
-                let list = authority.revocation_list(&new, now_ms)?;
-                lists = pem::with(&pem::without(&lists, is_own), &list);
-            }
+        settings: &[Set],
+        value: &str,
+    ) -> Result<(), Error> {
+        // List the certificates as if the service trusted only the CAs that it would lose.
+        let mut dropped = Current(settings.to_vec());
+        for set in dropped.0.iter_mut().filter(|set| set.name == CLIENT_CA) {
+            let missing = console_cas::missing_from(&set.value, value);
+            set.value = missing.iter().map(|block| block.text).collect();
         }
 
-        let is_changed = lists != current.value(CLIENT_CRL);
-        Ok(Vec::from_iter(
-            is_changed.then(|| (CLIENT_CRL.into(), lists)),
-        ))
+        let certificates = self.certificates(service, &dropped)?;
+        let valid = certificates.iter().filter(|c| c.revoked_ms.is_none());
+        match valid.count() {
+            0 => Ok(()),
+            count => Err(Error::Conflict(format!(
+                "the new value lacks the console's CA, and would lock out {count} of its \
+                 certificates; keep that CA in the value, or upgrade the Terraform provider, which \
+                 then keeps it; to remove the CA, also give the current value as the expected one"
+            ))),
+        }
     }
 }

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::Error;
+use pontoon_login::revocation_lists;
 use pontoon_net::allowlist::Allow;
-use pontoon_settings::{Kind, SETTINGS, Setting, Unit};
+use pontoon_settings::{Format, Kind, SETTINGS, Setting, Unit};
 
 /// Finds a setting by a name that a user typed.
 pub fn parse_name(name: &str) -> Result<&'static Setting, Error> {
@@ -164,6 +165,7 @@ pub fn is_same(setting: &Setting, given: &str, current: &str) -> bool {
                 .iter()
                 .all(|(class, own)| current.get(class) == Some(own))
         }
+        Kind::Document(Format::RevocationLists) => revocation_lists::covers(current, given),
         Kind::Document(_) => normalize(setting, current).is_ok_and(|current| current == given),
         Kind::Version => {
             let given = given.split('.').map(str::parse::<u8>);

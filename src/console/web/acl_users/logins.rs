@@ -2,6 +2,8 @@
 //!
 //! Invariant: a private key appears only in the response to the form that requested it.
 
+use std::collections::BTreeSet;
+
 use axum::response::Response;
 use maud::{Markup, html};
 
@@ -11,7 +13,7 @@ use pontoon_console_service_admin::logins::ServiceLogins;
 use pontoon_console_service_admin::logins::certificates::{
     Certificate, DEFAULT_DAYS, NewCertificate,
 };
-use pontoon_console_service_admin::logins::tokens::{TokenRule, parse_claims};
+use pontoon_console_service_admin::logins::tokens::{KeyStatus, TokenRule, parse_ca, parse_claims};
 
 use crate::forms::{AtField, Confirmation, FieldError, FormState, unknown_action};
 use crate::layout::{Fields, copy_button, csrf_field, field, link, plural, table, time};
@@ -41,7 +43,12 @@ pub(super) fn summary(logins: &ServiceLogins, name: &str) -> Markup {
     html! {
         @if valid > 0 { div { (plural(valid as u64, "certificate")) } }
         @for rule in logins.token_rules.iter().filter(|rule| rule.user == name) {
-            div { "Tokens from " code { (rule.issuer) } (claims(rule)) }
+            div {
+                "Tokens from " code { (rule.issuer) } (claims(rule))
+                @if matches!(logins.key_errors.status(rule), KeyStatus::Failed(_)) {
+                    span.badge.bad { "Keys cannot be fetched" }
+                }
+            }
         }
     }
 }
@@ -49,6 +56,42 @@ pub(super) fn summary(logins: &ServiceLogins, name: &str) -> Markup {
 fn claims(rule: &TokenRule) -> Markup {
     html! {
         @for (name, value) in &rule.claims { div { code { (name) " = " (value.to_string()) } } }
+    }
+}
+
+/// Renders the state of a rule's keys, for the table of rules.
+fn keys(logins: &ServiceLogins, rule: &TokenRule) -> Markup {
+    html! {
+        @match logins.key_errors.status(rule) {
+            KeyStatus::Fixed => { "In the rule" }
+            KeyStatus::Unknown => { "Not reported by this release" }
+            KeyStatus::Fetching => { span.badge.warn { "Not fetched yet" } }
+            KeyStatus::Fetched => { span.badge.good { "Fetched" } }
+            KeyStatus::Failed(_) => { span.badge.bad { "Failed" } }
+        }
+        @if rule.ca.is_some() { div.hint { "Private CA" } }
+    }
+}
+
+/// Explains why the keys of `rules` cannot be fetched, once for each issuer and cause.
+fn key_problems(logins: &ServiceLogins, rules: &[&TokenRule]) -> Markup {
+    let mut problems = BTreeSet::new();
+    for rule in rules {
+        if let KeyStatus::Failed(error) = logins.key_errors.status(rule) {
+            problems.insert((&rule.issuer, error));
+        }
+    }
+
+    html! {
+        @for (issuer, error) in problems {
+            div.notice.error {
+                p { "The primary cannot fetch the keys of " code { (issuer) } ": " (error) }
+                p {
+                    "Until it can, only keys that it has fetched earlier sign clients in. Check the "
+                    "URL of the keys and the issuer's CA, and that the nodes can reach the issuer."
+                }
+            }
+        }
     }
 }
 
@@ -92,7 +135,7 @@ impl Page<'_> {
             }
             section.card {
                 h2 { "Token rules of " (name) }
-                @if let Ok(logins) = &logins { (self.rules(&logins.token_rules, may_change)) }
+                @if let Ok(logins) = &logins { (self.rules(logins, may_change)) }
                 @if may_change { (self.form(&rule_fields(state.of("add-rule")))) }
             }
             @if may_change && name != "default" {
@@ -163,8 +206,12 @@ impl Page<'_> {
         table("Client certificates", &rows)
     }
 
-    fn rules(&self, all: &[TokenRule], may_change: bool) -> Markup {
-        let own: Vec<_> = all.iter().filter(|rule| rule.user == self.name).collect();
+    fn rules(&self, logins: &ServiceLogins, may_change: bool) -> Markup {
+        let own: Vec<_> = logins
+            .token_rules
+            .iter()
+            .filter(|rule| rule.user == self.name)
+            .collect();
         if own.is_empty() {
             return html! { p { "This user has no token rules." } };
         }
@@ -172,16 +219,17 @@ impl Page<'_> {
         let rows = html! {
             thead {
                 tr {
-                    th { "Issuer" } th { "Audience" } th { "Claims" }
+                    th { "Issuer" } th { "Audience" } th { "Claims" } th { "Keys" }
                     th { span.hidden { "Actions" } }
                 }
             }
             tbody {
-                @for rule in own {
+                @for rule in &own {
                     tr {
                         td { code { (rule.issuer) } }
                         td { code { (rule.audience) } }
                         td { (claims(rule)) }
+                        td { (keys(logins, rule)) }
                         td.number {
                             @if may_change {
                                 @let label = format!("Remove the rule for {}", rule.issuer);
@@ -193,7 +241,7 @@ impl Page<'_> {
                 }
             }
         };
-        table("Token rules", &rows)
+        html! { (key_problems(logins, &own)) (table("Token rules", &rows)) }
     }
 
     /// Carries out one of the [`ACTIONS`].
@@ -229,6 +277,7 @@ impl Page<'_> {
                     audience: text("audience"),
                     claims: parse_claims(field(fields, "claims")).at("claims")?,
                     keys_url: Some(text("keys_url")).filter(|url| !url.is_empty()),
+                    ca: parse_ca(field(fields, "ca")).at("ca")?,
                     ..TokenRule::default()
                 };
                 operations.add_token_rule(id, &rule).await?;
@@ -294,10 +343,14 @@ fn new_certificate(new: &NewCertificate) -> Markup {
                 p { "Changed settings: " code { (new.changed_settings.join(" ")) } }
             }
             @for (id, title, text) in [
-                ("certificate", "the certificate", &new.certificate),
-                ("private-key", "the private key", &new.key),
+                ("certificate", "Certificate", &new.certificate),
+                ("private-key", "Private key", &new.key),
             ] {
-                div.snippet { pre id=(id) { (text) } (copy_button(text, title)) }
+                h3 { (title) }
+                div.pem {
+                    pre id=(id) { (text) }
+                    (copy_button(text, &format!("the {}", title.to_lowercase())))
+                }
             }
         }
     }
@@ -329,6 +382,10 @@ fn rule_fields(form: &FormState) -> Markup {
         (form.input("keys-url", "keys_url", "URL of the issuer's keys")
             .hint("Leave this empty for OpenID discovery. Enter kubernetes for the service \
                    accounts of the cluster that runs this service."))
+        (form.textarea("issuer-ca", "ca", "CA of the issuer's HTTPS server")
+            .placeholder("-----BEGIN CERTIFICATE-----")
+            .hint("The certificate of a private CA, as PEM text. Leave this empty to trust the \
+                   CAs of the nodes' operating system."))
         button name="action" value="add-rule" { "Add token rule" }
     }
 }

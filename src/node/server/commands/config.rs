@@ -8,6 +8,7 @@
 
 mod kinds;
 mod live;
+pub(crate) mod revocations;
 mod security;
 mod table;
 
@@ -279,6 +280,7 @@ fn parse_set(
         }
         parsed.push((parameter, value));
     }
+    revocations::accumulate(exec.core, &mut parsed)?;
     security::check_logins(exec, &mut parsed)?;
     check_data_fits(exec, &parsed).map_err(|reason| set_error(tiering::SETTING, &reason))?;
     Ok(parsed)

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use pontoon_engine::command::table::{Flags, Properties};
 
 use super::{Delay, Request, Stop, postpone};
+use crate::commands::config::revocations;
 use crate::commands::connection::{self, TOKEN_IN_MULTI};
 use crate::logins::{documents, tokens};
 
@@ -49,7 +50,8 @@ impl Request<'_> {
 
         let pairs = self.args.chunks_exact(2).skip(1);
         let pending = pairs.filter(|pair| documents::is_pending(pair[0], pair[1], is_first));
-        let waits = pending.count() > 0 && is_in_time;
+        let is_merging = revocations::is_pending(self.core, self.args, is_first);
+        let waits = (pending.count() > 0 || is_merging) && is_in_time;
         postpone(Delay::Token, waits.then(|| now + PARSE_POLL_INTERVAL))
     }
 

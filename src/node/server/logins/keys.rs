@@ -38,6 +38,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The least time between two rounds, because anyone can send a token with an unknown key.
 const ROUND_SPACING: Duration = Duration::from_secs(3);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The characters of an error that [`key_errors`] reports.
+const ERROR_LEN_MAX: usize = 1000;
 
 /// Downloads an issuer's keys.
 pub type Fetch = fn(KeySource) -> BoxFuture<'static, anyhow::Result<KeySet>>;
@@ -123,6 +125,17 @@ pub(super) fn adopt(server: &Server, settings: &Settings) {
     logins.keys.publish(state);
     logins.changed.notify_one();
     server.live.policy_version.fetch_add(1, Relaxed);
+}
+
+/// The value of the read-only parameter `token-key-errors`: a JSON object that has, for each source
+/// of keys, why this node's last fetch has failed, or null. A source without keys or an error is
+/// still being fetched, and is left out.
+pub(crate) fn key_errors(server: &Server) -> String {
+    let state = server.live.logins.keys.state.lock();
+    let shortened = |error: &String| String::from_iter(error.chars().take(ERROR_LEN_MAX));
+    let names = state.current.keys().chain(state.errors.keys());
+    let errors = names.map(|name| (name, state.errors.get(name).map(shortened)));
+    serde_json::to_string(&errors.collect::<BTreeMap<_, _>>()).unwrap_or_default()
 }
 
 /// The stored keys of a source. Release 0.5.0 stores them under the address alone, for any CA.

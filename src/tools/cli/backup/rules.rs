@@ -9,12 +9,40 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use pontoon_backup::rules::{FILE, SavedRules};
+use pontoon_login::console_cas::CLIENT_CRL;
+use pontoon_login::revocation_lists;
 use pontoon_raft::force_recover;
 use pontoon_supervisor::{self as supervisor, ClusterDir};
 
 /// Reads the users, allow-list and settings from the file given with `--rules`.
 pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
     SavedRules::read(path)?.with_context(|| format!("--rules: {} does not exist", path.display()))
+}
+
+/// Fails if the rules from `--rules` lack a revocation that the stopped cluster has.
+pub(super) async fn check_revocations(
+    cluster_dir: &ClusterDir,
+    given: &SavedRules,
+) -> anyhow::Result<()> {
+    let mut found = Vec::from_iter(saved(cluster_dir));
+    // Reading a container's disk means copying its volume, which `--rules` exists to avoid.
+    let mut nodes = cluster_dir.spec.nodes.iter();
+    if nodes.any(|node| cluster_dir.node_dir(node.id).join("data").exists()) {
+        found.extend(on_disks(cluster_dir).await);
+    }
+
+    let lists = |saved: &SavedRules| {
+        let text = saved.rules.settings.get(CLIENT_CRL.as_bytes());
+        String::from_utf8_lossy(text.map_or(&[], Vec::as_slice)).into_owned()
+    };
+    let current = found.iter().max_by_key(|saved| saved.position());
+    let current = current.map(lists).unwrap_or_default();
+    ensure!(
+        current.is_empty() || revocation_lists::covers(&lists(given), &current),
+        "--rules: the file lacks some of the cluster's revocations in {CLIENT_CRL}, so revoked \
+         certificates would sign in again; omit --rules to keep the current users and settings"
+    );
+    Ok(())
 }
 
 /// Reads the users, allow-list and settings saved in the cluster directory. Returns `None` if the

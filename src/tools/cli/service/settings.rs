@@ -6,6 +6,9 @@ use anyhow::Context;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use pontoon_common::input;
+use pontoon_login::console_cas::{self, CLIENT_CA};
+
 use super::lookup::ServiceSelector;
 use super::text::{items, str_field, titled_table};
 use crate::setting_file;
@@ -54,6 +57,21 @@ pub(super) fn parse_setting(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().to_string(), value.to_string()))
 }
 
+/// Adds the console's CAs in the service's `settings` to a new value of `tls-client-ca`.
+fn keep_console_cas(settings: &Json, given: &mut String) {
+    let current = items(settings).find(|setting| setting["name"] == CLIENT_CA);
+    let current = current.and_then(|setting| setting["value"].as_str());
+
+    let completed = console_cas::added_to(current.unwrap_or_default(), given);
+    if completed != *given {
+        eprintln!(
+            "note: {CLIENT_CA} keeps the console's CA; to remove it, also give the current value \
+             with --expect"
+        );
+        *given = completed;
+    }
+}
+
 pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Settings {
@@ -72,6 +90,13 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             }
 
             let service = one.find().await?;
+            let is_cas = |name: &str| input::same(name, CLIENT_CA);
+            if let Some((_, given)) = settings.iter_mut().find(|(name, _)| is_cas(name))
+                && !expect.iter().any(|(name, _)| is_cas(name))
+            {
+                keep_console_cas(&service.get("/settings").await?, given);
+            }
+
             let all = if settings.is_empty() {
                 service.get("/settings").await?
             } else {

@@ -2,14 +2,17 @@
 //!
 //! Invariant: a setting that the configuration omits has its default value, so a change of any
 //! setting is drift. A setting without a fixed default is managed only while it is configured.
+//! The exceptions are revocations, and what the console sets for the certificates that it issues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 use pontoon_console_service_admin::settings::values;
+use pontoon_login::console_cas::{self, CLIENT_CA, CLIENT_CRL, Current};
 use pontoon_net::allowlist::Allow;
 use pontoon_settings::{Kind, SETTINGS, Setting};
 
@@ -67,24 +70,86 @@ pub(super) fn request(old: &Json, new: &Json) -> BTreeMap<&'static str, String> 
 
 /// Reads both attributes into `actual`, with the spelling of the state `old`.
 pub(super) async fn read(api: &Api, id: &str, old: &Json, actual: &mut Json) -> anyhow::Result<()> {
-    let request = api.request(Method::GET, &["services", id, "settings"], None);
-    let list = status::send(api, id, request).await?;
-
+    let list = list(api, id).await?;
     let (settings, allow_list) = attributes(&list, &old["settings"]);
     actual["settings"] = settings;
     actual["allow_list"] = allow_list;
     Ok(())
 }
 
+async fn list(api: &Api, id: &str) -> anyhow::Result<Json> {
+    let request = api.request(Method::GET, &["services", id, "settings"], None);
+    status::send(api, id, request).await
+}
+
+/// The body of a request that applies `changes`, which lead to the state `new`, but keeps the
+/// service's revocations and the console's certificates.
+pub(super) async fn body(
+    api: &Api,
+    id: &str,
+    changes: &BTreeMap<&'static str, String>,
+    new: &Json,
+) -> anyhow::Result<Json> {
+    // The machine that runs Terraform need not be among the service's clients.
+    let mut body = json!({ "settings": changes, "confirm": true });
+    if !changes.keys().any(|name| console_cas::concerns(name)) {
+        return Ok(body);
+    }
+
+    let list = list(api, id).await?;
+    let current = certificate_settings(&list);
+    for (name, value) in changes {
+        let is_omitted = !entries(&new["settings"]).any(|(own, _)| input::same(own, name));
+        let value = current.value_to_set(name, value, is_omitted);
+        body["settings"][name] = json!(value.context(*name)?);
+    }
+    // The request then fails if the console has added a CA since the list was read.
+    if changes.contains_key(CLIENT_CA) {
+        body["expected"] = json!({ CLIENT_CA: current.authorities });
+    }
+    Ok(body)
+}
+
+fn certificate_settings(list: &Json) -> Current<'_> {
+    let value = |name: &str| {
+        let entry = items(list).find(|entry| entry["name"] == name);
+        entry.map_or("", |entry| text(&entry["value"]))
+    };
+    Current {
+        authorities: value(CLIENT_CA),
+        revocations: value(CLIENT_CRL),
+    }
+}
+
+/// A setting's `actual` value without what the console has set for its certificates. `given` is
+/// the value in the state.
+fn without_consoles(
+    current: Current<'_>,
+    setting: &Setting,
+    given: Option<&str>,
+    actual: &str,
+) -> String {
+    let is_needed = || current.instead_of(setting.name, setting.default) == Some(actual);
+    match given {
+        _ if setting.name == CLIENT_CA => {
+            console_cas::without_added(actual, given.unwrap_or_default())
+        }
+        None if is_needed() => setting.default.into(),
+        _ => actual.into(),
+    }
+}
+
 /// Converts the console's list of settings to `settings` and `allow_list`. A setting that has not
 /// changed keeps the spelling that it has in `old`.
 fn attributes(list: &Json, old: &Json) -> (Json, Json) {
     let (mut settings, mut allow_list) = (json!({}), json!([]));
+    let current = certificate_settings(list);
     for entry in items(list) {
         let Some(setting) = Setting::named(text(&entry["name"])) else {
             continue;
         };
-        let actual = text(&entry["value"]);
+        let given = entry_of(old, setting).map(|(_, value)| value);
+        let actual = &*without_consoles(current, setting, given, text(&entry["value"]));
         let is_changed = |default: String| !values::is_same(setting, &default, actual);
 
         match entry_of(old, setting) {
@@ -108,10 +173,16 @@ fn changes(old: &Json, new: &Json) -> BTreeMap<&'static str, String> {
             let given = entry_of(settings, setting).map(|(_, value)| completed(setting, value));
             given.or_else(|| values::default_value(setting))
         };
+        // An omitted switch may be on for the console's certificates, so naming it is a change.
+        let is_newly_named = console_cas::is_switch(setting.name)
+            && old.is_object()
+            && entry_of(old, setting).is_none()
+            && entry_of(new, setting).is_some();
+
         let new = value_in(new)?;
         let old = value_in(old).and_then(|old| values::normalize(setting, &old).ok());
         let is_same = old.is_some_and(|old| values::is_same(setting, &new, &old));
-        (!is_same).then_some((setting.name, new))
+        (!is_same || is_newly_named).then_some((setting.name, new))
     };
     SETTINGS.iter().filter_map(change).collect()
 }
@@ -175,6 +246,14 @@ mod tests {
         let old = json!({ "settings": { "timeout": "5m", "reported-version": "7.2.4" } });
         let request = request(&old, &json!({ "settings": {} }));
         assert_eq!(json!(request), json!({ "timeout": "0" }));
+    }
+
+    #[test]
+    fn naming_the_default_of_a_switch_for_certificates_is_a_change() {
+        let named = json!({ "tls-auth-clients": "no" });
+        assert_eq!(json!(changes(&json!({}), &named)), named);
+        assert!(is_same(&named, &named));
+        assert!(changes(&Json::Null, &named).is_empty());
     }
 
     #[test]

@@ -178,7 +178,7 @@ impl Transition<'_> {
     async fn change_release(&self, settings: &mut Settings) -> anyhow::Result<()> {
         for entry in std::mem::take(settings) {
             let single = Settings::from([entry]);
-            let result = self.api.send(self.settings_request(&single)).await;
+            let result = self.api.send(self.settings_request(&single).await?).await;
             if refusal_of(&result).is_some() {
                 settings.extend(single);
             } else {
@@ -194,16 +194,16 @@ impl Transition<'_> {
     async fn set(&self, settings: &Settings) -> anyhow::Result<()> {
         if !settings.is_empty() {
             status::available(self.api, self.id).await?;
-            status::send(self.api, self.id, self.settings_request(settings)).await?;
+            let request = self.settings_request(settings).await?;
+            status::send(self.api, self.id, request).await?;
         }
         Ok(())
     }
 
-    fn settings_request(&self, settings: &Settings) -> RequestBuilder {
-        // The machine that runs Terraform need not be among the service's clients.
-        let body = json!({ "settings": settings, "confirm": true });
+    async fn settings_request(&self, changes: &Settings) -> anyhow::Result<RequestBuilder> {
+        let body = settings::body(self.api, self.id, changes, self.next).await?;
         let path = ["services", self.id, "settings"];
-        self.api.request(Method::PATCH, &path, None).json(&body)
+        Ok(self.api.request(Method::PATCH, &path, None).json(&body))
     }
 
     async fn change_plan(&self, loses_memory: bool) -> anyhow::Result<()> {

@@ -221,6 +221,13 @@ impl Operations {
             return is_unchanged.then_some(None).ok_or(refusal.into());
         }
 
+        // A caller that expects the current value has seen the CAs that it removes.
+        if name == "tls-client-ca" && edit.expected.is_none() {
+            let server = server.as_deref().unwrap_or_default();
+            let logins = &self.console.admin.logins;
+            logins.check_cas_kept(service, server, &value)?;
+        }
+
         if name == "allow-list"
             && let Some(address) = request.keep_allowed
             && !value

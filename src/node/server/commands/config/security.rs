@@ -16,7 +16,7 @@ use super::table::{self, Parameter};
 use super::{set_error, shown};
 use crate::dispatch::{Exec, is_restricted};
 use crate::logins::certificates::Mode;
-use crate::logins::{AUTH_CLIENTS, CLIENT_CA, TOKEN_RULES};
+use crate::logins::{AUTH_CLIENTS, CLIENT_CA, TOKEN_RULES, key_errors};
 use crate::tls_policy::{Listener, Versions};
 
 pub(super) static ROWS: &[Row] = &[
@@ -50,6 +50,7 @@ pub(super) static ROWS: &[Row] = &[
         // `Logins::adopt` applies this setting together with those that it depends on.
         |_, _| {},
     ),
+    fixed("token-key-errors", |ctx| key_errors(ctx.server)),
     fixed("tls-cluster", yes),
     fixed("tls-cert-file", |ctx| {
         of_listener(ctx, |listener| listener.files.cert.display().to_string())

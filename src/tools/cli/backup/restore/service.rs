@@ -256,10 +256,14 @@ impl Restore<'_> {
     }
 
     async fn prepare(&mut self, at: usize) -> anyhow::Result<()> {
-        let lacks_rules = self.jobs.get(at).is_some_and(|job| job.rules.is_none());
-        if lacks_rules && self.scope != Scope::NewService {
-            let held = Vec::from_iter(self.shards.iter().filter_map(|s| s.cluster.as_ref()));
-            self.jobs[at].rules = current_rules(self.root, held[at], &held).await?;
+        if at >= self.jobs.len() || self.scope == Scope::NewService {
+            return Ok(());
+        }
+
+        let held = Vec::from_iter(self.shards.iter().filter_map(|s| s.cluster.as_ref()));
+        match &self.jobs[at].rules {
+            Some(given) => rules::check_revocations(held[at], given).await?,
+            None => self.jobs[at].rules = current_rules(self.root, held[at], &held).await?,
         }
         Ok(())
     }

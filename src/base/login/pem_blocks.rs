@@ -6,30 +6,36 @@ use std::ops::Range;
 
 use x509_parser::pem::parse_x509_pem;
 
+use pontoon_common::input;
+
 /// A block of PEM text.
-pub(super) struct Block {
+pub struct Block<'a> {
     /// Its position in the text, with the line break that follows it.
     range: Range<usize>,
+    pub text: &'a str,
     pub der: Vec<u8>,
 }
 
 /// Returns the blocks of `text` that can be decoded.
-pub(super) fn blocks(text: &str) -> Vec<Block> {
+pub fn blocks(text: &str) -> Vec<Block<'_>> {
     let mut blocks = Vec::new();
     let mut start = None;
     let mut end = 0;
     for line in text.split_inclusive('\n') {
-        if line.trim_start().starts_with("-----BEGIN ") {
+        if input::trim(line).starts_with("-----BEGIN ") {
             start = Some(end);
         }
         end += line.len();
 
-        if line.trim_start().starts_with("-----END ")
+        if input::trim(line).starts_with("-----END ")
             && let Some(start) = start.take()
             && let Some(der) = decode(&text[start..end])
         {
-            let range = start..end;
-            blocks.push(Block { range, der });
+            blocks.push(Block {
+                range: start..end,
+                text: &text[start..end],
+                der,
+            });
         }
     }
     blocks
@@ -37,13 +43,13 @@ pub(super) fn blocks(text: &str) -> Vec<Block> {
 
 /// Decodes one block, which may be indented.
 fn decode(block: &str) -> Option<Vec<u8>> {
-    let lines: Vec<&str> = block.lines().map(str::trim).collect();
+    let lines: Vec<&str> = block.lines().map(input::trim).collect();
     let (_, pem) = parse_x509_pem((lines.join("\n") + "\n").as_bytes()).ok()?;
     Some(pem.contents)
 }
 
 /// Returns `text` without the blocks whose contents match `is_removed`.
-pub(super) fn without(text: &str, is_removed: impl Fn(&[u8]) -> bool) -> String {
+pub fn without(text: &str, is_removed: impl Fn(&[u8]) -> bool) -> String {
     let mut rest = text.to_string();
     for block in blocks(text).into_iter().rev() {
         if is_removed(&block.der) {
@@ -54,7 +60,7 @@ pub(super) fn without(text: &str, is_removed: impl Fn(&[u8]) -> bool) -> String 
 }
 
 /// Returns `text` followed by `block`.
-pub(super) fn with(text: &str, block: &str) -> String {
+pub fn with(text: &str, block: &str) -> String {
     format!("{}\n{block}", text.trim_end()).trim().into()
 }
 

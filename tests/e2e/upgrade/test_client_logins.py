@@ -1,0 +1,74 @@
+"""An upgrade from release 0.5.0 keeps client CAs and revocations, and encrypts the CAs' keys."""
+
+from unittest import mock
+
+import pytest
+
+import harness
+from harness import BIN, stop_process
+from inputs import needs_release, release_binary
+from logins import Ca, whoami
+from resp import CLOSED
+from test_rolling import old_service, restart_with, use_program
+
+OLD_BIN = release_binary("0.5.0")
+
+pytestmark = [needs_release("0.5.0"), pytest.mark.old_release]
+
+
+def test_the_console_encrypts_the_key_that_it_finds(new_console, tmp_path):
+    with mock.patch.object(harness, "BIN", OLD_BIN):
+        console = new_console()
+    service_id = console.create("hobbyist")
+    service, path = console.service(service_id), f"/services/{service_id}"
+
+    def issue():
+        issued = console.api("POST", f"{path}/client-certificates", {"user": "default"})[1]
+        file = tmp_path / issued["serial"]
+        file.write_text(issued["certificate"] + issued["key"])
+        return file
+
+    def revoke(file):
+        assert console.api("DELETE", f"{path}/client-certificates/{file.name}")[0] == 204
+
+    def has_key():
+        return any(b"PRIVATE KEY" in file.read_bytes() for file in console.dir.glob("console.db*"))
+
+    certificates = [issue() for _ in range(3)]
+    revoke(certificates[0])
+    assert has_key()
+
+    stop_process(console.process)
+    console.start()
+    assert not has_key()
+    console.wait_running(service_id)
+
+    certificates.append(issue())
+    revoke(certificates[1])
+    status, settings = console.api(
+        "PATCH", f"{path}/settings", {"settings": {"tls-client-crl": ""}}
+    )
+    assert status == 200
+    users = [whoami(service.port(), service.status()["ca"], file) for file in certificates]
+    assert users == [CLOSED, CLOSED, "default", "default"]
+    (cas,) = (setting["value"] for setting in settings if setting["name"] == "tls-client-ca")
+    assert cas.count("BEGIN CERTIFICATE") == 1
+
+
+@pytest.mark.long
+def test_an_old_node_enforces_the_accumulated_lists(tmp_path):
+    ca = Ca(tmp_path)
+    certificates = [ca.issue("default") for _ in range(3)]
+    with old_service(OLD_BIN, tmp_path / "cluster", "business", "--unrestricted") as service:
+        policy = ["tls-auth-clients", "optional", "tls-auth-clients-user", "CN"]
+        service.client().config_set("tls-client-ca", ca.pem, *policy)
+        service.client().config_set("tls-client-crl", ca.revoke(certificates[0]))
+
+        old, (standby,) = service.primary(), service.nodes("standby")
+        use_program(service, "business", BIN)
+        service.switch_over(restart_with(service, standby["id"], BIN))
+        service.client().config_set("tls-client-crl", ca.revoke(certificates[1]))
+
+        service.switch_over(old)
+        users = [whoami(service.port(old), service.status()["ca"], c) for c in certificates]
+        assert users == [CLOSED, CLOSED, "default"]
