@@ -48,7 +48,7 @@ def test_an_older_definition_ends_no_protection(kube, operator, namespace, tmp_p
         assert uids(namespace.list("persistentvolumeclaims")) == claims
         assert uids(namespace.list("pods")) == pods
         assert namespace.get("networkpolicies", "shop-nodes")["spec"] == policy
-        assert cache.client().config_get("http") == {"http": "yes"}
+        assert cache.events("SettingsApplied") == ['set http = "yes"']
 
     def assert_repaired(count):
         install(kube, DEFINITION)
