@@ -20,7 +20,9 @@ DEFINITION = CHART / "crds/caches.yaml"
 
 
 def install(kube, definition):
-    kube.kubectl("apply", "--server-side", "--force-conflicts", "-f", definition)
+    """Applies a definition as Helm does, so that a later installation finds no other owner."""
+    flags = "--server-side", "--force-conflicts", "--field-manager=helm"
+    kube.kubectl("apply", *flags, "-f", definition)
 
 
 def definition_of(kube, release, directory):
