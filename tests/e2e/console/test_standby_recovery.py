@@ -62,7 +62,7 @@ def test_a_standby_that_has_lost_its_key_is_resynced(new_console, tmp_path):
 
     key.unlink()
     os.kill(west.service.primary()["pid"], signal.SIGKILL)
-    wait_for("the advice", lambda: "resync it" in west.pair()["problem"])
+    wait_for("the advice", lambda: "resync it" in (west.pair()["problem"] or ""))
     east.client().set("later", 1)
     assert "put a new one in its place" in west.refusal("POST", "/standby/resync")
 
