@@ -16,8 +16,8 @@ from certificate_chains import DIFFERENCES, Case
 from logins import open_connection, whoami
 from resp import CLOSED
 
-CASES = 300
-SEEDS = int(os.environ.get("PONTOON_CERTIFICATE_SEEDS", "20"))
+CASES = 150
+SEEDS = int(os.environ.get("PONTOON_CERTIFICATE_SEEDS", "40"))
 
 
 def compare(cluster, seed, directory):
@@ -69,7 +69,7 @@ def test_decisions_are_those_of_openssl(new_cluster, tmp_path):
     cluster, directory = start(new_cluster, tmp_path)
     seen = compare(cluster, os.environ.get("PONTOON_CERTIFICATE_SEED", "1"), directory)
 
-    assert min(seen["accepted"], seen["refused"]) > CASES / 5 and seen["closed"] > 10, seen
+    assert min(seen["accepted"], seen["refused"]) > CASES / 5 and seen["closed"] > CASES / 30, seen
     if "PONTOON_CERTIFICATE_SEED" not in os.environ:
         assert set(seen) == {"accepted", "refused", "closed", *DIFFERENCES}
 
