@@ -6,7 +6,7 @@ from ..sites import kill
 
 def kill_a_primary(pair, site, rng):
     """Kills the primary of a random shard, and waits until its supervisor has noticed."""
-    shard = rng.choice(site.shards())
+    number, shard = rng.choice(list(enumerate(site.shards())))
     node = shard.primary()
     if not kill(node["pid"]):
         raise NoEffect(f"process {node['pid']} of {site} did not exist")
@@ -15,7 +15,7 @@ def kill_a_primary(pair, site, rng):
         return node["pid"] not in [other["pid"] for other in shard.status()["nodes"]]
 
     pair.wait_effect(f"the supervisor of {site} to notice the kill", is_gone)
-    return f"node {node['id']} in {shard.dir.name}"
+    return f"node {node['id']} in shard {number}"
 
 
 def kill_primary(pair, rng):

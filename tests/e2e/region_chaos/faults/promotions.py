@@ -125,8 +125,8 @@ def with_hung_shard(pair, rng):
     site = rng.choice(pair.sites)
     is_forced = rng.random() < 0.5
     seconds = rng.uniform(2, 6)
-    shard = rng.choice(site.shards())
-    what = f"{shard.dir.name} of {pair.role_of(site)} hung for {seconds:.1f} s"
+    number, shard = rng.choice(list(enumerate(site.shards())))
+    what = f"shard {number} of {pair.role_of(site)} hung for {seconds:.1f} s"
     takeover = Takeover(pair)
 
     pid = shard.primary()["pid"]
@@ -135,13 +135,15 @@ def with_hung_shard(pair, rng):
         try:
             request = stack.enter_context(promotion_under_way(pair, is_forced))
             time.sleep(seconds)
+            when = "during" if request.done() else "after"
         finally:
             # A console may replace a node that hangs.
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
 
     promote(pair, is_forced)
-    what += f"; the first {'forced' if is_forced else 'planned'} request {outcome(request)}"
+    kind = "forced" if is_forced else "planned"
+    what += f"; a {kind} request {outcome(request)} {when} that"
     return f"{what}; {takeover.finish()}" if is_forced else what
 
 

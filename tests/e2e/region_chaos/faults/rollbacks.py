@@ -5,16 +5,24 @@ number of a batch do not advance together.
 """
 
 import time
+from pathlib import Path
+from typing import NamedTuple
 
 from ..findings import NoEffect
 from ..load import write_large_values
 from .promotions import Takeover, promote
 
 
+class Copy(NamedTuple):
+    directory: Path
+    # The copy has every write that the region had acknowledged by this time.
+    taken_at: float
+
+
 def save(pair, site):
     """Stops a region to copy its directory, and starts it again."""
     site.stop()
-    copy = site.save()
+    copy = Copy(site.save(), time.monotonic())
     pair.start(site)
     return copy
 
@@ -32,7 +40,7 @@ def roll_back(pair, site, copy):
     pair.link.cut()
     before = pair.history(site)
     site.stop()
-    site.roll_back(copy)
+    site.roll_back(copy.directory)
     pair.start(site)
 
     discarded = set(before) - set(pair.history(site))
@@ -54,27 +62,23 @@ def source(pair, rng):
     """The standby must refuse to follow. The operator then chooses one of the two histories."""
     keeps_standby = rng.random() < 0.5
     old = pair.source
-    since = time.monotonic()
     copy = save(pair, old)
     write_history(pair)
     discarded = roll_back(pair, old, copy)
+    at_risk = set(pair.ledger.acknowledged(old, copy.taken_at)) - set(pair.history(old))
 
     # The standby's position must exist in the new log too, or it would notice from that alone.
     pair.wait_writes(old, 2 * len(discarded) + 50)
     pair.link.heal()
     wait_advice(pair, pair.standby, "resync")
 
-    kept = set(pair.history(old))
-    gone = [number for number in pair.ledger.acknowledged(old, since) if number not in kept]
     what = f"{old} lost {len(discarded)} writes"
     if not keeps_standby:
-        # Writes that were acknowledged during the read above are not gone, and stay required.
-        pair.ledger.excuse(number for number in gone if number < max(kept))
+        pair.ledger.excuse(at_risk)
         pair.insist("a new copy", pair.standby.resync)
         return f"{what}, and {pair.standby} took a new copy"
 
-    received = set(pair.history(pair.standby))
-    pair.ledger.excuse(number for number in gone if number < max(kept) and number not in received)
+    pair.ledger.excuse(at_risk - set(pair.history(pair.standby)))
     takeover = Takeover(pair)
     promote(pair, is_forced=True)
     return f"{what}, and {pair.source} was promoted; {takeover.finish()}"
