@@ -100,7 +100,13 @@ impl<'a> Primary<'a> {
     pub(crate) async fn hello(self, link: u64) -> Result<RegionHello, Error> {
         let disk = self.disk();
         self.commit(|core| {
-            let is_diverged = region::link_mut(core).is_diverged;
+            // A service that is about to get a new copy needs no advice about its old history.
+            let awaits_copy = matches!(
+                region::role(core),
+                Role::Standby(Stage::Superseded | Stage::Outdated)
+            );
+            let is_diverged = region::link_mut(core).is_diverged && !awaits_copy;
+
             let pairing = Pairing::of(&core.ks.system).filter(|pairing| pairing.link == link);
             let role = match region::role(core) {
                 Role::Standby(Stage::HandedOver) if pairing.is_some() => RegionRole::HandedOver,
