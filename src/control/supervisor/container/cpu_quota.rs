@@ -88,7 +88,7 @@ mod tests {
         };
 
         tokio::select! {
-            ended = container.monitor(Vec::new(), Vec::new()) => panic!("{ended:?}"),
+            ended = container.monitor(Vec::new(), None) => panic!("{ended:?}"),
             () = changes => {}
         }
 

@@ -17,7 +17,7 @@ use crate::status_file::StatusFile;
 async fn start(dir: &Path) -> anyhow::Result<()> {
     let container = Container::open(dir, 1, &[]).await?;
     container
-        .record_start(container.start(&mut Vec::new()).await)
+        .record_start(container.start(&mut None).await)
         .map(drop)
 }
 
@@ -172,7 +172,7 @@ async fn a_refused_node_is_abandoned_while_another_host_is_left() {
         assert_eq!(node.home.as_ref().unwrap().engine, at);
         cluster_dir.reload().unwrap();
         let container = Container::open(&dir, node.id, &[]).await.unwrap();
-        let refused = format!("{:#}", container.start(&mut Vec::new()).await.unwrap_err());
+        let refused = format!("{:#}", container.start(&mut None).await.unwrap_err());
         assert!(refused.contains("no space left"), "{refused}");
         assert!(has_refused(&dir, at));
         assert_eq!(cluster_dir.is_gone(&node), is_given_up, "{at}");
