@@ -14,8 +14,8 @@ use crate::{Effects, Keyspace, Sequence, System, SystemTables};
 
 /// The name of the [`Pairing`] in `Table::Pairing`, and of the [`Following`] in `Table::Following`.
 pub const NAME: &[u8] = b"region";
-/// The name of an empty entry in `Table::Following`. It exists while some nodes may not know that the
-/// internal time has been set back to that of the other region.
+/// The name of an entry in `Table::Following` that exists while some nodes may not know that the
+/// internal time has been set back. It holds the size of that step, or nothing in release 0.5.0.
 pub const STEPPED_BACK: &[u8] = b"stepped-back";
 /// What precedes the log index in the name of a [`HeldBatch`], which is in `Table::Following`.
 const HELD_PREFIX: &[u8] = b"held";

@@ -6,7 +6,7 @@ import pytest
 from test_region_shards import append, appended, shards_of, start_pair
 from test_region_shards import wait_equal as wait_shards_equal
 
-from harness import metrics
+from harness import metrics, wait_for
 from regions import (
     applied,
     cluster_id,
@@ -137,3 +137,19 @@ def test_a_source_with_shards_that_was_rolled_back_is_not_followed(launch, stack
 
     dev("promote", west, "--force")
     assert appended(west, "list") == [1]
+
+
+def test_a_standby_that_stops_just_after_connecting_keeps_its_time(new_cluster, stack):
+    east = new_cluster("hobbyist")
+    # The delay makes the standby set its time back when it connects.
+    west, link = start_standby(stack, east, "hobbyist", round_trip=0.05)
+    link.cut()
+    west.stop()
+
+    clock = east.client()
+    stopped, _ = clock.time()
+    wait_for("the downtime to pass", lambda: clock.time()[0] > stopped + 4)
+    west.start()
+
+    before, _ = clock.time()
+    assert before - 2 <= west.client().time()[0] <= clock.time()[0]

@@ -131,9 +131,10 @@ impl EngineState {
         self.next_era();
 
         self.now_ms = self.applied_time_ms();
+        let has_estimate = self.clock.anchor.lock().is_set();
         self.clock
             .start_leading(self.now_ms, ClockOffset::of(&self.ks));
-        crate::region::time::start_leading(self, self.now_ms);
+        crate::region::time::start_leading(self, self.now_ms, has_estimate);
         let now_ms = self.tick();
         self.expired_before = self.ks.expired(now_ms);
         transactions::start_leading(self);
