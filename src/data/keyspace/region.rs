@@ -147,8 +147,8 @@ pub fn unpair(keyspace: &mut Keyspace, effects: &mut Effects) -> Option<String> 
     let removed = [Table::Pairing, Table::Following]
         .map(|table| keyspace.update_system_entry(table as u8, NAME, None, effects));
     removed.iter().any(Option::is_some).then(|| {
-        "the restored service accepts writes, and is no longer paired with another region; to pair \
-         them again, run `pontoon dev resync` on the service whose data is to be replaced"
+        "the restored service accepts writes, and is no longer paired with another region; if it \
+         needs a standby region, create a new one"
             .into()
     })
 }
