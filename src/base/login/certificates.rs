@@ -12,7 +12,7 @@ mod certificate;
 mod constraints;
 mod handshake;
 pub(crate) mod list;
-mod name;
+pub(crate) mod name;
 mod path;
 mod policies;
 mod revocations;

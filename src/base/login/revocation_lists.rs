@@ -4,20 +4,25 @@
 //! CA's new list lacks some of its earlier entries, those move to a list without a signature. Whole
 //! earlier lists would fill the setting within days, and nodes check no signature.
 //!
-//! Invariant: only [`remove`] returns a text that lacks one of the current revocations.
+//! Invariant: only [`remove`] and [`remove_before_adding`] return a text that lacks one of the
+//! current revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use x509_parser::asn1_rs::{Any, FromDer, Tag, ToDer};
+use x509_parser::asn1_rs::{Any, Tag, ToDer};
 use x509_parser::num_bigint::BigUint;
-use x509_parser::x509::X509Name;
 
 use pontoon_common::input;
 use pontoon_pem::Content;
 use pontoon_settings::DOCUMENT_LEN_MAX;
 
 use crate::certificates::list::{Entry, List};
+use crate::certificates::name::Name;
 use crate::certificates::{InvalidPem, Revocations};
+
+mod issuers;
+
+use issuers::Issuers;
 
 /// The CONFIG parameter that removes revocations. It is never stored.
 pub const REMOVE: &str = "tls-client-crl-remove";
@@ -38,13 +43,20 @@ pub enum InvalidChange {
     TooLarge,
     #[error(
         "line {0} is invalid; write a serial number in hexadecimal, optionally followed by its \
-         CA's common name, or * followed by that name"
+         CA's name, or * followed by that name"
     )]
     Syntax(usize),
     #[error("no revocation matches {0:?}; CONFIG GET tls-client-crl shows the current lists")]
     NotRevoked(String),
-    #[error("several CAs have revoked the serial number {0}; add the CA's common name after it")]
+    #[error("several CAs have revoked the serial number {0}; add the CA's name after it")]
     Ambiguous(String),
+    #[error("several CAs have the name {0:?}; write one of their whole names instead: {1:?}")]
+    AmbiguousName(String, Vec<String>),
+    #[error(
+        "the new value of tls-client-crl has no list of the CA {0:?}; check the file, or set \
+         {REMOVE} on its own to drop all revocations of that CA"
+    )]
+    NoReplacement(String),
 }
 
 /// Decodes PEM text to the DER of its lists.
@@ -142,59 +154,88 @@ pub fn add(current: &str, given: &str) -> Result<String, InvalidChange> {
 /// # Errors
 /// Fails if a line is invalid, names no revocation, or could mean those of several CAs.
 pub fn remove(current: &str, request: &str) -> Result<String, InvalidChange> {
+    remove_before_adding(current, request, None)
+}
+
+/// Like [`remove`], for a command that may go on to add the lists in `given`.
+///
+/// # Errors
+/// Also fails if `given` has no list of the CA in a line `* CA`, as after a failed download.
+pub fn remove_before_adding(
+    current: &str,
+    request: &str,
+    given: Option<&str>,
+) -> Result<String, InvalidChange> {
     if input::trim(request).is_empty() {
         return Ok(current.into());
     }
 
+    let replaced = given.map(issuers_in).transpose()?;
     let lists = decode(current)?;
     let lists = parse(&lists);
-    let mut by_name = BTreeMap::<String, Vec<Id<'_>>>::new();
-    let mut by_serial = BTreeMap::<BigUint, Vec<(String, Id<'_>)>>::new();
+    let mut issuers = Issuers::default();
+    let mut by_ca = BTreeMap::<usize, Vec<Id<'_>>>::new();
+    let mut by_serial = BTreeMap::<BigUint, Vec<(usize, Id<'_>)>>::new();
     for id @ (issuer, serial) in ids(&lists) {
-        let name = name_of(issuer).to_lowercase();
+        let ca = issuers.insert(issuer);
         let number = BigUint::from_bytes_be(serial);
-        by_name.entry(name.clone()).or_default().push(id);
-        by_serial.entry(number).or_default().push((name, id));
+        by_ca.entry(ca).or_default().push(id);
+        by_serial.entry(number).or_default().push((ca, id));
     }
 
     let mut removed = BTreeSet::new();
     let mut seen = BTreeSet::new();
     let lines = request.lines().map(input::trim).zip(1..);
     for (line, number) in lines.filter(|(line, _)| !line.is_empty()) {
-        let (serial, ca) = parse_line(line).ok_or(InvalidChange::Syntax(number))?;
-        let ca = ca.to_lowercase();
-        if !seen.insert((serial.clone(), ca.clone())) {
+        let not_revoked = || InvalidChange::NotRevoked(line.chars().take(200).collect());
+        let (serial, name) = parse_line(line).ok_or(InvalidChange::Syntax(number))?;
+        let ca = if name.is_empty() {
+            None
+        } else {
+            Some(issuers.find(name)?.ok_or_else(not_revoked)?)
+        };
+        if !seen.insert((serial.clone(), ca)) {
             continue;
         }
 
-        let matches = match serial {
-            None => by_name.get(&ca).cloned().unwrap_or_default(),
-            Some(serial) => {
-                let found = by_serial.get(&serial).map_or(&[][..], Vec::as_slice);
-                if ca.is_empty() && found.iter().any(|(name, _)| *name != found[0].0) {
-                    return Err(InvalidChange::Ambiguous(format!("{serial:x}")));
-                }
-                let own = found
-                    .iter()
-                    .filter(|(name, _)| ca.is_empty() || *name == ca);
-                own.map(|(_, id)| *id).collect()
+        let Some(serial) = serial else {
+            let ca = ca.ok_or(InvalidChange::Syntax(number))?;
+            if let Some(replaced) = &replaced {
+                issuers.check_replaced(ca, replaced)?;
             }
+            removed.extend(by_ca[&ca].iter().copied());
+            continue;
         };
-        if matches.is_empty() {
-            return Err(InvalidChange::NotRevoked(line.chars().take(200).collect()));
+
+        let found = by_serial.get(&serial).ok_or_else(not_revoked)?;
+        let ca = match ca {
+            Some(ca) => ca,
+            None if found.iter().all(|(own, _)| *own == found[0].0) => found[0].0,
+            None => return Err(InvalidChange::Ambiguous(format!("{serial:x}"))),
+        };
+        if !found.iter().any(|(own, _)| *own == ca) {
+            return Err(not_revoked());
         }
-        removed.extend(matches);
+        removed.extend(
+            found
+                .iter()
+                .filter(|(own, _)| *own == ca)
+                .map(|(_, id)| *id),
+        );
     }
     with_rest("", &lists, &removed, &BTreeSet::new())
 }
 
-/// A CA's common name, or its whole name if it has none.
-fn name_of(issuer: &[u8]) -> String {
-    let Ok((_, name)) = X509Name::from_der(issuer) else {
-        return String::new();
-    };
-    let common_name = name.iter_common_name().find_map(|name| name.as_str().ok());
-    common_name.map_or_else(|| name.to_string(), String::from)
+/// The CAs that have a list in `text`, or entries in an indirect list.
+fn issuers_in(text: &str) -> Result<BTreeSet<Name>, InvalidChange> {
+    let text = pontoon_pem::normalize(text.as_bytes(), Content::RevocationLists)?;
+    let lists = decode(&text)?;
+    let mut issuers = BTreeSet::new();
+    for list in parse(&lists) {
+        issuers.insert(list.issuer);
+        issuers.extend(list.entries.iter().map(|entry| entry.issuer));
+    }
+    Ok(issuers.into_iter().filter_map(Name::parse).collect())
 }
 
 /// Splits a line into its serial number, which is `None` for `*`, and its CA, which may be empty.

@@ -1,11 +1,15 @@
 //! Reads one certificate revocation list (RFC 5280, section 5).
 //!
-//! Invariant: a list is read with all of its entries, or not at all.
+//! Invariant: a list is read with all of its revocations, or not at all.
 
 use pontoon_pem::der::{self, Element, INTEGER, OCTET_STRING, OID, SEQUENCE};
 
 /// 2.5.29.29, with which an indirect list names the issuer of this and the following entries.
 const CERTIFICATE_ISSUER: &[u8] = &[0x55, 0x1d, 29];
+/// 2.5.29.21
+const REASON_CODE: &[u8] = &[0x55, 0x1d, 21];
+/// The encoded reason `removeFromCRL`, with which a delta list reports that a hold has ended.
+const REMOVE_FROM_CRL: &[u8] = &[0x0a, 1, 8];
 /// The tag of a directory name among general names.
 const DIRECTORY_NAME: u8 = 0xa4;
 
@@ -50,6 +54,11 @@ impl<'a> List<'a> {
             {
                 let mut names = der::sequence(names)?.into_iter();
                 issuer = names.find_map(|name| name.value(DIRECTORY_NAME))?;
+            }
+
+            let reason = fields.get(2).and_then(|all| extension(*all, REASON_CODE));
+            if reason == Some(REMOVE_FROM_CRL) {
+                continue;
             }
             list.entries.push(Entry {
                 issuer,

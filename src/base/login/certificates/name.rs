@@ -8,7 +8,7 @@ use unicode_normalization::UnicodeNormalization;
 use pontoon_pem::der::{self, Element, OID, SEQUENCE, SET};
 
 /// 2.5.4.3
-pub(super) const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+pub(crate) const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 /// 1.2.840.113549.1.9.1
 pub(super) const EMAIL_ADDRESS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
 
@@ -23,7 +23,7 @@ const BMP_STRING: u8 = 0x1e;
 
 /// A name in the form in which it is compared: a sequence of sorted sets of attributes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Name(Vec<Vec<Attribute>>);
+pub(crate) struct Name(Vec<Vec<Attribute>>);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Attribute {
@@ -39,7 +39,7 @@ enum Value {
 }
 
 impl Name {
-    pub(super) fn parse(bytes: &[u8]) -> Option<Name> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Name> {
         let mut sets = Vec::new();
         for set in attribute_sets(bytes)? {
             let attribute = |(id, value): (&[u8], Element<'_>)| Attribute {
@@ -86,7 +86,7 @@ fn attribute_sets(name: &[u8]) -> Option<Vec<Vec<RawAttribute<'_>>>> {
 
 /// The values of a name's attributes of the type `id`, as they are written. A value that is not a
 /// valid string is empty.
-pub(super) fn values(name: &[u8], id: &[u8]) -> Vec<String> {
+pub(crate) fn values(name: &[u8], id: &[u8]) -> Vec<String> {
     let attributes = attribute_sets(name).into_iter().flatten().flatten();
     let found = attributes.filter(|(own, _)| *own == id);
     found
@@ -118,7 +118,7 @@ fn decode(value: Element<'_>) -> Option<String> {
 }
 
 /// Applies the string preparation of RFC 4518, section 2.
-fn prepare(text: &str) -> String {
+pub(crate) fn prepare(text: &str) -> String {
     let mut folded = String::new();
     for character in text.chars().filter(|c| !is_ignored(*c)).nfkc() {
         // Going through the capital letter folds ß to ss, but must keep the dotless i apart from i.

@@ -3,7 +3,7 @@
 //! The lists' signatures and dates are not checked: whoever can set a list can also set the CAs,
 //! and a list that has become outdated must not lock every client out.
 //!
-//! Invariant: every entry of a list that is accepted takes effect.
+//! Invariant: every revocation in a list that is accepted takes effect.
 
 use std::collections::{HashMap, HashSet};
 

@@ -2,7 +2,7 @@
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+    IsCa, KeyIdMethod, KeyPair, RevocationReason, RevokedCertParams, date_time_ymd,
 };
 
 use super::*;
@@ -15,17 +15,32 @@ struct Ca(CertifiedIssuer<'static, KeyPair>);
 
 impl Ca {
     fn new(name: &str) -> Ca {
+        Ca::with_name(&[(DnType::CommonName, name)])
+    }
+
+    fn with_name(attributes: &[(DnType, &str)]) -> Ca {
         let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
+        params.distinguished_name.remove(DnType::CommonName);
+        for (kind, value) in attributes {
+            params.distinguished_name.push(kind.clone(), *value);
+        }
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Ca(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
     fn list(&self, serials: impl IntoIterator<Item = u64>) -> String {
+        self.list_with_reason(serials, None)
+    }
+
+    fn list_with_reason(
+        &self,
+        serials: impl IntoIterator<Item = u64>,
+        reason_code: Option<RevocationReason>,
+    ) -> String {
         let entry = |serial: u64| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: date_time_ymd(2020, 2, 3),
-            reason_code: None,
+            reason_code,
             invalidity_date: None,
         };
         let params = CertificateRevocationListParams {
@@ -150,5 +165,78 @@ fn a_removal_takes_only_what_it_names() {
     ] {
         let error = remove(&current, request).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+fn issuing_ca(organization: &str) -> Ca {
+    Ca::with_name(&[
+        (DnType::OrganizationName, organization),
+        (DnType::CommonName, "Issuing CA"),
+    ])
+}
+
+#[test]
+fn a_name_of_several_cas_is_refused_and_a_whole_name_selects_one() {
+    let one = issuing_ca("One");
+    let two = issuing_ca("Two");
+    let current = add(&one.list([2, 3]), &two.list([2, 4])).unwrap();
+
+    for request in ["* Issuing CA", "2 Issuing CA"] {
+        let error = remove(&current, request).unwrap_err().to_string();
+        assert!(error.contains("O=One, CN=Issuing CA"), "{error}");
+        assert!(error.contains("O=Two, CN=Issuing CA"), "{error}");
+    }
+    assert!(matches!(
+        remove(&current, "2"),
+        Err(InvalidChange::Ambiguous(_))
+    ));
+
+    let rest = remove(&current, "* O=Two, CN=Issuing CA").unwrap();
+    assert_eq!(one.revoked(&rest), [2, 3]);
+    assert!(two.revoked(&rest).is_empty());
+
+    let rest = remove(&current, "2 O=One, CN=Issuing CA").unwrap();
+    assert_eq!(one.revoked(&rest), [3]);
+    assert_eq!(two.revoked(&rest), [2, 4]);
+}
+
+#[test]
+fn a_replacement_needs_a_list_of_the_same_ca() {
+    let one = issuing_ca("One");
+    let current = one.list([2, 3]);
+    let replace = |given: &str| remove_before_adding(&current, "* Issuing CA", Some(given));
+
+    for given in [String::new(), issuing_ca("Two").list([2])] {
+        let error = replace(&given).unwrap_err().to_string();
+        assert!(error.contains("on its own"), "{error}");
+    }
+    for given in [one.list([]), one.list([3]), issuing_ca("ONE").list([3])] {
+        assert_eq!(replace(&given).unwrap(), "");
+    }
+
+    let rest = remove_before_adding(&current, "2 Issuing CA", Some("")).unwrap();
+    assert_eq!(one.revoked(&rest), [3]);
+}
+
+#[test]
+fn a_removal_ignores_letter_case_and_repeated_spaces() {
+    let ca = Ca::new("Acme  CA");
+    let current = add(&ca.list([2, 3]), &Ca::new("ACME CA").list([2, 4])).unwrap();
+
+    for request in ["2", "2 acme ca", "2 cn=Acme   CA"] {
+        let rest = remove(&current, request).unwrap();
+        assert_eq!(ca.revoked(&rest), [3, 4], "{request}");
+    }
+}
+
+#[test]
+fn an_entry_with_the_reason_remove_from_crl_neither_revokes_nor_removes() {
+    let ca = Ca::new("Ours");
+    let released = ca.list_with_reason([2, 3], Some(RevocationReason::RemoveFromCrl));
+    assert!(ca.revoked(&released).is_empty());
+
+    let held = ca.list_with_reason([2], Some(RevocationReason::CertificateHold));
+    for given in [format!("{released}\n{}", ca.list([])), released] {
+        assert_eq!(ca.revoked(&add(&held, &given).unwrap()), [2]);
     }
 }

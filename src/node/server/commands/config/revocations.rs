@@ -34,7 +34,8 @@ static PREPARED: Mutex<Option<(Change, Outcome)>> = Mutex::new(None);
 struct Change {
     current: String,
     removed: String,
-    added: String,
+    /// `None` if the command does not set `tls-client-crl`, which differs from an empty value.
+    added: Option<String>,
 }
 
 impl Change {
@@ -50,15 +51,17 @@ impl Change {
         Some(Change {
             current: current.unwrap_or_default(),
             removed: removed.unwrap_or_default(),
-            added: added.unwrap_or_default(),
+            added,
         })
     }
 
     /// The removal comes first, so that one command can replace a CA's revocations.
     fn compute(&self) -> Outcome {
-        let rest = revocation_lists::remove(&self.current, &self.removed);
+        let added = self.added.as_deref();
+        let rest = revocation_lists::remove_before_adding(&self.current, &self.removed, added);
         Arc::new(rest.map_err(|error| (REMOVE, error)).and_then(|rest| {
-            revocation_lists::add(&rest, &self.added).map_err(|error| (CLIENT_CRL, error))
+            revocation_lists::add(&rest, added.unwrap_or_default())
+                .map_err(|error| (CLIENT_CRL, error))
         }))
     }
 
@@ -93,7 +96,8 @@ pub(crate) fn is_pending(core: &EngineState, args: Args<'_>, starts: bool) -> bo
         return false;
     };
 
-    let len = change.current.len() + change.removed.len() + change.added.len();
+    let added_len = change.added.as_ref().map_or(0, String::len);
+    let len = change.current.len() + change.removed.len() + added_len;
     let is_pending = len >= PREPARED_LEN_MIN && change.prepared().is_none();
     if is_pending && starts {
         tokio::spawn(background::blocking(move || change.prepare()));
