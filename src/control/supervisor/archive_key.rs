@@ -1,7 +1,8 @@
 //! The master key of the archive in which a superseded source keeps its unreplicated writes.
 //!
 //! The key lies beside its archive, so an encrypted service encrypts it. It gets a data key of its
-//! own for that, in a directory that follows a change of the disk key as a retired node's disk does.
+//! own for that, in a directory that the supervisor keeps unlocked. Like a running node's disk, it
+//! therefore gets a new disk key even if the previous one is lost.
 //!
 //! Invariants: an encrypted service never writes the key unencrypted. The file is only ever replaced
 //! atomically, and by one with the same key.
@@ -9,10 +10,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 
 use pontoon_common::{fs, input};
 use pontoon_disk_key::file::{self, Cipher, HEADER_LEN};
-use pontoon_disk_key::{DataKey, MasterKey, Unlocked, key_for, unlock, unlock_existing};
+use pontoon_disk_key::{DataKey, Keys, MasterKey, Unlocked, Watcher};
+use pontoon_disk_key::{key_for, key_ids_of, unlock, unlock_existing};
 
 use crate::DiskKey;
 use crate::region::UNREPLICATED_KEY;
@@ -21,6 +24,18 @@ use crate::spec::{self, Spec};
 
 /// The directory with the data key that encrypts [`UNREPLICATED_KEY`], which is beside it.
 pub const DATA_KEY_DIR: &str = "unreplicated.disk";
+
+/// The encrypted key of the service that this process supervises.
+static FOLLOWED: Mutex<Option<Followed>> = Mutex::new(None);
+
+/// A data key that stays in memory, and follows `disk_key`.
+struct Followed {
+    /// The contents of the encrypted file, which differ for every data key.
+    contents: Vec<u8>,
+    disk_key: DiskKey,
+    unlocked: Unlocked,
+    _watcher: Watcher,
+}
 
 /// Lets this process read an encrypted key for as long as it exists.
 pub struct Access {
@@ -38,7 +53,8 @@ pub fn is_encrypted(file: &Path) -> bool {
     file.is_file() && std::fs::read(file).is_ok_and(|bytes| file::check_value_in(&bytes).is_some())
 }
 
-/// Creates the key of the cluster in `dir`, unless it has one. Blocks.
+/// Creates the key of the cluster in `dir`, unless it has one, and follows it as [`follow`] does.
+/// Blocks.
 ///
 /// # Errors
 /// Fails if the cluster's disk key is unavailable, or if the disk fails.
@@ -50,22 +66,111 @@ pub fn create(dir: &Path) -> anyhow::Result<()> {
 
     // A master key of backups has the same form as one of disks.
     let key = MasterKey::generate();
-    write(&file, &key, spec::require(dir)?.disk_key.as_ref())
+    let disk_key = spec::require(dir)?.disk_key;
+    match write(&file, &key, disk_key.as_ref())?.zip(disk_key) {
+        Some((unlocked, disk_key)) => watch(&file, unlocked, disk_key),
+        None => Ok(()),
+    }
 }
 
-fn write(file: &Path, key: &str, disk_key: Option<&DiskKey>) -> anyhow::Result<()> {
+/// Keeps the encrypted key of the service in `root` unlocked, so that it follows the service's disk
+/// key. The supervisor calls this regularly, and for only one service. Blocks.
+///
+/// # Errors
+/// Fails if the disk fails, or if a disk key that was just available no longer is.
+pub fn follow(root: &Path) -> anyhow::Result<()> {
+    let file = root.join(UNREPLICATED_KEY);
+    // A watcher would write its data key over that of a later archive.
+    if !is_followed(root) {
+        *FOLLOWED.lock() = None;
+    }
+    if !is_encrypted(&file) {
+        return Ok(());
+    }
+    let Some(disk_key) = spec::require(root)?.disk_key else {
+        return Ok(());
+    };
+
+    let held = FOLLOWED
+        .lock()
+        .as_ref()
+        .map(|held| (held.disk_key == disk_key, held.unlocked.clone()));
+    let unlocked = match held {
+        Some((true, _)) => return Ok(()),
+        Some((false, unlocked)) => unlocked,
+        None => {
+            // The cached keys spare a key service the attempts that cannot succeed.
+            let keys = disk_key.latest().and_then(Result::ok);
+            if keys.is_none_or(|keys| lacking_key_in(root, &keys).is_some()) {
+                return Ok(());
+            }
+            unlock_existing(&data_key_dir(&file), Some(&disk_key.source()))?
+        }
+    };
+
+    // The directory with the data key may be missing, and be put back later.
+    if !unlocked.is_encrypted() {
+        return Ok(());
+    }
+    watch(&file, unlocked, disk_key)
+}
+
+fn watch(file: &Path, unlocked: Unlocked, disk_key: DiskKey) -> anyhow::Result<()> {
+    let contents = std::fs::read(file).with_context(|| file.display().to_string())?;
+    let watcher = Watcher::start(unlocked.clone(), disk_key.source())?;
+    *FOLLOWED.lock() = Some(Followed {
+        contents,
+        disk_key,
+        unlocked,
+        _watcher: watcher,
+    });
+    Ok(())
+}
+
+/// Whether this process keeps the key of the cluster in `dir` unlocked.
+pub(crate) fn is_followed(dir: &Path) -> bool {
+    let is_same = |held: &Followed| match std::fs::read(dir.join(UNREPLICATED_KEY)) {
+        Ok(contents) => contents == held.contents,
+        // A passing failure must not discard what may be the last copy of the data key.
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    };
+    FOLLOWED.lock().as_ref().is_some_and(is_same)
+}
+
+/// The fingerprints of the disk keys that open the archive in `dir`, if the cluster's list of keys
+/// is readable and has none of them. Blocks.
+pub fn lacking_key(dir: &Path) -> Option<String> {
+    if !is_encrypted(&dir.join(UNREPLICATED_KEY)) {
+        return None;
+    }
+
+    let keys = spec::require(dir).ok()?.disk_key?.source().read().ok()?;
+    lacking_key_in(dir, &keys)
+}
+
+fn lacking_key_in(dir: &Path, keys: &Keys) -> Option<String> {
+    let ids = key_ids_of(&dir.join(DATA_KEY_DIR)).ok()??;
+    (!ids.is_opened_by(&keys.ids())).then(|| ids.alternatives())
+}
+
+/// Returns the unlocked directory of the data key, if there is one.
+fn write(file: &Path, key: &str, disk_key: Option<&DiskKey>) -> anyhow::Result<Option<Unlocked>> {
     let dir = data_key_dir(file);
     let Some(disk_key) = disk_key else {
         spec::replace(file, key.as_bytes(), true)?;
-        return unless_missing(std::fs::remove_dir_all(&dir), &dir);
+        *FOLLOWED.lock() = None;
+        unless_missing(std::fs::remove_dir_all(&dir), &dir)?;
+        return Ok(None);
     };
 
-    let _unlocked = unlock(&dir, Some(&disk_key.source()))?;
+    *FOLLOWED.lock() = None;
+    let unlocked = unlock(&dir, Some(&disk_key.source()))?;
     let data_key = unlocked_data_key(file)?;
     let header = file::new_header(&data_key);
     let mut encrypted = key.as_bytes().to_vec();
     Cipher::new(&data_key, &header).apply(HEADER_LEN as u64, &mut encrypted);
-    spec::replace(file, &[&header[..], &encrypted].concat(), true)
+    spec::replace(file, &[&header[..], &encrypted].concat(), true)?;
+    Ok(Some(unlocked))
 }
 
 fn unlocked_data_key(file: &Path) -> anyhow::Result<DataKey> {
@@ -150,7 +255,7 @@ pub fn is_mismatched(dir: &Path, spec: &Spec) -> bool {
 /// Fails if a disk key is unavailable, or if the disk fails.
 pub fn convert(dir: &Path, disk_key: Option<&DiskKey>) -> anyhow::Result<()> {
     let file = dir.join(UNREPLICATED_KEY);
-    let converted = read(&file).and_then(|key| write(&file, &key, disk_key));
+    let converted = read(&file).and_then(|key| write(&file, &key, disk_key).map(drop));
     converted.with_context(|| format!("cannot change the encryption of {}", file.display()))
 }
 

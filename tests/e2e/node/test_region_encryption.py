@@ -11,7 +11,7 @@ import subprocess
 import pytest
 from test_region_promotion import fork_unreplicated
 
-from disk_keys import disk_key, drop_previous_keys, marked_files, name, new_key, value
+from disk_keys import disk_key, drop_previous_keys, marked_files, name, new_key, replace_text, value
 from harness import BIN, pontoon, wait_for
 from ports import free_port
 from regions import cluster_id, dev, region, start_standby, wait_equal
@@ -69,6 +69,41 @@ def test_the_archive_of_unreplicated_writes_needs_the_disk_key(new_cluster, stac
     fork = fork_unreplicated(east, new_cluster, tmp_path / "fork")
     assert fork.client().get(name(1)) == value(1)
     assert marked_files(fork.dir) == []
+
+
+def test_every_archive_is_listed_and_survives_a_lost_key(new_cluster, stack, tmp_path):
+    key = tmp_path / "disk.key"
+    lost_id = disk_key("generate", key)
+    east = new_cluster("hobbyist", "--disk-key", key)
+    west, link = start_standby(stack, east, "hobbyist", "--disk-key", new_key(tmp_path / "w.key"))
+    supersede(east, west, link)
+    first = region(east)["fork_command"]
+
+    dev("promote", east)
+    wait_equal(east, west)
+    supersede(east, west, link)
+    status = region(east)
+    assert status["fork_command"] != first
+    assert (status["earlier_fork_commands"], status["archive_count"]) == ([first], 2)
+    assert first in pontoon("dev", "status", "--dir", east.dir).stdout
+
+    new_id = disk_key("generate", tmp_path / "next.key")
+    replace_text(key, (tmp_path / "next.key").read_text())
+
+    def has_new_key():
+        disks = dev("status", east)["encryption"]["disks"]
+        return all(d["key_id"] == new_id for d in disks if d["node"] == 0 or not d["retired"])
+
+    wait_for("the node and the archive to have the new key", has_new_key)
+    pontoon("disk-key", "retire", key, lost_id)
+    assert region(east)["archive_needs_key"] is None
+    fork = fork_unreplicated(east, new_cluster, tmp_path / "fork")
+    assert fork.client().get(name(1)) == value(1)
+
+    east.stop()
+    replace_text(key, new_key(tmp_path / "unrelated.key").read_text())
+    text = pontoon("dev", "status", "--dir", east.dir, check=False).stdout
+    assert f"needs the disk key {new_id}" in text and "backup restore" not in text
 
 
 @pytest.mark.long

@@ -170,7 +170,7 @@ pub fn rewrap_idle(dir: &Path, spec: &Spec, keys: &Keys) -> anyhow::Result<()> {
     for old in replaced::list_nested(dir)? {
         idle.extend(old.spec.nodes.iter().map(|node| data_of(&old.dir, node)));
     }
-    idle.extend(archive_key::disk(dir));
+    idle.extend(archive_key::disk(dir).filter(|_| !archive_key::is_followed(dir)));
     if !held(dir) && !read_processes(dir)?.values().any(Identity::is_running) {
         idle.extend(spec.nodes.iter().map(|node| data_of(dir, node)));
     }

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::inventory::Inventory;
-use pontoon_backup::{self as backup, events};
+use pontoon_backup::{self as backup, Repository, events};
 use pontoon_supervisor::replaced::ReplacedCluster;
 use pontoon_supervisor::self_exec::watched;
 use pontoon_supervisor::shards::dir_of;
@@ -73,6 +73,30 @@ impl Destination {
 
         let store = store.display().to_string();
         Ok(Destination { store, master_key })
+    }
+
+    /// Names the archives in the store, except those that are known to belong to a shard other than
+    /// the first. A restore finds those through the archive of the first shard.
+    pub(crate) async fn services(&self) -> anyhow::Result<Vec<String>> {
+        let all = Repository::services(&self.store).await?;
+        if all.len() <= 1 {
+            return Ok(all);
+        }
+        let Ok(master) = super::read_master_key(&self.master_key) else {
+            return Ok(all);
+        };
+
+        let mut services = Vec::new();
+        for name in all {
+            let shards = match Repository::open(&self.store, &master, &name, false).await {
+                Ok(repository) => backup::shards::read(&repository).await.ok().flatten(),
+                Err(_) => None,
+            };
+            if shards.is_none_or(|shards| shards[0] == name) {
+                services.push(name);
+            }
+        }
+        Ok(services)
     }
 
     /// Archives the log of the running shard in `dir`, after a full backup if that needs one.

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
 use pontoon_control::encryption::EncryptionStatus;
@@ -199,6 +199,11 @@ async fn pass(
     let shards = dirs.into_iter().flatten().filter_map(with_spec);
 
     let mut idle_result = Ok(None);
+    let owner = root.to_path_buf();
+    if let Err(error) = tokio::task::spawn_blocking(move || archive_key::follow(&owner)).await? {
+        idle_result = Err(error.context("cannot unlock the archive of unreplicated writes"));
+    }
+
     for (number, (spec, dir)) in (0..).zip(shards).filter(|(_, (spec, _))| uses_key(spec)) {
         // This comes first, because only the nodes name the key while encryption is turned off.
         if archive_key::is_mismatched(&dir, &spec) {
@@ -239,7 +244,10 @@ async fn pass(
         })
         .await??;
         if let Some(Err(error)) = rewrapped {
-            idle_result = Err(error.context("cannot change the key of a retired node's disk"));
+            idle_result = Err(anyhow!(
+                "cannot change the key of a retired node's disk: {error:#}; if that key is lost, \
+                 you can delete the data that needs it, such as the old nodes in replaced/"
+            ));
         }
         if let Some(old) = unarchived.into_iter().next().filter(|_| !has_console) {
             return delete_replaced(root, old).await.map(Some);

@@ -22,7 +22,7 @@ use pontoon_common::time::stamp;
 use pontoon_proto::RegionStatus;
 use pontoon_supervisor::region::{self, Invitation, last_role};
 use pontoon_supervisor::shards::{self, resize};
-use pontoon_supervisor::{Cluster, managed};
+use pontoon_supervisor::{Cluster, archive_key, managed};
 use pontoon_term::progress::{grouped, waited};
 
 use super::Target;
@@ -31,6 +31,8 @@ use crate::admin::TargetArgs;
 /// How long `status` waits for a primary that may hang.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How many archives of unreplicated writes `status` lists besides the newest.
+const LISTED_ARCHIVES_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
@@ -407,12 +409,7 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
 
     let (mut text, mut result) = match status {
         Some(status) if has_link || status.role != "none" => (describe(&status), document(&status)),
-        None if has_link => (
-            "region: unknown without a primary; if a standby's disks or their key are lost, run \
-             `pontoon dev resync`"
-                .into(),
-            json!({ "role": "unknown" }),
-        ),
+        None if has_link => (describe_last_role(dir), json!({ "role": "unknown" })),
         _ => return None,
     };
 
@@ -425,10 +422,56 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
         result["copy"] = json!(progress);
     }
     if let Some(command) = standby::fork_command(dir) {
-        text += &format!("\n  its data from before it last gave way can be forked: {command}");
+        let earlier = standby::earlier_fork_commands(dir).await;
+        let lacking_key = archive_key::lacking_key(dir);
+        text += &describe_archives(dir, &command, &earlier, lacking_key.as_deref());
         result["fork_command"] = json!(command);
+        result["earlier_fork_commands"] = json!(earlier[..earlier.len().min(LISTED_ARCHIVES_MAX)]);
+        result["archive_count"] = json!(earlier.len() + 1);
+        result["archive_needs_key"] = json!(lacking_key);
     }
     Some((text, result))
+}
+
+/// Describes a paired service whose primary cannot be asked.
+fn describe_last_role(dir: &Path) -> String {
+    let detail = match last_role::read(dir).map(|last| last.is_writable) {
+        Some(true) => "the service was last the source",
+        Some(false) => {
+            "the service was last the standby; if its disks or their key are lost, run \
+             `pontoon dev resync`"
+        }
+        None => "if a standby's disks or their key are lost, run `pontoon dev resync`",
+    };
+    format!("region: unknown without a primary; {detail}")
+}
+
+/// Lists the commands that fork the archives in `dir`, unless those need the `lacking_key`.
+fn describe_archives(
+    dir: &Path,
+    newest: &str,
+    earlier: &[String],
+    lacking_key: Option<&str>,
+) -> String {
+    let store = dir.join(region::UNREPLICATED_STORE);
+    let store = store.display();
+    if let Some(key_id) = lacking_key {
+        return format!(
+            "\n  warning: its data from before it gave way cannot be forked, because that needs \
+             the disk key {key_id}, which is not in the service's list of keys; add that key, or \
+             delete {store}* if it is lost"
+        );
+    }
+
+    let mut text = format!("\n  its data from before it last gave way can be forked: {newest}");
+    for command in earlier.iter().take(LISTED_ARCHIVES_MAX) {
+        text += &format!("\n  so can its data from an earlier time that it gave way: {command}");
+    }
+    if earlier.len() > LISTED_ARCHIVES_MAX {
+        let more = earlier.len() - LISTED_ARCHIVES_MAX;
+        text += &format!("\n  archives in {store} that are not listed here: {more}");
+    }
+    text
 }
 
 fn seconds(ms: u64) -> String {

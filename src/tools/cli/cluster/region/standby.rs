@@ -328,13 +328,35 @@ async fn archive_unreplicated(dir: &Path) -> anyhow::Result<()> {
 /// The command that forks the data which the cluster in `dir` had when it last gave way.
 pub(super) fn fork_command(dir: &Path) -> Option<String> {
     let cluster_id = std::fs::read_to_string(dir.join(UNREPLICATED_ID)).ok()?;
-    let store = Some(dir.join(UNREPLICATED_STORE)).filter(|store| store.exists())?;
-    Some(format!(
+    let has_store = dir.join(UNREPLICATED_STORE).exists();
+    has_store.then(|| fork_command_for(dir, &cluster_id))
+}
+
+/// The commands that fork the other archives in `dir`, in the order of their IDs.
+pub(super) async fn earlier_fork_commands(dir: &Path) -> Vec<String> {
+    let newest = std::fs::read_to_string(dir.join(UNREPLICATED_ID)).unwrap_or_default();
+    let store = dir.join(UNREPLICATED_STORE);
+    let listing = async {
+        let destination = Destination::local(&store, dir.join(UNREPLICATED_KEY))?;
+        destination.services().await
+    };
+    let mut ids = listing.await.unwrap_or_else(|error| {
+        eprintln!("warning: cannot list {}: {error:#}", store.display());
+        Vec::new()
+    });
+
+    ids.retain(|id| *id != newest);
+    ids.sort();
+    ids.iter().map(|id| fork_command_for(dir, id)).collect()
+}
+
+fn fork_command_for(dir: &Path, cluster_id: &str) -> String {
+    format!(
         "pontoon backup restore --store {} --master-key {} --service {cluster_id} --to DIR --port \
          PORT",
-        store.display(),
+        dir.join(UNREPLICATED_STORE).display(),
         dir.join(UNREPLICATED_KEY).display()
-    ))
+    )
 }
 
 /// What the supervisor of the cluster in `dir` is doing about a copy; empty if nothing.
