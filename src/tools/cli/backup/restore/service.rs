@@ -24,17 +24,6 @@ use super::super::shards::Printout;
 use super::super::{discard, rules};
 use super::{Job, NodeRestored, Outcome, RESTORE_GAP_MAX_MS, is_unused, pair, remove_leftovers};
 
-/// Replaces the advice to resync in `notes`, because a service without a link cannot do that.
-fn advise_new_standby(notes: &mut [String]) {
-    for note in notes {
-        if let Some((fact, _)) = note.split_once("; to pair them again") {
-            *note = format!(
-                "{fact}; to give it a standby, start a new service with `pontoon dev --standby-of`"
-            );
-        }
-    }
-}
-
 /// What a restore writes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
@@ -371,11 +360,7 @@ impl Restore<'_> {
             cluster.become_restored(loaded.node, &loaded.cluster_id)?;
         }
 
-        let ((restored, mut installed, inventory), _) = loaded.restored;
-        if !supervisor::region::link_path(self.root).exists() {
-            advise_new_standby(&mut installed.notes);
-        }
-
+        let ((restored, installed, inventory), _) = loaded.restored;
         let saved = SavedRules::installed(
             &loaded.cluster_id,
             restored.term,
