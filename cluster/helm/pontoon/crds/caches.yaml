@@ -1334,8 +1334,8 @@ spec:
                     type: string
                   tlsClientCrl:
                     description: >-
-                      Certificate revocation lists of those CAs, in PEM; a revoked certificate's
-                      connections are closed.
+                      Certificate revocation lists of those CAs, in PEM. A new value adds to the
+                      earlier revocations, and a revoked certificate's connections are closed.
                     maxLength: 262144
                     type: string
                   tokenRules:
