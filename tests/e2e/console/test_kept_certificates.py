@@ -5,7 +5,7 @@ import pytest
 from test_logins import Logins
 from test_standby_regions import Side, create_standby, wait_following
 
-from harness import pontoon, stop_process
+from harness import pontoon, stop_process, wait_for
 from logins import Ca
 from opentofu import Workspace, service_ids, tofu_binary
 
@@ -81,6 +81,7 @@ def test_the_ca_key_is_encrypted_and_the_master_key_can_be_rotated(new_console, 
     first, revoked = issue_two(logins)
     assert stored_keys(console) == []
 
+    wait_for("the archive", lambda: any(console.dir.glob("archive/*/copy/key")))
     stop_process(console.process)
     old, new = console.dir / "master.key", tmp_path / "new.key"
     pontoon("backup", "keygen", "--out", new)

@@ -1,14 +1,12 @@
 """Revocations accumulate in `tls-client-crl`, until an administrator removes one."""
 
-import json
-
 import pytest
 import redis
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from test_client_certificates import add_users, enable, user_at
 
-from harness import pontoon
+from harness import REPOSITORY, pontoon
 from logins import DAY, PEM, Ca, in_seconds
 from resp import CLOSED
 from shards import Sharded
@@ -65,12 +63,8 @@ def test_a_restore_keeps_revocations_or_is_refused(new_cluster, backup, tmp_path
     valid, revoked = ca.issue("app"), ca.issue("app")
     backup("create", "--dir", cluster.dir)
 
-    cluster_id, term, index, *tables = client.execute_command("DEBUG", "RULES")
-    words = [[word.hex() for word in table] for table in tables]
-    users, settings = (list(zip(table[::2], table[1::2], strict=True)) for table in words)
-    rules = {"version": 1, "cluster": cluster_id.decode(), "term": term, "index": index}
-    rules |= {"users": users, "settings": settings, "partial": False, "report": None}
-    (older := tmp_path / "rules.json").write_text(json.dumps(rules))
+    # These rules have no revocations.
+    older = REPOSITORY / "tests/e2e/releases/e7130be9/rules.json"
     client.config_set("tls-client-crl", ca.revoke(revoked))
 
     cluster.stop()

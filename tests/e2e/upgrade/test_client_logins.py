@@ -3,6 +3,7 @@
 from unittest import mock
 
 import pytest
+import redis
 
 import harness
 from harness import BIN, stop_process
@@ -31,6 +32,13 @@ def test_the_console_encrypts_the_key_that_it_finds(new_console, tmp_path):
     def revoke(file):
         assert console.api("DELETE", f"{path}/client-certificates/{file.name}")[0] == 204
 
+    def user_of(file):
+        """A console's service refuses ACL WHOAMI."""
+        try:
+            return service.client(password=None, ssl_certfile=file).client_info()["user"]
+        except redis.ConnectionError:
+            return CLOSED
+
     def has_key():
         return any(b"PRIVATE KEY" in file.read_bytes() for file in console.dir.glob("console.db*"))
 
@@ -49,8 +57,7 @@ def test_the_console_encrypts_the_key_that_it_finds(new_console, tmp_path):
         "PATCH", f"{path}/settings", {"settings": {"tls-client-crl": ""}}
     )
     assert status == 200
-    users = [whoami(service.port(), service.status()["ca"], file) for file in certificates]
-    assert users == [CLOSED, CLOSED, "default", "default"]
+    assert [user_of(file) for file in certificates] == [CLOSED, CLOSED, "default", "default"]
     (cas,) = (setting["value"] for setting in settings if setting["name"] == "tls-client-ca")
     assert cas.count("BEGIN CERTIFICATE") == 1
 
