@@ -81,7 +81,7 @@ def test_the_ca_key_is_encrypted_and_the_master_key_can_be_rotated(new_console, 
     first, revoked = issue_two(logins)
     assert stored_keys(console) == []
 
-    wait_for("the archive", lambda: any(console.dir.glob("archive/*/copy/key")))
+    wait_for("both copies of a key", lambda: len(list(console.dir.glob("archive/**/key"))) >= 2)
     stop_process(console.process)
     old, new = console.dir / "master.key", tmp_path / "new.key"
     pontoon("backup", "keygen", "--out", new)
