@@ -35,7 +35,7 @@ impl<'a> Candidates<'a> {
             comparisons: 0,
         };
 
-        // A self-signed certificate can be pinned, by configuring it in the place of a CA.
+        // A self-signed certificate can be pinned by configuring it instead of a CA.
         let is_pinned = self.configured.iter().any(|own| own.signed == leaf.signed);
         if is_pinned && leaf.is_self_signed() {
             search.check()?;
