@@ -70,7 +70,7 @@ def appended(service, name):
     return [int(number) for number in first]
 
 
-def keep_appending(services, name, stop):
+def keep_appending(services, name, stop, is_shrinking):
     """Appends in whichever region accepts it. Returns the acknowledged numbers."""
     clients = [service.client() for service in services]
     acknowledged = []
@@ -84,14 +84,21 @@ def keep_appending(services, name, stop):
             assert re.search("READONLY|read only|TRYAGAIN", str(error)), error
             clients.reverse()
             time.sleep(0.005)
+        except redis.ConnectionError:
+            # A removed shard closes its connections, after it has answered every request that ran.
+            # This transaction must therefore be absent from the lists.
+            if not is_shrinking():
+                raise
 
 
-def start_appending(stack, services, names):
+def start_appending(stack, services, names, is_shrinking=lambda: False):
     """Returns a function that stops the writers, and returns what each has had acknowledged."""
     pool = stack.enter_context(ThreadPoolExecutor())
     stop = Event()
     stack.callback(stop.set)
-    writers = {name: pool.submit(keep_appending, services, name, stop) for name in names}
+    writers = {
+        name: pool.submit(keep_appending, services, name, stop, is_shrinking) for name in names
+    }
 
     def finish():
         stop.set()
@@ -191,10 +198,12 @@ def test_a_standby_follows_each_change_of_the_shards(launch, stack, flags):
     for key in KEYS:
         datasets.fill(east.client(), f"{{{key}}}")
     first_id = cluster_id(west)
-    finish = start_appending(stack, [east, west], "x")
+    shrinking = Event()
+    finish = start_appending(stack, [east, west], "x", shrinking.is_set)
 
     east.reshard(3, "--force")
     dev("promote", west)
+    shrinking.set()
     dev("reshard", west, 1)
     acknowledged = finish()
 
@@ -212,7 +221,7 @@ def test_a_forced_promotion_during_a_resharding_keeps_every_slot(launch, stack, 
     for batch in range(100):
         east.client().mset({f"{batch}:{number}": "x" * 200 for number in range(1000)})
     wait_equal(east, west)
-    finish = start_appending(stack, [east], "xy")
+    finish = start_appending(stack, [east], "xy", lambda: goal < count)
 
     def version(service):
         return service.client().info("cluster").get("cluster_slots_version", 0)
