@@ -1,0 +1,15 @@
+{{- /* Keeps a majority of three nodes running, and lets the machine of a single node be drained. */ -}}
+{{- $budget := .Values.master.pdb -}}
+{{- if $budget.create -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "pontoon-redis.metadata" (list . "-master") | nindent 2 }}
+spec:
+  {{- if $budget.minAvailable }}
+  minAvailable: {{ $budget.minAvailable }}
+  {{- else }}
+  maxUnavailable: {{ eq (toString $budget.maxUnavailable) "0" | ternary 0 ($budget.maxUnavailable | default 1) }}
+  {{- end }}
+  selector:
+    matchLabels: {{- include "pontoon-redis.selector" . | nindent 6 }}
+{{- end }}

@@ -1,0 +1,222 @@
+# The chart's settings. Except for replicaCount and group, they have the names that Bitnami's Redis
+# chart uses. Unknown values are accepted; templates/checks.yaml lists those that are refused.
+# docs/server-chart.md is the manual.
+
+global:
+  imageRegistry: ""
+  imagePullSecrets: []
+  # storageClass overrides master.persistence.storageClass, and defaultStorageClass yields to it.
+  storageClass: ""
+  defaultStorageClass: ""
+  redis:
+    # Overrides auth.password.
+    password: ""
+  compatibility:
+    openshift:
+      # Leaves the user and group IDs to OpenShift. auto, force or disabled.
+      adaptSecurityContext: auto
+
+# The Dockerfile's target `server`. Build it and push it to your own registry.
+image:
+  registry: ""
+  repository: pontoon-server
+  # The default is the chart's appVersion.
+  tag: ""
+  digest: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# 1 or 3. By default, the architecture decides.
+replicaCount: null
+# standalone means one node. replication means three, and adds the Service NAME-replicas.
+architecture: standalone
+
+group:
+  # The nodes derive their certificates from a secret, which must never change. Helm generates it
+  # and finds it again at each upgrade. A tool that only runs `helm template`, such as Argo CD,
+  # cannot find it, and needs the name of a Secret with 32 or more random characters here.
+  existingSecret: ""
+  existingSecretKey: group-secret
+  # The number of pods that are members; by default, all. Set it to 1 before lowering replicaCount.
+  members: null
+  # The token that a node logs when the volumes of the majority are lost.
+  recover: ""
+
+nameOverride: ""
+fullnameOverride: ""
+namespaceOverride: ""
+clusterDomain: cluster.local
+commonLabels: {}
+commonAnnotations: {}
+secretAnnotations: {}
+# Further objects to install.
+extraDeploy: []
+
+auth:
+  enabled: true
+  # By default, Helm generates a password and keeps it across upgrades.
+  password: ""
+  existingSecret: ""
+  existingSecretPasswordKey: ""
+
+# Redis directives. A volume from Bitnami's chart has its data in append-only files.
+commonConfiguration: |-
+  appendonly yes
+  save ""
+# A ConfigMap whose keys redis.conf and master.conf replace commonConfiguration and
+# master.configuration.
+existingConfigmap: ""
+
+tls:
+  enabled: false
+  # Requires a certificate from every client.
+  authClients: true
+  existingSecret: ""
+  certFilename: tls.crt
+  certKeyFilename: tls.key
+  certCAFilename: ca.crt
+
+networkPolicy:
+  # By default, there is a policy only if another value in this section needs one.
+  enabled: null
+  # If false, clients need the label NAME-client: "true", or must match the two selectors below.
+  allowExternal: true
+  ingressNSMatchLabels: {}
+  ingressNSPodMatchLabels: {}
+  # If false, the pods can reach only DNS and each other.
+  allowExternalEgress: true
+  extraIngress: []
+  extraEgress: []
+
+# These settings apply to every pod, because any of them can become the primary.
+master:
+  configuration: ""
+  extraFlags: []
+  disableCommands: [FLUSHDB, FLUSHALL]
+  containerPorts:
+    # The peer port is this port plus 10000.
+    redis: 6379
+
+  persistence:
+    enabled: true
+    path: /data
+    subPath: ""
+    subPathExpr: ""
+    # "-" selects volumes without a class.
+    storageClass: ""
+    accessModes: [ReadWriteOnce]
+    size: 8Gi
+    labels: {}
+    annotations: {}
+    selector: {}
+    dataSource: {}
+    existingClaim: ""
+    # These two describe the emptyDir volume that is used without persistence.
+    medium: ""
+    sizeLimit: ""
+  persistentVolumeClaimRetentionPolicy:
+    enabled: false
+    whenScaled: Retain
+    whenDeleted: Retain
+
+  service:
+    type: ClusterIP
+    ports:
+      redis: 6379
+    portNames:
+      redis: tcp-redis
+    nodePorts:
+      redis: ""
+    annotations: {}
+    clusterIP: ""
+    externalIPs: []
+    externalTrafficPolicy: ""
+    internalTrafficPolicy: ""
+    loadBalancerClass: ""
+    loadBalancerIP: ""
+    loadBalancerSourceRanges: []
+    sessionAffinity: ""
+    sessionAffinityConfig: {}
+    extraPorts: []
+
+  pdb:
+    create: true
+    # Without either of these, one pod may be unavailable.
+    minAvailable: ""
+    maxUnavailable: ""
+
+  # By default, a pod requests 100m of CPU and 128Mi of memory, and has no limits.
+  resources: {}
+
+  # Bitnami's chart uses the ID 1001, so its volumes need no new owner.
+  podSecurityContext:
+    enabled: true
+    fsGroup: 1001
+  containerSecurityContext:
+    enabled: true
+    runAsUser: 1001
+    runAsGroup: 1001
+    runAsNonRoot: true
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities:
+      drop: [ALL]
+    seccompProfile:
+      type: RuntimeDefault
+
+  # The server accepts connections while it loads, so a long start does not fail this probe.
+  livenessProbe:
+    enabled: true
+    initialDelaySeconds: 10
+    periodSeconds: 10
+    timeoutSeconds: 5
+    failureThreshold: 6
+  readinessProbe:
+    enabled: true
+    periodSeconds: 3
+    timeoutSeconds: 3
+    failureThreshold: 3
+  customLivenessProbe: {}
+  customReadinessProbe: {}
+  customStartupProbe: {}
+
+  # A clean stop writes Redis's files, which takes as long as a save.
+  terminationGracePeriodSeconds: 300
+  updateStrategy:
+    type: RollingUpdate
+  minReadySeconds: 0
+
+  # soft prefers a machine for each pod, and hard requires one. affinity replaces both presets.
+  podAntiAffinityPreset: soft
+  nodeAffinityPreset:
+    type: ""
+    key: ""
+    values: []
+  affinity: {}
+  nodeSelector: {}
+  tolerations: []
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  runtimeClassName: ""
+  schedulerName: ""
+
+  # The chart creates no account, because the pods do not use the Kubernetes API. To use an existing
+  # account, set its name, and set create to false.
+  serviceAccount:
+    create: true
+    name: ""
+  automountServiceAccountToken: false
+
+  podLabels: {}
+  podAnnotations: {}
+  hostAliases: []
+  dnsPolicy: ""
+  dnsConfig: {}
+  lifecycleHooks: {}
+  extraEnvVars: []
+  extraEnvVarsCM: ""
+  extraEnvVarsSecret: ""
+  extraVolumes: []
+  extraVolumeMounts: []
+  initContainers: []
+  sidecars: []
