@@ -16,7 +16,8 @@ from .sites import TIMEOUT
 
 # A source counts as writable after this many writes.
 PROOF_WRITES = 5
-WRONG_KEY = re.compile("the disk key is wrong")
+# A console that starts reports each node's last failure as an event, before the node tries again.
+WRONG_KEY = re.compile("^(?!.*::events: ).*the disk key is wrong")
 
 
 class Pair:
