@@ -69,6 +69,13 @@ pub fn gateway_capacity() -> usize {
         .min(crate::limits::GATEWAY_CONNECTIONS_MAX)
 }
 
+/// The number of file descriptors that a node leaves to its clients. It keeps `FILES_RESERVED` for
+/// itself, or half of a very low limit.
+pub fn client_files() -> u64 {
+    let limit = open_files_limit();
+    limit - crate::limits::FILES_RESERVED.min(limit / 2)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

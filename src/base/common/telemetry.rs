@@ -5,15 +5,18 @@
 //!   `CONFIG SET loglevel` overrides it.
 //! - A line that cannot be written (a full disk, a closed pipe) is dropped, and the process
 //!   continues. Failed writes to a log file are reported on standard error.
-//! - Standard output is reserved for a command's result.
+//! - Standard output is reserved for a command's result, except in a server that stands in for
+//!   Redis.
 
 pub mod file;
 mod old_targets;
+mod redis_format;
 
 use std::io::{IsTerminal, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
+use anyhow::{Context as _, anyhow};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
@@ -152,13 +155,8 @@ impl<'writer> FormatFields<'writer> for PrintableFields {
 /// # Errors
 /// Returns a message for the user if the filter is invalid or the log file cannot be opened.
 pub fn start(format: Format, level: &str, log_file: Option<&Path>) -> Result<(), String> {
-    let text = std::env::var(FILTER).ok().filter(|t| !t.trim().is_empty());
-    let text = text.as_deref().unwrap_or(level);
-    let filter = build_filter(text).map_err(|e| {
-        format!(
-            "invalid log filter {FILTER}={text} ({e}); examples: info, or warn,pontoon_raft=debug"
-        )
-    })?;
+    let (text, filter) = initial_filter(level).map_err(|error| error.to_string())?;
+    let text = text.as_str();
 
     let colour = log_file.is_none() && std::io::stderr().is_terminal();
     let writer = match log_file {
@@ -195,14 +193,57 @@ pub fn start(format: Format, level: &str, log_file: Option<&Path>) -> Result<(),
     if let Ok(level) = started {
         let _ = LEVEL.set(level);
     }
+    log_panics();
+    Ok(())
+}
 
+/// Like [`start`], but writes lines in Redis's format, to standard output or to `log_file`. The
+/// file is not rotated.
+///
+/// # Errors
+/// Fails if the filter is invalid or the log file cannot be opened.
+pub fn start_like_redis(level: &str, log_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let (text, filter) = initial_filter(level)?;
+    if let Some(path) = &log_file {
+        redis_format::open_for_appending(path)
+            .with_context(|| format!("cannot open the log file {}", path.display()))?;
+    }
+
+    let builder = tracing_subscriber::fmt()
+        .log_internal_errors(false)
+        .with_env_filter(filter)
+        .with_writer(move || Redacted(redis_format::destination(log_file.as_deref())))
+        .fmt_fields(PrintableFields)
+        .with_ansi(false)
+        .event_format(redis_format::RedisFormat)
+        .with_filter_reloading();
+    let level = LevelControl::new(&text, builder.reload_handle());
+    if builder.try_init().is_ok() {
+        let _ = LEVEL.set(level);
+    }
+    log_panics();
+    Ok(())
+}
+
+/// Returns the text and the filter of `PONTOON_LOG`, or else of `level`.
+fn initial_filter(level: &str) -> anyhow::Result<(String, EnvFilter)> {
+    let text = std::env::var(FILTER).ok().filter(|t| !t.trim().is_empty());
+    let text = text.unwrap_or_else(|| level.into());
+    let filter = build_filter(&text).map_err(|e| {
+        anyhow!(
+            "invalid log filter {FILTER}={text} ({e}); examples: info, or warn,pontoon_raft=debug"
+        )
+    })?;
+    Ok((text, filter))
+}
+
+fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!(%panic, "a thread panicked");
         // Also report on standard error, so that the parent process sees the panic when logs go to
         // a file.
         let _ = writeln!(std::io::stderr(), "{panic}");
     }));
-    Ok(())
 }
 
 #[cfg(test)]

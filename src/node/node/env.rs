@@ -18,7 +18,7 @@ use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
 use pontoon_region::Region;
 use pontoon_region::connector::Connector;
-use pontoon_server::listener::{Pool, limit_while_replicated};
+use pontoon_server::listener::{Pool, limit_while_replicated, start_pool};
 use pontoon_server::{Server, handoff, shards, tls_policy};
 use pontoon_store::{Backend, Rocks};
 use pontoon_wal::disk::{self, Disk};
@@ -160,17 +160,7 @@ impl Env for SystemEnv {
                 cert: config.tls_cert.clone(),
                 key: config.tls_key.clone(),
             };
-            let certificate = tls::client::Certificate::open(pair.clone())?;
-            let listener = tls_policy::Listener::new(config.client_addr.ip(), pair, &certificate)?;
-            server.live.tls.set_listener(listener);
-            pontoon_server::logins::spawn_tasks(server, crate::issuer_keys::fetch);
-            tls::files::watch(&certificate, tls::files::POLL_EVERY);
-
-            let acceptor = tokio_rustls::TlsAcceptor::from(certificate.server_config()?);
-            // Without standbys, Raft leaves its core to a second client thread.
-            let threads = config.client_threads().max(config.threads().min(2));
-            let mut pool = Pool::start(threads, server.clone(), acceptor)?;
-            limit_while_replicated(&mut pool, config.client_threads());
+            let pool = start_client_threads(config, server, Some(pair))?;
             let _ = self.shards.set(shards::receiver(server, pool.clone()));
 
             let tcp = bind(config.client_addr)?;
@@ -188,6 +178,32 @@ impl Env for SystemEnv {
             Ok(pool)
         })
     }
+}
+
+/// Starts the threads that serve clients. They accept TLS only if there is a certificate.
+///
+/// # Errors
+/// Fails if the certificate is unusable, or a thread cannot be started.
+pub fn start_client_threads(
+    config: &config::Node,
+    server: &Arc<Server>,
+    pair: Option<tls::files::Pair>,
+) -> anyhow::Result<Pool> {
+    let mut acceptor = None;
+    if let Some(pair) = pair {
+        let certificate = tls::client::Certificate::open(pair.clone())?;
+        let listener = tls_policy::Listener::new(config.client_addr.ip(), pair, &certificate)?;
+        server.live.tls.set_listener(listener);
+        tls::files::watch(&certificate, tls::files::POLL_EVERY);
+        acceptor = Some(certificate.server_config()?.into());
+    }
+    pontoon_server::logins::spawn_tasks(server, crate::issuer_keys::fetch);
+
+    // Without standbys, Raft leaves its core to a second client thread.
+    let threads = config.client_threads().max(config.threads().min(2));
+    let mut pool = start_pool(threads, server, acceptor)?;
+    limit_while_replicated(&mut pool, config.client_threads());
+    Ok(pool)
 }
 
 /// Opens a client listener whose backlog is large enough for a burst of connections.

@@ -23,6 +23,7 @@ mod server;
 pub mod stopped;
 mod storage;
 pub mod verify;
+pub mod volatile;
 
 use anyhow::Context as _;
 

@@ -61,7 +61,9 @@ pub(crate) fn create(
         reload: {
             let group = group.clone();
             Arc::new(move || {
-                let group = group.get().ok_or("the node has not started yet")?;
+                let group = group
+                    .get()
+                    .ok_or("the node has no store, or has not started yet")?;
                 group.start_reload();
                 Ok(())
             })

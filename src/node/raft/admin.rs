@@ -700,3 +700,23 @@ impl Admin for Service {
 pub fn members(list: impl IntoIterator<Item = (NodeId, Member)>) -> BTreeMap<NodeId, Member> {
     list.into_iter().collect()
 }
+
+/// Records new addresses for a member.
+///
+/// # Errors
+/// Fails if this node is not the primary, or `node` is not a member.
+pub async fn set_addresses(service: &Service, node: AddRequest) -> Result<(), Status> {
+    service.require_leader()?;
+    let Some((old, _)) = service.member(node.id) else {
+        return Err(refused(format!("node {} is not a member", node.id)));
+    };
+
+    let member = Member {
+        peer_addr: node.peer_addr,
+        client_addr: node.client_addr,
+        announced: node.announced,
+        data: old.data,
+    };
+    let change = ChangeMembers::SetNodes(BTreeMap::from([(node.id, member)]));
+    service.change(change).await.map(drop)
+}

@@ -51,7 +51,7 @@ use pontoon_engine::{EngineState, Role, region};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::session::{Attempts, Multi};
-use super::{Server, Session, authorize, commands, replicaof, scripts, shards};
+use super::{Server, Session, authorize, commands, dropin, replicaof, scripts, shards};
 use crate::limits::QUEUED_COMMANDS_MAX;
 
 /// The error of a write while the disk is full.
@@ -594,6 +594,12 @@ pub fn check_restricted(
     if session.login.is_admin || !is_restricted(server, spec) {
         return None;
     }
+    if let Some(process) = dropin::process_of(server)
+        && server.live.restricted.contains(spec)
+    {
+        return dropin::refusal(process, session, spec, args);
+    }
+
     session.last_command = spec.full_name;
     authorize::log_denied_command(server, core, session, spec, args, Denied::COMMAND);
 

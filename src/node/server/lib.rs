@@ -22,6 +22,7 @@ pub mod commands;
 pub mod compat;
 pub mod conn;
 pub mod dispatch;
+pub mod dropin;
 pub mod durability;
 pub mod endpoints;
 mod engine_events;

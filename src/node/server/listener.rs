@@ -1,5 +1,7 @@
 //! Accepting clients: TLS handshakes and admission, on the threads that then serve the connections.
 
+mod unix;
+
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
@@ -15,11 +17,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsAcceptor};
 
-use pontoon_common::limits::{
-    CLIENTS_RESERVED, FILES_RESERVED, HANDSHAKE_SECONDS_MAX, THREAD_STACK_LEN,
-};
+use pontoon_common::limits::{CLIENTS_RESERVED, HANDSHAKE_SECONDS_MAX, THREAD_STACK_LEN};
 use pontoon_common::memory::pressure;
-use pontoon_common::rlimit::open_files_limit;
+use pontoon_common::rlimit::client_files;
 use pontoon_net::guests::OFFERS_PORT;
 use pontoon_net::region_link;
 use pontoon_net::socket::{Metered, Registration, tune};
@@ -37,10 +37,14 @@ use crate::endpoints::Endpoints;
 use crate::limits::HANDSHAKES_MAX;
 use crate::logins::certificates::{self, Handshake, Policy};
 use crate::shards::guests;
-use crate::{http, memory_guard};
+use crate::{dropin, http, memory_guard};
+pub use unix::accept_unix;
 
 /// The reply to a client that exceeds maxclients.
 pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// How long a refused client has to read the reason.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Counts an open client socket toward the open file limit until it is dropped.
 pub type ConnectionPermit = OwnedSemaphorePermit;
@@ -57,7 +61,7 @@ pub enum Job {
     Relayed(Box<Relayed>),
     /// A background task; see [`Pool::run`].
     Task(Pin<Box<dyn Future<Output = ()> + Send>>),
-    /// A simulated client.
+    /// A simulated client, or one of a Unix socket.
     Piped(Stream, SocketAddr),
 }
 
@@ -102,37 +106,14 @@ impl Worker {
 /// descriptors reserved for the node. Sockets need a limit because anyone can open one, and a node
 /// without free descriptors cannot write its log.
 fn sockets() -> Arc<Semaphore> {
-    let files = open_files_limit().saturating_sub(FILES_RESERVED);
-    let files = usize::try_from(files.max(CLIENTS_RESERVED)).unwrap_or(usize::MAX);
+    let files = usize::try_from(client_files().max(CLIENTS_RESERVED)).unwrap_or(usize::MAX);
     Arc::new(Semaphore::new(files.min(Semaphore::MAX_PERMITS)))
 }
 
 impl Pool {
     /// Starts the threads.
     pub fn start(threads: usize, server: Arc<Server>, tls: TlsAcceptor) -> std::io::Result<Pool> {
-        let mut workers = Vec::new();
-        for i in 0..threads.max(1) {
-            // The channel can be unbounded: it carries connections, whose number is already limited
-            // by the permits for sockets and forwarded sessions.
-            let (tx, rx) = mpsc::unbounded_channel();
-            let server = server.clone();
-            let tls = tls.clone();
-            // The runtime's blocking threads run the slow queries of its connections.
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .thread_name("queries")
-                .thread_stack_size(THREAD_STACK_LEN)
-                .enable_all()
-                .build()?;
-            std::thread::Builder::new()
-                .name(format!("clients-{i}"))
-                .stack_size(THREAD_STACK_LEN)
-                .spawn(move || {
-                    let local = tokio::task::LocalSet::new();
-                    local.block_on(&runtime, run_worker(rx, server, Some(tls)));
-                })?;
-            workers.push(Worker::new(tx));
-        }
-        Ok(Pool::of(workers, &server))
+        start_pool(threads, &server, Some(tls))
     }
 
     fn of(workers: Vec<Worker>, server: &Server) -> Pool {
@@ -189,6 +170,37 @@ impl Pool {
             }
         }
     }
+}
+
+/// Like [`Pool::start`]. Without `tls`, the threads serve only unencrypted clients.
+pub fn start_pool(
+    threads: usize,
+    server: &Arc<Server>,
+    tls: Option<TlsAcceptor>,
+) -> std::io::Result<Pool> {
+    let mut workers = Vec::new();
+    for i in 0..threads.max(1) {
+        // The channel can be unbounded: it carries connections, whose number is already limited
+        // by the permits for sockets and forwarded sessions.
+        let (tx, rx) = mpsc::unbounded_channel();
+        let server = server.clone();
+        let tls = tls.clone();
+        // The runtime's blocking threads run the slow queries of its connections.
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .thread_name("queries")
+            .thread_stack_size(THREAD_STACK_LEN)
+            .enable_all()
+            .build()?;
+        std::thread::Builder::new()
+            .name(format!("clients-{i}"))
+            .stack_size(THREAD_STACK_LEN)
+            .spawn(move || {
+                let local = tokio::task::LocalSet::new();
+                local.block_on(&runtime, run_worker(rx, server, tls));
+            })?;
+        workers.push(Worker::new(tx));
+    }
+    Ok(Pool::of(workers, server))
 }
 
 /// Assigns new connections to only the first `threads` threads while the cluster has other data
@@ -313,10 +325,13 @@ async fn serve(
 ) {
     match job {
         Job::Task(task) => task.await,
-        Job::Piped(stream, addr) => {
+        Job::Piped(mut stream, addr) => {
+            if !is_moved(stream.rehome()) {
+                return;
+            }
             let origin = Origin {
                 addr,
-                laddr: String::new(),
+                laddr: dropin::unix_address(&server).unwrap_or_default(),
                 fd: -1,
                 tls_version: None,
                 handshake: None,
@@ -524,18 +539,38 @@ async fn starts_tls_handshake(tcp: &TcpStream) -> bool {
     matches!(tcp.peek(&mut first).await, Ok(1)) && first[0] == TLS_HANDSHAKE_RECORD
 }
 
+/// Sends `reply` and closes the connection. Closing it with unread requests would reset it, and the
+/// client might not see the reply.
+pub async fn refuse<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
+    mut stream: S,
+    reply: &[u8],
+) {
+    let exchange = async {
+        stream.write_all(reply).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, exchange).await;
+}
+
 async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     mut stream: S,
     origin: Origin,
     server: Arc<Server>,
 ) {
     let addr = origin.addr;
+    if dropin::is_protected_from(&server, addr.ip()) {
+        server.counters.rejected.fetch_add(1, Relaxed);
+        return Box::pin(refuse(stream, dropin::DENIED)).await;
+    }
+
     server.counters.connections.fetch_add(1, Relaxed);
     let max = memory_guard::client_limit(&server);
-    let Some(client) = server
-        .clients
-        .add(addr.to_string(), origin.laddr, origin.fd, max)
-    else {
+    let name = match addr {
+        unix::ADDRESS => origin.laddr.clone(),
+        _ => addr.to_string(),
+    };
+    let Some(client) = server.clients.add(name, origin.laddr, origin.fd, max) else {
         server.counters.rejected.fetch_add(1, Relaxed);
         if server.live.serves_http() && Box::pin(http::refuse_excess_client(&mut stream)).await {
             return;

@@ -10,6 +10,7 @@
 //! source changes its data: client writes are refused, and keys are neither expired nor evicted
 //! locally. Clients never see the data of an unfinished full sync.
 
+pub(crate) mod file_load;
 mod follower;
 mod full_sync;
 mod guard;

@@ -18,6 +18,7 @@ mod key_file;
 mod link;
 mod modules;
 mod replica;
+pub(crate) mod save;
 pub(crate) mod scan;
 mod scratch;
 mod source;
@@ -44,7 +45,8 @@ use pontoon_engine::command::propagate::Unit;
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::locks::Locks;
-use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
+use pontoon_keyspace::rdb::target::{Features, Target};
+use pontoon_keyspace::rdb::{self, ValueRef};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables, indexing};
 use pontoon_resp::put_request;
@@ -403,23 +405,46 @@ pub(crate) fn copy_for(
     only: Option<bool>,
     announced: ReplicaCapabilities,
 ) -> io::Result<Vec<u8>> {
-    let ks = &core.ks;
-    let databases = if only.is_some() { 0 } else { ks.databases() };
+    let features = only.map_or_else(|| features_of(core), |_| Features::default());
+    let additions = Additions {
+        field_expiry: features.field_expiry,
+        released_entries: features.released_entries,
+    };
+    let dialect = announced.dialect(additions).map_err(io::Error::other)?;
+    write_from_memory(core, only, dialect.into(), Vec::new())
+}
 
-    let mut additions = Additions::default();
-    for key in (0..databases).flat_map(|db| ks.keys(db)) {
-        key.with_entry(|entry| {
-            let is_new = entry.value().loss_in(Dialect::Redis72).is_some();
-            match entry.value() {
-                ValueRef::Hash(_) => additions.field_expiry |= is_new,
-                _ => additions.released_entries |= is_new,
+/// Examines every key for the features that old RDB versions lack.
+fn features_of(core: &EngineState) -> Features {
+    let ks = &core.ks;
+    let mut features = Features {
+        functions: ks.system.table(Table::Libraries).iter().next().is_some(),
+        ..Features::default()
+    };
+
+    for key in (0..ks.databases()).flat_map(|db| ks.keys(db)) {
+        key.with_entry(|entry| match entry.value() {
+            ValueRef::Hash(hash) => features.field_expiry |= hash.expiring() > 0,
+            ValueRef::Stream(stream) => {
+                features.streams = true;
+                features.released_entries |= stream.has_released();
             }
+            _ => {}
         });
     }
-    let dialect = announced.dialect(additions).map_err(io::Error::other)?;
+    features
+}
 
+fn write_from_memory<W: io::Write>(
+    core: &EngineState,
+    only: Option<bool>,
+    target: Target,
+    out: W,
+) -> io::Result<W> {
+    let ks = &core.ks;
+    let databases = if only.is_some() { 0 } else { ks.databases() };
     let seconds = (clock::cluster_ms(core) / 1000).to_string();
-    let mut writer = Writer::with_dialect(Vec::new(), dialect, &dump::header_fields(&seconds))?;
+    let mut writer = target.start_file(out, &dump::header_fields(&seconds))?;
 
     let mut functions = Vec::new();
     let libraries = ks.system.table(Table::Libraries).iter();
@@ -449,7 +474,8 @@ pub(crate) fn copy_for(
                 let converted = offset.value_to_cluster(value);
                 let value = converted.as_ref().map_or(value, rdb::Value::view);
                 let expire_at = offset.to_cluster(entry.expire_at());
-                value.write_to(&mut writer, number, entry.key(), expire_at, &ks.limits)
+                let at = (number, &entry.key()[..]);
+                target.write_key(&mut writer, at, value, expire_at, &ks.limits)
             })?;
         }
     }

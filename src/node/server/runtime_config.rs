@@ -17,6 +17,7 @@ use pontoon_net::allowlist::Allow;
 
 use super::Options;
 use super::tls_policy::TlsPolicy;
+use crate::dropin::Process;
 use crate::endpoints::Endpoints;
 use crate::logins::Logins;
 use crate::region::RegionState;
@@ -120,6 +121,8 @@ pub struct RuntimeConfig {
     pub(crate) shards: OnceLock<Arc<Shards>>,
     pub(crate) region: RegionState,
     pub(crate) logins: Logins,
+    /// Set only in a drop-in server.
+    pub(crate) process: OnceLock<Arc<Process>>,
     started: Instant,
     /// The end of the current DEBUG SLEEP in milliseconds after `started`, or 0 if there is none.
     asleep_until: AtomicU64,
@@ -154,6 +157,7 @@ impl RuntimeConfig {
             shards: OnceLock::new(),
             region: RegionState::default(),
             logins: Logins::default(),
+            process: OnceLock::new(),
             started: Instant::now(),
             asleep_until: AtomicU64::new(0),
         }

@@ -54,6 +54,7 @@ struct Cli<E: Edition> {
 
 const EXAMPLES: &str = "\
 Examples:
+  pontoon server redis.conf                                 stand in for redis-server
   pontoon dev --plan premium --dir ./cluster --port 6379    run three nodes on this machine
   pontoon node --config node.toml                           run one node
   pontoon admin status --dir ./cluster                      show node status
@@ -66,6 +67,12 @@ With --output json, an error is a line of JSON with a code and a message on stan
 
 #[derive(Subcommand)]
 enum Command<E: Edition> {
+    /// Run a server that stands in for redis-server
+    #[command(
+        after_help = pontoon_dropin::HELP,
+        override_usage = "pontoon server [FILE | -] [--name value ...]"
+    )]
+    Server,
     Node(node::Args),
     Cluster(cluster::Args),
     Dev(dev::Args),
@@ -101,6 +108,11 @@ pub fn command<E: Edition>() -> clap::Command {
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main<E: Edition>() -> ExitCode {
+    // Redis's flags do not follow the rules of the other commands.
+    if let Some(server) = pontoon_dropin::Invocation::of(std::env::args_os()) {
+        return server.run();
+    }
+
     let format = failure::format(std::env::args_os());
     let cli = match lenient::parse::<Cli<E>>() {
         Ok(cli) => cli,
@@ -108,6 +120,7 @@ pub fn main<E: Edition>() -> ExitCode {
     };
 
     let result = match cli.command {
+        Command::Server => Err(anyhow::anyhow!("`server` must be the first argument")),
         Command::Node(args) => node::run(args),
         Command::Cluster(args) => cluster::run(args, &E::console_integrations()),
         Command::Dev(args) => dev::run(args, &E::console_integrations()),

@@ -23,6 +23,7 @@ mod verify;
 use pontoon_psync::{Conn, Uri};
 
 pub use self::dry_run::{Preview, dry_run};
+pub use self::file::startup::{Summary, manifest_files, read_at_startup};
 pub use self::leftovers::{Audience, Changes, Leftovers};
 pub use self::options::{AddressMapping, ExistingData, LiveOptions, Method, Options, Signals};
 pub use self::report::Report;

@@ -6,8 +6,8 @@
 //! client authentication. A peer's [`Identity`] comes from its certificate's only name under
 //! `.pontoon`.
 //!
-//! Keys are ECDSA P-256, which all common TLS libraries support. Key files have mode 0600 and are
-//! replaced atomically.
+//! Generated keys are ECDSA P-256, which all common TLS libraries support. Key files have mode 0600
+//! and are replaced atomically.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -82,17 +82,7 @@ impl Authority {
             return Err(with_path(&cert_path)(source));
         }
 
-        let mut params = CertificateParams::default();
-        set_validity(&mut params, CA_LIFETIME);
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![
-            KeyUsagePurpose::KeyCertSign,
-            KeyUsagePurpose::CrlSign,
-            KeyUsagePurpose::DigitalSignature,
-        ];
-
+        let params = ca_params(name);
         let key = KeyPair::generate()?;
         let cert_pem = params.self_signed(&key)?.pem();
         replace(&key_path, key.serialize_pem().as_bytes(), 0o600).map_err(with_path(&key_path))?;
@@ -225,6 +215,44 @@ impl Authority {
             key_pem: key.serialize_pem(),
         })
     }
+}
+
+/// Derives a CA from a secret, so that everybody who knows the secret has the same CA. Its key is
+/// an Ed25519 key, which is never written. Its certificate is written into `dir`.
+///
+/// # Errors
+/// Fails if the certificate cannot be written.
+pub fn derive(dir: &Path, name: &str, secret: &[u8]) -> Result<Authority, Error> {
+    /// The bytes before the seed in the PKCS #8 form of an Ed25519 key (RFC 8410, section 7).
+    const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+    let hmac_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, secret);
+    let seed = ring::hmac::sign(&hmac_key, b"pontoon certificate authority 1");
+    let key = KeyPair::try_from([PKCS8_PREFIX, seed.as_ref()].concat())?;
+
+    let params = ca_params(name);
+    let cert_pem = params.self_signed(&key)?.pem();
+    let cert_path = dir.join(CA_CERT);
+    replace(&cert_path, cert_pem.as_bytes(), 0o644).map_err(with_path(&cert_path))?;
+    Ok(Authority {
+        dir: dir.to_owned(),
+        cert_pem,
+        issuer: Issuer::new(params, key),
+    })
+}
+
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    set_validity(&mut params, CA_LIFETIME);
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
+    params
 }
 
 /// Starts the validity period a day ago, for hosts whose clock is behind.

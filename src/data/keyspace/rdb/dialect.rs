@@ -96,12 +96,11 @@ impl Dialect {
             Dialect::Valkey9 => VALKEY_VERSION,
         }
     }
+}
 
-    /// Returns the nine-byte header of an RDB file, such as `REDIS0011`.
-    pub(super) fn header(self) -> String {
-        let magic = Family::of_version(self.version()).magic();
-        let version = self.version();
-        let digits = 9 - magic.len();
-        format!("{magic}{version:0digits$}")
-    }
+/// Returns the nine-byte header of an RDB file, such as `REDIS0011`.
+pub(super) fn header(version: u16) -> String {
+    let magic = Family::of_version(version).magic();
+    let digits = 9 - magic.len();
+    format!("{magic}{version:0digits$}")
 }

@@ -14,7 +14,7 @@ use super::output::{put_int, put_len, put_string};
 use super::{Dialect, ValueRef, kind, legacy, stream};
 use crate::types::list::listpack_max;
 use crate::types::view::parse_int;
-use crate::types::{Limits, ZSet};
+use crate::types::{Hash, Limits, Set, ZSet};
 
 /// Returns the RDB type byte that DUMP writes for this value.
 pub fn kind(value: ValueRef<'_>) -> u8 {
@@ -68,10 +68,7 @@ pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut
                 set.iter().for_each(|member| pack.push(&member));
                 put_string(out, &pack.finish());
             }
-            _ => {
-                put_len(out, set.len() as u64);
-                set.iter().for_each(|member| put_string(out, &member));
-            }
+            _ => put_set(out, set),
         },
         ValueRef::Hash(hash) if hash.expiring() > 0 => {
             let form = ExpiringForm::new(dialect, hash.earliest().unwrap_or(0));
@@ -88,13 +85,7 @@ pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut
             }
             put_string(out, &pack.finish());
         }
-        ValueRef::Hash(hash) => {
-            put_len(out, hash.len() as u64);
-            for (field, value) in hash.iter() {
-                put_string(out, field);
-                put_string(out, value);
-            }
-        }
+        ValueRef::Hash(hash) => put_hash(out, hash),
         ValueRef::ZSet(zset) if kind(value) == kind::ZSET_LISTPACK => {
             let mut pack = Builder::new(dialect);
             for (member, score) in zset.iter() {
@@ -108,8 +99,21 @@ pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut
     }
 }
 
+pub(super) fn put_set(out: &mut Vec<u8>, set: &Set) {
+    put_len(out, set.len() as u64);
+    set.iter().for_each(|member| put_string(out, &member));
+}
+
+pub(super) fn put_hash(out: &mut Vec<u8>, hash: &Hash) {
+    put_len(out, hash.len() as u64);
+    for (field, value) in hash.iter() {
+        put_string(out, field);
+        put_string(out, value);
+    }
+}
+
 /// Appends the members in descending order, so that a loader always inserts at the front.
-fn put_zset(out: &mut Vec<u8>, zset: &ZSet) {
+pub(super) fn put_zset(out: &mut Vec<u8>, zset: &ZSet) {
     put_len(out, zset.len() as u64);
     for (member, score) in zset.range_by_rank(zset.len().saturating_sub(1), zset.len(), true) {
         put_string(out, member);

@@ -7,9 +7,10 @@
 
 use std::io::{self, Read, Write};
 
-use super::dialect::Family;
+use super::dialect::{Family, header};
 use super::input::Input;
 use super::output::{put_len, put_string};
+use super::target::Target;
 use super::{
     Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, auxiliary, crc64, decode, encode, kind,
     payload,
@@ -377,6 +378,30 @@ pub struct Writer<W> {
     buffer: Vec<u8>,
 }
 
+/// Writes the header and the auxiliary fields of a file.
+pub(super) fn start<W: Write>(
+    out: W,
+    target: Target,
+    aux_fields: &[(&str, &str)],
+) -> io::Result<Writer<W>> {
+    let mut writer = Writer {
+        out,
+        dialect: target.dialect,
+        checksum: 0,
+        written: 0,
+        db: None,
+        buffer: header(target.version).into_bytes(),
+    };
+
+    for (name, value) in aux_fields {
+        writer.buffer.push(kind::AUX);
+        put_string(&mut writer.buffer, name.as_bytes());
+        put_string(&mut writer.buffer, value.as_bytes());
+    }
+    writer.flush_buffer()?;
+    Ok(writer)
+}
+
 impl<W: Write> Writer<W> {
     /// Writes the header and the auxiliary fields of a file in Redis 7.2's dialect.
     ///
@@ -388,22 +413,7 @@ impl<W: Write> Writer<W> {
 
     /// Writes the header and the auxiliary fields of a file in a dialect.
     pub fn with_dialect(out: W, dialect: Dialect, aux_fields: &[(&str, &str)]) -> io::Result<Self> {
-        let mut writer = Writer {
-            out,
-            dialect,
-            checksum: 0,
-            written: 0,
-            db: None,
-            buffer: dialect.header().into_bytes(),
-        };
-
-        for (name, value) in aux_fields {
-            writer.buffer.push(kind::AUX);
-            put_string(&mut writer.buffer, name.as_bytes());
-            put_string(&mut writer.buffer, value.as_bytes());
-        }
-        writer.flush_buffer()?;
-        Ok(writer)
+        start(out, dialect.into(), aux_fields)
     }
 
     /// Bytes written so far.

@@ -15,6 +15,7 @@ use super::budget::Growth;
 use super::input::Input;
 use super::listpack::{self, Builder, Entries};
 use super::output::{put_len, put_plain, put_string};
+use super::target::Target;
 use super::{Dialect, Error, kind};
 use crate::mutation::codec::{get_bytes, put_bytes};
 use crate::types::stream::{Consumer, Group, Header, Id};
@@ -294,11 +295,16 @@ pub fn kind_as(dialect: Dialect) -> u8 {
 
 /// Appends a stream in the RDB encoding that [`kind_as`] selects for `dialect`.
 pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
+    encode_for(dialect.into(), stream, limits, out);
+}
+
+/// Appends a stream in the encoding of [`Target::stream_kind`].
+pub(super) fn encode_for(target: Target, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
     let mut body = Vec::new();
-    put_len(out, put_nodes(stream, dialect, limits, &mut body));
+    put_len(out, put_nodes(stream, target.dialect, limits, &mut body));
     out.extend_from_slice(&body);
     let first = stream.first().unwrap_or(0);
-    put_tail(stream, stream.len() as u64, first, dialect, out);
+    put_tail_for(target, stream, stream.len() as u64, first, out);
 }
 
 /// Appends a stream's entries, grouped into listpacks (nodes). Returns the number of nodes.
@@ -320,22 +326,30 @@ pub fn put_nodes(stream: &Stream, dialect: Dialect, limits: &Limits, out: &mut V
 /// Appends the metadata and consumer groups that follow a stream's entries. The entry count `len`
 /// and the first ID are passed separately, so that `stream` need not have its entries loaded.
 pub fn put_tail(stream: &Stream, len: u64, first: Id, dialect: Dialect, out: &mut Vec<u8>) {
+    put_tail_for(dialect.into(), stream, len, first, out);
+}
+
+/// Like [`put_tail`], in the encoding of [`Target::stream_kind`].
+pub fn put_tail_for(target: Target, stream: &Stream, len: u64, first: Id, out: &mut Vec<u8>) {
+    let kind = target.stream_kind();
     put_len(out, len);
-    for id in [stream.header.last, first, stream.header.max_deleted] {
-        put_id(out, id);
+    put_id(out, stream.header.last);
+    if kind >= kind::STREAM_2 {
+        put_id(out, first);
+        put_id(out, stream.header.max_deleted);
+        put_len(out, stream.header.added);
     }
-    put_len(out, stream.header.added);
 
     put_len(out, stream.group_count() as u64);
-    let is_newest = kind_as(dialect) == kind::STREAM_5;
+    let is_newest = kind == kind::STREAM_5;
     for (name, group) in stream.groups() {
         put_string(out, name);
         let released: Vec<Id> = stream.released(name).collect();
         if is_newest {
-            put_group(out, group, &[]);
+            put_group(out, kind, group, &[]);
             put_raw_ids(out, released.len(), released.iter());
         } else {
-            put_group(out, group, &released);
+            put_group(out, kind, group, &released);
         }
     }
 
@@ -363,9 +377,11 @@ fn put_raw_ids<'a>(out: &mut Vec<u8>, len: usize, ids: impl Iterator<Item = &'a 
 /// Appends a consumer group. Older formats need an owner for every pending entry, so the `unowned`
 /// entries are assigned to a consumer with an empty name. Their delivery time is 0, which lets any
 /// consumer claim them at once.
-fn put_group(out: &mut Vec<u8>, group: &Group, unowned: &[Id]) {
+fn put_group(out: &mut Vec<u8>, kind: u8, group: &Group, unowned: &[Id]) {
     put_id(out, group.last);
-    put_len(out, group.read.unwrap_or(UNKNOWN_READ));
+    if kind >= kind::STREAM_2 {
+        put_len(out, group.read.unwrap_or(UNKNOWN_READ));
+    }
 
     put_len(out, group.pending.len() as u64);
     for (id, pending) in &group.pending {
@@ -377,18 +393,20 @@ fn put_group(out: &mut Vec<u8>, group: &Group, unowned: &[Id]) {
     let needs_owner = !unowned.is_empty() && !group.consumers.contains_key(&b""[..]);
     put_len(out, group.consumers.len() as u64 + u64::from(needs_owner));
     if needs_owner {
-        put_consumer(out, b"", &Consumer::default(), unowned);
+        put_consumer(out, kind, b"", &Consumer::default(), unowned);
     }
     for (name, consumer) in &group.consumers {
         let adopted = if name.is_empty() { unowned } else { &[] };
-        put_consumer(out, name, consumer, adopted);
+        put_consumer(out, kind, name, consumer, adopted);
     }
 }
 
-fn put_consumer(out: &mut Vec<u8>, name: &[u8], consumer: &Consumer, adopted: &[Id]) {
+fn put_consumer(out: &mut Vec<u8>, kind: u8, name: &[u8], consumer: &Consumer, adopted: &[Id]) {
     put_string(out, name);
     out.extend_from_slice(&consumer.seen.to_le_bytes());
-    out.extend_from_slice(&consumer.active.unwrap_or(NEVER).to_le_bytes());
+    if kind >= kind::STREAM_3 {
+        out.extend_from_slice(&consumer.active.unwrap_or(NEVER).to_le_bytes());
+    }
     let len = consumer.pending.len() + adopted.len();
     put_raw_ids(out, len, consumer.pending.iter().chain(adopted));
 }

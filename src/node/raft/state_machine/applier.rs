@@ -46,19 +46,8 @@ impl Applier {
         store: Arc<Store>,
         databases: u32,
     ) -> io::Result<Applier> {
-        // Free large values on a separate thread, so that neither requests nor Raft wait for that.
-        let (garbage, receiver) = std::sync::mpsc::channel::<Garbage>();
+        let garbage = pontoon_engine::garbage::spawn(&engine.lock())?;
         let freed = engine.lock().freed.clone();
-        let counter = freed.clone();
-        std::thread::Builder::new()
-            .name("garbage".into())
-            .spawn(move || {
-                for garbage in receiver {
-                    let objects = garbage.objects();
-                    drop(garbage);
-                    counter.done(objects);
-                }
-            })?;
 
         Ok(Applier {
             engine,

@@ -77,6 +77,11 @@ impl Clients {
         self.id_prefix.fetch_or(bits, Ordering::Relaxed);
     }
 
+    /// Whether this node has accepted the client with this id, and no other has forwarded it.
+    pub(crate) fn is_own(&self, id: u64) -> bool {
+        id >> NODE_SHIFT == self.id_prefix.load(Ordering::Relaxed) >> NODE_SHIFT
+    }
+
     /// Registers a new client. Returns `None` if there are `max` clients already.
     pub fn add(&self, addr: String, laddr: String, fd: i32, max: usize) -> Option<Arc<Client>> {
         self.insert(self.allocate_id(), (addr, laddr), fd, Kind::Client, max)

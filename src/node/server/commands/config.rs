@@ -6,6 +6,7 @@
 //! it survives restarts and failovers. A parameter that was never set, or whose change was rolled
 //! back, has the value from the node's configuration.
 
+pub(crate) mod dropin;
 mod kinds;
 mod live;
 pub(crate) mod revocations;
@@ -15,8 +16,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use pontoon_common::limits::FILES_RESERVED;
-use pontoon_common::rlimit::open_files_limit;
+use pontoon_common::rlimit::client_files;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
@@ -46,6 +46,10 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("config|help", help),
 ];
 
+fn row_of(server: &Server, parameter: &Parameter) -> Option<&'static live::Row> {
+    dropin::row_of(server, parameter.name).or_else(|| live::of(parameter.name))
+}
+
 /// Returns the current value of a parameter.
 fn value(exec: &Exec<'_>, parameter: &Parameter) -> String {
     let reader = ReadContext {
@@ -56,7 +60,7 @@ fn value(exec: &Exec<'_>, parameter: &Parameter) -> String {
 }
 
 fn read_parameter(reader: &ReadContext<'_>, parameter: &Parameter) -> String {
-    if let Some(row) = live::of(parameter.name) {
+    if let Some(row) = row_of(reader.server, parameter) {
         return (row.get)(reader);
     }
     let stored = reader.core.settings.shown.get(parameter.name);
@@ -64,7 +68,7 @@ fn read_parameter(reader: &ReadContext<'_>, parameter: &Parameter) -> String {
 }
 
 fn apply_parameter(writer: &mut WriteContext<'_>, parameter: &Parameter, value: &str) {
-    match live::of(parameter.name) {
+    match row_of(writer.server, parameter) {
         Some(row) => {
             if let Some(set) = row.set {
                 set(writer, value);
@@ -231,7 +235,7 @@ fn parse_set(
             )));
         };
 
-        let settable = live::of(parameter.name).is_none_or(|row| row.set.is_some());
+        let settable = row_of(exec.server, parameter).is_none_or(|row| row.set.is_some());
         if parameter.traits & PROTECTED != 0 {
             return Err(set_error(&given, "can't set protected config"));
         }
@@ -280,6 +284,7 @@ fn parse_set(
         }
         parsed.push((parameter, value));
     }
+    dropin::derive_durability(exec, &mut parsed)?;
     revocations::accumulate(exec.core, &mut parsed)?;
     security::check_logins(exec, &mut parsed)?;
     check_data_fits(exec, &parsed).map_err(|reason| set_error(tiering::SETTING, &reason))?;
@@ -295,6 +300,10 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         return Err(CommandError::LOADING);
     }
     for (parameter, value) in parsed {
+        if parameter.name == "requirepass" && crate::dropin::process_of(exec.server).is_some() {
+            dropin::set_password(exec, value.as_bytes())?;
+            continue;
+        }
         exec.mutate_system(Mutation::SystemPut {
             table: Table::Settings as u8,
             name: parameter.name.as_bytes(),
@@ -390,7 +399,7 @@ fn is_ignored(name: &str) -> bool {
 /// Checks that the open file limit is high enough for `maxclients`.
 fn check_file_limit(maxclients: &str) -> Result<(), String> {
     let requested: u64 = maxclients.parse().unwrap_or(u64::MAX);
-    let available = open_files_limit().saturating_sub(FILES_RESERVED);
+    let available = client_files();
     if requested <= available {
         return Ok(());
     }

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
-use crate::{Server, Session, authorize, commands, monitor, shards, wait};
+use crate::{Server, Session, authorize, commands, dropin, monitor, shards, wait};
 
 /// The delay before a read command is retried, if there was no memory for its reply because the
 /// store is temporarily using it.
@@ -524,7 +524,9 @@ fn call_server_handler(
         let handler = if shards::is_request(exec.session, args) {
             shards::serve
         } else {
-            shards::handler_of(&exec, spec, args).unwrap_or(handler)
+            shards::handler_of(&exec, spec, args)
+                .or_else(|| dropin::handler_of(server, spec))
+                .unwrap_or(handler)
         };
         let result = handler(&mut exec, args, out);
         let standbys = exec.acks.map(Pending::Standbys);

@@ -10,12 +10,12 @@ use pontoon_engine::{Role, indexes};
 use pontoon_resp::slot;
 
 use super::{DispatchResult, Request, Stop};
-use crate::{Server, Session};
+use crate::{Server, Session, dropin};
 
 impl Request<'_> {
     /// Succeeds if the command can run now on this node, which is not the primary.
     pub(super) fn route_at_standby(&mut self) -> Result<(), Stop> {
-        if self.core.role == Role::Loading {
+        if self.core.role == Role::Loading || dropin::is_local_command(self.server, self.spec) {
             return Ok(());
         }
         if self.spec.has_property(Properties::LOCAL) {

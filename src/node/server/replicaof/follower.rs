@@ -506,7 +506,7 @@ pub(super) fn record_unapplied(core: &mut EngineState, args: &[&[u8]], reason: &
 }
 
 /// Creates the session for the source's commands, to which no restrictions apply.
-fn new_session(access: &EngineAccess) -> Session {
+pub(super) fn new_session(access: &EngineAccess) -> Session {
     let (host, port) = access.upstream.source.clone().unwrap_or_default();
     let client = access.server.clients.add_source(format!("{host}:{port}"));
     client.about.lock().source = true;

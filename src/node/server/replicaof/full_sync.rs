@@ -229,7 +229,7 @@ impl Read for Tee<'_> {
 }
 
 /// Writes to the engine in batches of limited size, filling one while the previous one commits.
-struct BatchWriter<'a> {
+pub(super) struct BatchWriter<'a> {
     access: &'a EngineAccess,
     core: Option<(Guard<'a>, Savepoint)>,
     /// The number of the previous batch.
@@ -237,7 +237,7 @@ struct BatchWriter<'a> {
 }
 
 impl<'a> BatchWriter<'a> {
-    fn new(access: &'a EngineAccess) -> BatchWriter<'a> {
+    pub(super) fn new(access: &'a EngineAccess) -> BatchWriter<'a> {
         BatchWriter {
             access,
             core: None,
@@ -247,7 +247,7 @@ impl<'a> BatchWriter<'a> {
 
     /// Returns the locked engine state. If this writer does not hold the lock yet, it takes the
     /// lock and checks that there is enough memory and disk space.
-    fn core(&mut self) -> anyhow::Result<&mut EngineState> {
+    pub(super) fn core(&mut self) -> anyhow::Result<&mut EngineState> {
         if self.core.is_none() {
             self.access.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;
             let core = self.access.engine()?;
@@ -263,7 +263,7 @@ impl<'a> BatchWriter<'a> {
         Ok(core)
     }
 
-    fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
+    pub(super) fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
         let apply = |core: &mut EngineState| {
             let mutation = ClockOffset::of(&core.ks).mutation_to_internal(*mutation);
             core.ctx(0).mutate(mutation)
@@ -274,7 +274,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Like `core`, but starts a new batch if the current one is full.
-    fn core_with_room(&mut self) -> anyhow::Result<&mut EngineState> {
+    pub(super) fn core_with_room(&mut self) -> anyhow::Result<&mut EngineState> {
         if let Some((core, mark)) = &self.core
             && core.bytes_since(mark) >= FOLLOW_PIECE_LEN
         {
@@ -287,7 +287,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Releases the engine and waits for the commit of the last batch.
-    fn finish(mut self) -> anyhow::Result<()> {
+    pub(super) fn finish(mut self) -> anyhow::Result<()> {
         let last = self
             .core
             .take()

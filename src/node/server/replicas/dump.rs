@@ -19,7 +19,8 @@ use pontoon_keyspace::rdb::budget::Growth;
 use pontoon_keyspace::rdb::hash::ExpiringForm;
 use pontoon_keyspace::rdb::module::Piece;
 use pontoon_keyspace::rdb::output::{put_len, put_plain, put_string};
-use pontoon_keyspace::rdb::{Dialect, Value, ValueRef, Writer, kind, stream};
+use pontoon_keyspace::rdb::target::{Features, Target};
+use pontoon_keyspace::rdb::{Value, ValueRef, Writer, kind, stream};
 use pontoon_keyspace::rows::{self, Kind};
 use pontoon_keyspace::streams;
 use pontoon_keyspace::strings::{Chunk, ChunkReader};
@@ -49,7 +50,7 @@ pub(super) trait Output: Write {
 
 /// The options for writing an RDB file.
 pub(super) struct Format {
-    pub dialect: Dialect,
+    pub target: Target,
     /// Whether strings are compressed.
     pub compress: bool,
     pub now_ms: u64,
@@ -57,7 +58,7 @@ pub(super) struct Format {
 }
 
 /// Returns the AUX header fields of an RDB file created at the Unix time `seconds`, for
-/// [`Writer::with_dialect`].
+/// [`Target::start_file`].
 pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
     [
         ("redis-ver", REDIS_VERSION),
@@ -78,6 +79,7 @@ pub(super) struct Dump<'a> {
     owners: Owners<KeyFile<'a>>,
     offset: ClockOffset,
     pub additions: Additions,
+    has_streams: bool,
 }
 
 impl<'a> Dump<'a> {
@@ -101,6 +103,7 @@ impl<'a> Dump<'a> {
             owners: Owners::new(sort_limit, KeyFile::new(scratch)),
             offset: offset.unwrap_or_default(),
             additions: Additions::default(),
+            has_streams: false,
         };
 
         let mut slots = Scan::of(checkpoint, &[rows::SLOT])?;
@@ -115,6 +118,7 @@ impl<'a> Dump<'a> {
             let key = dump.key(name, value)?;
             let size = dump.sizes.entry(key.db).or_default();
             *size = (size.0 + 1, size.1 + u64::from(key.expire_at != 0));
+            dump.has_streams |= matches!(key.kind, Kind::Stream(_));
             if let Some(generation) = generation_of(&key.kind) {
                 let owner = Owner {
                     generation,
@@ -163,6 +167,17 @@ impl<'a> Dump<'a> {
         Ok(found)
     }
 
+    /// Returns the features of the data that old RDB versions lack.
+    pub(super) fn features(&self) -> io::Result<Features> {
+        let libraries = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Libraries as u8])?;
+        Ok(Features {
+            streams: self.has_streams,
+            functions: libraries.row().is_some(),
+            field_expiry: self.additions.field_expiry,
+            released_entries: self.additions.released_entries,
+        })
+    }
+
     /// Returns the number of keys.
     pub(super) fn keys(&self) -> u64 {
         self.sizes.values().map(|size| size.0).sum()
@@ -185,7 +200,7 @@ impl<'a> Dump<'a> {
     pub(super) fn write(&self, format: &Format, out: &mut dyn Output) -> io::Result<u64> {
         let seconds = (format.now_ms / 1000).to_string();
         let mut file = Encoder {
-            writer: Writer::with_dialect(out, format.dialect, &header_fields(&seconds))?,
+            writer: format.target.start_file(out, &header_fields(&seconds))?,
             piece: Vec::new(),
             format,
             offset: self.offset,
@@ -379,7 +394,8 @@ impl Elements<'_> {
         if kind == kind::HASH
             && let Some(earliest) = self.earliest_time(generation, file)?
         {
-            let form = ExpiringForm::new(file.format.dialect, file.offset.to_cluster(earliest));
+            let form =
+                ExpiringForm::new(file.format.target.dialect, file.offset.to_cluster(earliest));
             file.begin(key, form.kind())?;
             form.put_head(&mut file.piece, len);
             return self.write_expiring_fields(form, generation, file);
@@ -522,7 +538,8 @@ impl Elements<'_> {
         generation: u64,
         file: &mut Encoder<'_, '_>,
     ) -> io::Result<()> {
-        let dialect = file.format.dialect;
+        let target = file.format.target;
+        let dialect = target.dialect;
         let limits = file.format.limits;
 
         self.ahead.enter_elements(generation)?;
@@ -531,7 +548,7 @@ impl Elements<'_> {
             nodes += stream::put_nodes(entries, dialect, &limits, &mut Vec::new());
         })?;
 
-        file.begin(key, stream::kind_as(dialect))?;
+        file.begin(key, target.stream_kind())?;
         put_len(&mut file.piece, nodes);
         let mut len = 0;
         let mut first = None::<Id>;
@@ -545,7 +562,7 @@ impl Elements<'_> {
             Some(Value::Stream(converted)) => converted,
             _ => rest,
         };
-        stream::put_tail(&rest, len, first.unwrap_or(0), dialect, &mut file.piece);
+        stream::put_tail_for(target, &rest, len, first.unwrap_or(0), &mut file.piece);
         Ok(())
     }
 }

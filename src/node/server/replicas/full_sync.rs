@@ -173,17 +173,18 @@ impl FullSync {
         drop(reservation);
 
         let dialect = self.announced.dialect(dump.additions);
-        format.dialect = dialect.map_err(io::Error::other)?;
+        let dialect = dialect.map_err(io::Error::other)?;
+        format.target = dialect.into();
         let addr = &self.replica.client.addr;
-        let name = format.dialect.name();
+        let name = dialect.name();
         tracing::info!(addr, keys = dump.keys(), format = name, "full sync started");
-        if format.dialect == Dialect::Redis74 && !self.announced.pontoon {
+        if dialect == Dialect::Redis74 && !self.announced.pontoon {
             tracing::warn!(
                 addr,
                 "the copy has expiring hash fields and needs Redis 7.4 or later"
             );
         }
-        if dump.additions.released_entries && format.dialect != Dialect::Redis88 {
+        if dump.additions.released_entries && dialect != Dialect::Redis88 {
             tracing::warn!(
                 addr,
                 "the copy assigns released stream entries to the consumer \"\""
@@ -284,7 +285,7 @@ impl FullSync {
         let (id, offset) = self.server.replicas.start_feed(&mut core, &self.replica);
         let (_, committed) = core.committed_digest();
         let format = Format {
-            dialect: Dialect::default(),
+            target: Dialect::default().into(),
             // Compress only for a client that keeps the file. A replica would decompress it at
             // once.
             compress: !self.replica.wants_stream,

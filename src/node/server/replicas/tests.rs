@@ -339,7 +339,7 @@ fn dump(primary: &Primary, dialect: Dialect, compress: bool) -> (Vec<u8>, Additi
     let mut file = Vec::new();
     let dump = Dump::survey(&rows, &scratch, 500, &mut file).unwrap();
     let format = Format {
-        dialect,
+        target: dialect.into(),
         compress,
         now_ms: 0,
         limits: Limits::default(),

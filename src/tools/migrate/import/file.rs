@@ -10,6 +10,7 @@ mod libraries;
 mod manifest;
 mod replay;
 pub(super) mod scratch;
+pub(super) mod startup;
 
 use std::collections::BTreeSet;
 

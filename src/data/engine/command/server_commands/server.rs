@@ -6,7 +6,7 @@ use crate::command::table::{Command, command};
 pub(super) const COMMANDS: &[Command] = &[
     command! {
         name: "bgrewriteaof",
-        summary: "Accepted for compatibility: the log is trimmed automatically.",
+        summary: "Starts a save under `pontoon server`. A managed service trims its log itself.",
         arity: 1,
         group: Server,
         since: "1.0.0",
@@ -14,7 +14,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     command! {
         name: "bgsave",
-        summary: "Accepted for compatibility: every write is on disk before its reply.",
+        summary: "Starts a save under `pontoon server`. A managed service needs none.",
         arguments: "[SCHEDULE]",
         arity: -1,
         group: Server,
@@ -123,7 +123,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     command! {
         name: "save",
-        summary: "Replies once all data is on disk.",
+        summary: "Replies once all data is on disk, under `pontoon server` also in Redis's format.",
         arity: 1,
         group: Server,
         since: "1.0.0",
@@ -131,7 +131,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     command! {
         name: "shutdown",
-        summary: "Not supported: stop a node by sending it SIGTERM.",
+        summary: "Stops `pontoon server`. A node of a managed service stops on SIGTERM instead.",
         arguments: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
         arity: -1,
         group: Server,

@@ -20,10 +20,18 @@ use crate::commands::pubsub;
 use crate::dispatch::Exec;
 use crate::replicaof::{Link, State};
 use crate::replicas::Position;
-use crate::shards;
+use crate::{dropin, shards};
 
 fn load(counter: &AtomicU64) -> u64 {
     counter.load(Relaxed)
+}
+
+/// Writes a field for which a drop-in server has its own value.
+fn process_field(exec: &Exec<'_>, text: &mut String, name: &str, value: impl std::fmt::Display) {
+    match dropin::info_field(exec.server, name) {
+        Some(own) => field(text, name, own),
+        None => field(text, name, value),
+    }
 }
 
 fn zeros(text: &mut String, names: &[&str]) {
@@ -82,7 +90,7 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
     field(text, "multiplexing_api", "epoll");
 
     field(text, "process_id", std::process::id());
-    field(text, "process_supervised", "no");
+    process_field(exec, text, "process_supervised", "no");
     field(text, "run_id", &exec.server.live.run_id);
     field(text, "tcp_port", exec.server.options.port);
 
@@ -99,11 +107,11 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
 
     let executable = std::env::current_exe().unwrap_or_default();
     field(text, "executable", executable.display());
-    field(text, "config_file", "");
+    process_field(exec, text, "config_file", "");
     field(text, "io_threads_active", 0);
     field(text, "pontoon_version", env!("CARGO_PKG_VERSION"));
     let listener = format!("name=tls,bind=*,port={}", exec.server.options.port);
-    field(text, "listener0", listener);
+    process_field(exec, text, "listener0", listener);
 }
 
 pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
@@ -165,19 +173,20 @@ pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
     );
 
     field(text, "rdb_changes_since_last_save", exec.core.unsaved());
-    field(text, "rdb_bgsave_in_progress", 0);
-    field(
+    process_field(exec, text, "rdb_bgsave_in_progress", 0);
+    process_field(
+        exec,
         text,
         "rdb_last_save_time",
         clock::current_us(exec.core) / 1_000_000,
     );
-    field(text, "rdb_last_bgsave_status", "ok");
-    field(text, "rdb_last_bgsave_time_sec", -1);
+    process_field(exec, text, "rdb_last_bgsave_status", "ok");
+    process_field(exec, text, "rdb_last_bgsave_time_sec", -1);
     field(text, "rdb_current_bgsave_time_sec", -1);
+    process_field(exec, text, "rdb_saves", 0);
     zeros(
         text,
         &[
-            "rdb_saves",
             "rdb_last_cow_size",
             "rdb_last_load_keys_expired",
             "rdb_last_load_keys_loaded",
@@ -185,7 +194,7 @@ pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
     );
 
     // The write-ahead log is reported as the AOF.
-    field(text, "aof_enabled", 1);
+    process_field(exec, text, "aof_enabled", 1);
     zeros(text, &["aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
     field(text, "aof_last_rewrite_time_sec", -1);
     field(text, "aof_current_rewrite_time_sec", -1);
@@ -694,6 +703,8 @@ pub(super) fn pontoon(exec: &Exec<'_>, text: &mut String) {
     field(text, "term", view.term);
     field(text, "epoch", exec.core.sequence.epoch);
     field(text, "members", view.members.len());
+    let voters = view.members.iter().filter(|member| member.voter);
+    field(text, "voters", voters.count());
     field(
         text,
         "http_enabled",

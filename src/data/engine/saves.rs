@@ -1,0 +1,38 @@
+//! What a server that saves RDB files needs from its engine.
+
+use std::time::{Duration, Instant};
+
+use crate::{Engine, EngineState, Outcome, thread_waker};
+
+/// How long a save waits for the commit of earlier writes.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Blocks until the writes that were executed before this call are committed. Returns false if
+/// their outcome is unknown.
+pub fn wait_for_executed_writes(engine: &Engine) -> bool {
+    let waker = thread_waker();
+    let deadline = Instant::now() + COMMIT_TIMEOUT;
+    let mut core = engine.lock();
+    let Some(batch) = core.last_uncommitted_batch() else {
+        return true;
+    };
+    let era = core.era();
+
+    while core.outcome(era, batch) == Outcome::Pending && Instant::now() < deadline {
+        core.wake_on_commit(batch, &waker);
+        drop(core);
+        std::thread::park_timeout(deadline.saturating_duration_since(Instant::now()));
+        core = engine.lock();
+    }
+    core.outcome(era, batch) == Outcome::Committed
+}
+
+/// Resets the number of changes since the last save.
+pub fn reset_changes(core: &mut EngineState) {
+    core.record_save();
+}
+
+/// Aborts a script that holds the lock, and rolls its writes back. The server must then stop.
+pub fn abort_script(engine: &Engine) {
+    engine.abort_script();
+}

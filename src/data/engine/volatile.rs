@@ -1,0 +1,110 @@
+//! Runs an engine without a log or a store, for a server that keeps nothing on disk.
+//!
+//! Invariant: a batch commits under the same hold of the lock in which it is proposed, so no batch
+//! is ever in flight.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use pontoon_keyspace::Garbage;
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::Table;
+
+use crate::{Engine, EngineState, proposers, sweeper};
+
+/// The only term, because there are no elections.
+const TERM: u64 = 1;
+/// The interval of periodic work, such as deleting expired keys.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Commits an engine's batches in memory.
+#[derive(Clone)]
+pub struct Committer {
+    engine: Arc<Engine>,
+    garbage: mpsc::Sender<Garbage>,
+}
+
+impl Committer {
+    /// Makes a new engine the primary of an empty data set.
+    ///
+    /// # Errors
+    /// Fails if the thread that frees deleted values cannot be started.
+    pub fn start(engine: Arc<Engine>, databases: u32) -> std::io::Result<Committer> {
+        engine.set_lease(|| true);
+        let mut core = engine.lock();
+        let empty = pontoon_keyspace::new_keyspace(databases, core.ks.seed);
+        core.reset(empty, Default::default(), (0, 0));
+        core.set_group_commit(false);
+
+        let committer = Committer {
+            engine: engine.clone(),
+            garbage: crate::garbage::spawn(&core)?,
+        };
+        let opening = core.open_epoch(TERM);
+        committer.apply(&mut core, &opening);
+
+        let newest = version::entry(version::supported());
+        let raised = core.ctx(0).mutate(Mutation::SystemPut {
+            table: Table::ClusterVersion as u8,
+            name: version::NAME,
+            value: newest.as_bytes(),
+        });
+        raised.map_err(|error| std::io::Error::other(error.as_str().to_string()))?;
+        Ok(committer)
+    }
+
+    /// Commits the batches that the calling thread executes. Run it on every client thread.
+    pub async fn commit_batches(self) {
+        let registration = proposers::register(&self.engine);
+        loop {
+            let wakeup = registration.wakeups.notified();
+            match self.commit_pending().await {
+                None => wakeup.await,
+                Some(delay) => {
+                    if tokio::time::timeout(delay, wakeup).await.is_err() {
+                        self.engine.locked().await.end_proposal_delay();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Deletes expired keys and fields, and serves XREADGROUP CLAIM.
+    pub async fn maintain(self) {
+        loop {
+            tokio::time::sleep(TICK_INTERVAL).await;
+            sweeper::sweep(&self.engine, || true).await;
+            self.engine.expire_fields(|| true).await;
+            if !self.engine.pause.active() {
+                self.engine.locked().await.serve_claims();
+            }
+        }
+    }
+
+    /// Returns how long the pending batch may wait for more writes, if it is held back.
+    async fn commit_pending(&self) -> Option<Duration> {
+        if !self.engine.proposable() {
+            return None;
+        }
+
+        let mut core = self.engine.locked().await;
+        while let Some(proposal) = core.take_proposal() {
+            for payload in &proposal.payloads {
+                self.apply(&mut core, payload);
+            }
+        }
+        core.proposal_delay()
+    }
+
+    fn apply(&self, core: &mut EngineState, payload: &bytes::Bytes) {
+        let index = core.applied.0 + 1;
+        let applied = core
+            .apply(index, TERM, payload)
+            .expect("an engine can apply its own proposal");
+
+        if !applied.garbage.is_empty() {
+            core.freed.add(applied.garbage.objects());
+            let _ = self.garbage.send(applied.garbage);
+        }
+    }
+}

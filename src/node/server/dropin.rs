@@ -1,0 +1,140 @@
+//! The server's part of `pontoon server`, which stands in for `redis-server`.
+//!
+//! A managed node has no configuration file, RDB files or protected mode. A drop-in server has
+//! them, and they belong to the process around the server. That process installs a [`Process`], and
+//! receives a [`Request`] for each command that it must carry out.
+//!
+//! Invariant: without a `Process`, nothing here changes what a server does.
+
+mod commands;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use pontoon_engine::command::table::{Spec, Unknown};
+use pontoon_engine::command::{Args, CommandError};
+
+pub use self::commands::{Action, Request};
+pub(crate) use self::commands::{handler_of, is_local_command};
+pub use crate::commands::config::dropin::{
+    Configuration, Stamp, apply_configuration, canonical_name, normalize, parameter_names,
+    replace_users, stored_settings, stored_stamp, write_stamp,
+};
+pub use crate::replicaof::file_load::{FileLoader, load};
+pub use crate::replicas::save::{write_checkpoint, write_memory};
+use crate::{Server, Session};
+
+/// The reply to a client that protected mode refuses. Its start is that of Redis's reply.
+pub(crate) const DENIED: &[u8] = b"-DENIED Redis is running in protected mode because protected \
+    mode is enabled and no password is set for the default user. In this mode connections are \
+    only accepted from the loopback interface. To admit other hosts, set a password with \
+    requirepass, or set protected-mode to no if the network is trusted.\r\n";
+
+const DEBUG_DISABLED: CommandError = CommandError::new(
+    "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
+);
+
+/// The state of the process that commands read.
+pub struct Process {
+    /// The parameters that are fixed at startup and that can differ between members, such as `dir`.
+    pub parameters: BTreeMap<&'static str, String>,
+    /// The path of the configuration file, or an empty string.
+    pub config_file: String,
+    /// The value of `requirepass`. Only its hash is stored with the data.
+    pub password: Mutex<Vec<u8>>,
+    pub is_protected: AtomicBool,
+    /// The server has no log and no store.
+    pub is_volatile: bool,
+    /// Whether `appendonly` and `appendfsync` determine the durability.
+    pub follows_appendfsync: AtomicBool,
+    /// Whether DEBUG is allowed to local clients, although it is restricted.
+    pub allows_local_debug: bool,
+    /// Whether DEBUG is restricted by `enable-debug-command`, and not by `rename-command`.
+    pub explains_debug: bool,
+    pub saves: Mutex<Saves>,
+    pub requests: mpsc::Sender<Request>,
+}
+
+/// The history of saves, for INFO and LASTSAVE.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Saves {
+    /// The saves that have been requested and have not finished.
+    pub unfinished: u32,
+    pub count: u64,
+    /// When the last successful save finished or the server started, in Unix seconds.
+    pub last_success_s: u64,
+    pub has_failed: bool,
+    pub last_duration_s: Option<u64>,
+}
+
+/// Makes `server` a drop-in server. Call it before a client connects.
+pub fn install(server: &Server, process: Arc<Process>, maxclients: usize) {
+    server.live.maxclients.store(maxclients, Relaxed);
+    let _ = server.live.process.set(process);
+}
+
+pub(crate) fn process_of(server: &Server) -> Option<&Process> {
+    server.live.process.get().map(|process| &**process)
+}
+
+/// The address that CLIENT LIST shows for the clients of the Unix socket.
+pub(crate) fn unix_address(server: &Server) -> Option<String> {
+    let path = process_of(server)?.parameters.get("unixsocket")?;
+    Some(format!("{path}:0"))
+}
+
+/// Whether protected mode refuses a client at this address.
+pub(crate) fn is_protected_from(server: &Server, ip: IpAddr) -> bool {
+    process_of(server).is_some_and(|process| process.is_protected.load(Relaxed))
+        && server.users.load().open()
+        && !ip.to_canonical().is_loopback()
+}
+
+/// Returns Redis's error for a restricted command, or `None` if this client may run it anyway.
+pub(crate) fn refusal(
+    process: &Process,
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Option<CommandError> {
+    if !process.explains_debug || !commands::is_debug(spec) {
+        let text = Unknown::Command.message(args);
+        return Some(CommandError::text(
+            String::from_utf8_lossy(&text).into_owned(),
+        ));
+    }
+
+    // Only the address of a Unix socket's client is not an IP address.
+    let address = session.client.addr.parse::<SocketAddr>().ok();
+    let is_local = address.is_none_or(|address| address.ip().to_canonical().is_loopback());
+    (!process.allows_local_debug || !is_local).then_some(DEBUG_DISABLED)
+}
+
+/// Returns the value of a field of INFO that describes the process or its saves.
+pub(crate) fn info_field(server: &Server, name: &str) -> Option<String> {
+    let process = process_of(server)?;
+    let saves = *process.saves.lock();
+    let parameter = |name| process.parameters.get(name).map_or("", String::as_str);
+
+    Some(match name {
+        "config_file" => process.config_file.clone(),
+        "process_supervised" => parameter("supervised").into(),
+        "listener0" => match (parameter("port"), parameter("tls-port")) {
+            ("0", "0") => format!("name=unix,bind={}", parameter("unixsocket")),
+            ("0", port) => format!("name=tls,bind=*,port={port}"),
+            (port, _) => format!("name=tcp,bind=*,port={port}"),
+        },
+        "rdb_bgsave_in_progress" => saves.unfinished.min(1).to_string(),
+        "rdb_last_save_time" => saves.last_success_s.to_string(),
+        "rdb_last_bgsave_status" if saves.has_failed => "err".into(),
+        "rdb_last_bgsave_time_sec" => saves.last_duration_s?.to_string(),
+        "rdb_saves" => saves.count.to_string(),
+        "aof_enabled" => u8::from(!process.is_volatile).to_string(),
+        _ => return None,
+    })
+}

@@ -1,0 +1,115 @@
+//! Writes all data as an RDB file, for the saves of `pontoon server`.
+//!
+//! Invariant: the file has every write that was acknowledged before the save started.
+
+use std::io::{self, Write};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc;
+use std::time::Instant;
+
+use pontoon_common::background;
+use pontoon_engine::{EngineState, clock, saves};
+use pontoon_keyspace::rdb::Dialect;
+use pontoon_keyspace::rdb::target::{Loader, Target};
+
+use super::dump::{Dump, Format, Output};
+use super::scratch::Scratch;
+use super::throttle::Throttle;
+use crate::Server;
+use crate::limits::REPLICA_SORT_MAX;
+
+/// Writes a checkpoint of the store, and blocks until that is done or `is_cancelled` is set. A
+/// save in the `background` yields to clients, and fails before it fills the disk.
+///
+/// # Errors
+/// Fails if earlier writes cannot be committed, or the checkpoint or `out` fails.
+pub fn write_checkpoint(
+    server: &Server,
+    loader: Loader,
+    out: &mut dyn Write,
+    in_background: bool,
+    is_cancelled: &AtomicBool,
+) -> io::Result<()> {
+    if !saves::wait_for_executed_writes(&server.engine) {
+        return Err(io::Error::other("the last writes could not be committed"));
+    }
+    let source = server.replicas.source()?;
+    let scratch = server.replicas.scratch(server)?;
+
+    let (done, result) = mpsc::channel();
+    let mut core = server.engine.lock();
+    let done = Box::new(move |made| drop(done.send(made)));
+    source.checkpoints.begin(&scratch.checkpoint(), done);
+    saves::reset_changes(&mut core);
+    let mut format = Format {
+        target: Dialect::default().into(),
+        compress: true,
+        now_ms: clock::cluster_ms(&core),
+        limits: core.ks.limits,
+    };
+    drop(core);
+    result.recv().map_err(io::Error::other)??;
+
+    if in_background {
+        background::lower_priority(background::NICENESS);
+    }
+    let commands = server.counters.commands.load(Relaxed);
+    let mut output = SaveOutput {
+        out,
+        server,
+        scratch: &scratch,
+        throttle: in_background.then(|| Throttle::new(Instant::now(), commands)),
+        is_cancelled,
+    };
+
+    let checkpoint = source.checkpoints.open(&scratch.checkpoint())?;
+    let dump = Dump::survey(&*checkpoint, &scratch, REPLICA_SORT_MAX, &mut output)?;
+    format.target = Target::oldest(dump.features()?, loader);
+    dump.write(&format, &mut output).map(drop)
+}
+
+/// Writes the data in memory. This takes long, so `core` should be a child process's copy.
+///
+/// # Errors
+/// Fails if `out` fails.
+pub fn write_memory(core: &EngineState, loader: Loader, out: &mut dyn Write) -> io::Result<()> {
+    let target = Target::oldest(super::features_of(core), loader);
+    super::write_from_memory(core, None, target, out).map(drop)
+}
+
+struct SaveOutput<'a> {
+    out: &'a mut dyn Write,
+    server: &'a Server,
+    scratch: &'a Scratch,
+    throttle: Option<Throttle>,
+    is_cancelled: &'a AtomicBool,
+}
+
+impl Write for SaveOutput<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl Output for SaveOutput<'_> {
+    fn step(&mut self) -> io::Result<()> {
+        if self.is_cancelled.load(Relaxed) {
+            return Err(io::Error::other("the server is stopping"));
+        }
+
+        if let Some(throttle) = &mut self.throttle
+            && throttle.is_turn_over()
+        {
+            throttle.pause(self.server.counters.commands.load(Relaxed));
+            if self.scratch.check_space().is_err() {
+                return Err(io::Error::other("the disk is nearly full"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,418 @@
+//! The configuration: the directives of the file and the flags, validated.
+//!
+//! `syntax` parses them, `table` classifies them, `users` builds the users, and `rewrite` writes
+//! them back.
+//!
+//! Invariant: every directive is honoured, listed in [`Config::without_effect`], or an error.
+
+pub(crate) mod rewrite;
+pub(crate) mod syntax;
+mod table;
+pub(crate) mod users;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+
+use pontoon_common::input;
+use pontoon_common::suggest::nearest;
+use pontoon_engine::command::table::by_full_name;
+use pontoon_server::dropin::{Configuration, canonical_name, normalize};
+
+use self::syntax::{Directive, Source};
+use self::table::{Class, OWN_PREFIX};
+use crate::members::hosts::{self, Host};
+
+/// The variable with which an image turns protected mode off by default.
+const PROTECTED_MODE_VARIABLE: &str = "PONTOON_PROTECTED_MODE";
+/// Redis's default save points.
+const SAVE_POINTS: &str = "3600 1 300 100 60 10000";
+
+/// The parameters whose directives can have several values.
+const LIST_VALUED: [&str; 9] = [
+    "allow-list",
+    "bind",
+    "client-output-buffer-limit",
+    "latency-tracking-info-percentiles",
+    "oom-score-adj-values",
+    "replicaof",
+    "save",
+    "shutdown-on-sigint",
+    "shutdown-on-sigterm",
+];
+/// Parts of the file names of the modules whose commands are built in.
+const BUILT_IN_MODULES: [&str; 4] = ["json", "bloom", "search", "valkeylua"];
+
+const PROCESS_DEFAULTS: [(&str, &str); 12] = [
+    ("aof-load-truncated", "yes"),
+    ("appenddirname", "appendonlydir"),
+    ("appendfilename", "appendonly.aof"),
+    ("bind", "* -::*"),
+    ("daemonize", "no"),
+    ("dbfilename", "dump.rdb"),
+    ("enable-debug-command", "no"),
+    ("maxclients", "10000"),
+    ("port", "6379"),
+    ("supervised", "no"),
+    ("tls-port", "0"),
+    ("unixsocketperm", "0"),
+];
+
+/// The validated configuration.
+#[derive(Default)]
+pub(crate) struct Config {
+    /// The absolute path of the configuration file.
+    pub file: Option<PathBuf>,
+    /// The values of the directives that concern only this process.
+    pub parameters: BTreeMap<&'static str, String>,
+    pub password: Vec<u8>,
+    pub users: users::Rows,
+    /// The commands that `rename-command` has disabled.
+    pub disabled: BTreeSet<String>,
+    /// The hosts of the group at startup. It is empty for a server without a group.
+    pub members: Vec<Host>,
+    pub without_effect: BTreeSet<String>,
+    /// Whether the binary was called as `valkey-server`.
+    pub is_valkey: bool,
+    /// The values of the directives that all members share.
+    settings: BTreeMap<String, String>,
+    directives: Vec<Directive>,
+}
+
+/// The name by which CONFIG knows a directive.
+fn parameter_name(directive: &str) -> &str {
+    match directive {
+        "primaryauth" => "masterauth",
+        "primaryuser" => "masteruser",
+        _ => directive.strip_prefix(OWN_PREFIX).unwrap_or(directive),
+    }
+}
+
+/// The name that a directive shares with its aliases.
+fn stored_name(directive: &str) -> &str {
+    canonical_name(parameter_name(directive)).unwrap_or(directive)
+}
+
+impl Config {
+    /// Reads the configuration, and makes its `dir` the working directory.
+    pub(crate) fn read(arguments: Vec<OsString>, is_valkey: bool) -> anyhow::Result<Config> {
+        let source = Source::read(arguments)?;
+        let mut config = Config {
+            file: source.file,
+            parameters: PROCESS_DEFAULTS
+                .map(|(name, value)| (name, value.into()))
+                .into(),
+            is_valkey,
+            ..Config::default()
+        };
+
+        let mut problems = Vec::new();
+        for directive in &source.directives {
+            if let Err(error) = config.apply(directive) {
+                let Directive { origin, name, .. } = directive;
+                problems.push(format!("\n  {origin}: {name}: {error:#}"));
+            }
+        }
+        ensure!(
+            problems.is_empty(),
+            "invalid configuration:{}",
+            problems.concat()
+        );
+        config.directives = source.directives;
+
+        let dir = std::env::set_current_dir(&source.dir).and_then(|()| std::env::current_dir());
+        let dir = dir.with_context(|| format!("dir: cannot use {}", source.dir.display()))?;
+        config.parameters.insert("dir", dir.display().to_string());
+
+        config.add_defaults()?;
+        config.read_tls_files()?;
+        config.read_members()?;
+        config.users = config.read_users(&config.password)?;
+        Ok(config)
+    }
+
+    /// The value of a directive of the process, or an empty string.
+    pub(crate) fn text(&self, name: &str) -> &str {
+        self.parameters.get(name).map_or("", String::as_str)
+    }
+
+    /// The value of a directive of the process that names a file, if it is set.
+    pub(crate) fn path(&self, name: &str) -> Option<&Path> {
+        Some(Path::new(self.text(name))).filter(|path| !path.as_os_str().is_empty())
+    }
+
+    /// The value of `port` or `tls-port`, unless that is 0.
+    pub(crate) fn port(&self, name: &str) -> Option<u16> {
+        self.text(name).parse().ok().filter(|port| *port != 0)
+    }
+
+    /// The port by which other servers know this one.
+    pub(crate) fn main_port(&self) -> Option<u16> {
+        self.port("port").or(self.port("tls-port"))
+    }
+
+    /// The value of a shared directive, or an empty string.
+    pub(crate) fn setting(&self, name: &str) -> &str {
+        self.settings.get(name).map_or("", String::as_str)
+    }
+
+    pub(crate) fn is_append_only(&self) -> bool {
+        self.setting("appendonly") == "yes"
+    }
+
+    /// Whether the server keeps nothing on disk.
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.setting("save").is_empty()
+            && !self.is_append_only()
+            && self.members.is_empty()
+            && self.setting("durability") != "sync"
+    }
+
+    /// Whether `appendonly` and `appendfsync` determine the durability in a group of this size.
+    pub(crate) fn follows_appendfsync(&self, hosts: usize) -> bool {
+        hosts <= 1 && self.setting("durability").is_empty()
+    }
+
+    /// The shared settings in a group of this size.
+    fn settings(&self, hosts: usize) -> BTreeMap<String, String> {
+        let syncs_always = self.is_append_only() && self.setting("appendfsync") == "always";
+        let durability = if hosts > 1 || syncs_always {
+            "sync"
+        } else {
+            "async"
+        };
+
+        let mut settings = self.settings.clone();
+        settings
+            .entry("durability".into())
+            .or_insert(durability.into());
+        settings
+    }
+
+    /// The settings and users that the primary of a group of this size stores.
+    pub(crate) fn shared(&self, hosts: usize) -> Configuration {
+        Configuration {
+            settings: self.settings(hosts),
+            users: self.users.clone(),
+        }
+    }
+
+    /// Builds the users, for which it reads the ACL file if there is one.
+    pub(crate) fn read_users(&self, password: &[u8]) -> anyhow::Result<users::Rows> {
+        let directives = self.directives.iter();
+        let mut lines: Vec<_> = directives.filter(|d| d.name == "user").cloned().collect();
+        if let Some(path) = self.path("aclfile") {
+            ensure!(
+                lines.is_empty(),
+                "aclfile cannot be combined with `user`; use one of them"
+            );
+            lines = users::read_acl_file(path).context("aclfile")?;
+        }
+
+        let all_channels = self.setting("acl-pubsub-default") == "allchannels";
+        users::build(&lines, password, all_channels)
+    }
+
+    fn apply(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let name = directive.name.as_str();
+        let Some(group) = table::group_of(name) else {
+            match nearest(name, table::names()) {
+                Some(known) => bail!("unknown directive; did you mean {known}?"),
+                None => bail!("unknown directive; remove it"),
+            }
+        };
+
+        match group.class {
+            Class::Process => self.apply_to_process(directive),
+            Class::Setting | Class::OwnSetting => self.store(directive),
+            Class::NoEffect => {
+                self.without_effect.insert(name.into());
+                // Store the value all the same, so that CONFIG GET shows it.
+                self.store(directive)
+            }
+            Class::Only(value) if directive.text()?.eq_ignore_ascii_case(value) => Ok(()),
+            Class::Only(value) => bail!("only {value:?} is supported. {}", group.about),
+            Class::Refused => bail!("{}", group.about),
+        }
+    }
+
+    /// Validates a directive as CONFIG SET would. Returns `None` if CONFIG does not know it.
+    fn parse(&self, directive: &Directive) -> anyhow::Result<Option<(&'static str, String)>> {
+        let Some(name) = canonical_name(parameter_name(&directive.name)) else {
+            return Ok(None);
+        };
+        let value = if LIST_VALUED.contains(&name) {
+            directive.words().join(" ")
+        } else {
+            directive.text()?.into()
+        };
+        Ok(Some((name, normalize(name, &value, &self.settings)?)))
+    }
+
+    fn store(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let Some((name, mut value)) = self.parse(directive)? else {
+            return Ok(());
+        };
+
+        match name {
+            "save" if !value.is_empty() => {
+                value = format!("{} {value}", self.setting("save")).trim().into();
+            }
+            "replicaof" if value.eq_ignore_ascii_case("no one") => {
+                self.settings.remove(name);
+                return Ok(());
+            }
+            "replicaof" => ensure!(
+                value
+                    .split_once(' ')
+                    .is_some_and(|(_, port)| port.parse::<u16>().is_ok()),
+                "expected a host and a port, or `no one`"
+            ),
+            _ => {}
+        }
+        self.settings.insert(name.into(), value);
+        Ok(())
+    }
+
+    fn apply_to_process(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let name = table::names()
+            .find(|name| *name == directive.name)
+            .unwrap_or_default();
+        let value = match name {
+            // `Source` has handled the first two, and users are built last.
+            "dir" | "include" | "user" => return Ok(()),
+            "loadmodule" => return check_module(directive),
+            "rename-command" => return self.disable_command(directive),
+            "requirepass" => {
+                self.password = directive.bytes()?.to_vec();
+                return Ok(());
+            }
+            "pontoon-members" => directive.words().join(" "),
+            "pontoon-adopt-partially" => {
+                normalize("appendonly", directive.text()?, &self.settings)?
+            }
+            _ => match self.parse(directive)? {
+                Some((_, value)) => value,
+                None => directive.text()?.into(),
+            },
+        };
+
+        if matches!(name, "dbfilename" | "appendfilename" | "appenddirname") {
+            ensure!(
+                !value.contains('/') && !["", ".", "..", "pontoon"].contains(&value.as_str()),
+                "expected the name of a file in `dir`, not a path"
+            );
+        }
+        self.parameters.insert(name, value);
+        Ok(())
+    }
+
+    fn disable_command(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let [name, new_name] = &directive.arguments[..] else {
+            bail!("expected a command and its new name");
+        };
+        let spec = by_full_name(name);
+        let spec = spec.with_context(|| format!("unknown command {}", name.escape_ascii()))?;
+        ensure!(
+            new_name.is_empty(),
+            "a command can be disabled with the name \"\", but not renamed; to reserve {} for some \
+             clients, give them a user of their own",
+            spec.full_name
+        );
+
+        self.disabled.insert(spec.full_name.into());
+        Ok(())
+    }
+
+    /// Adds the defaults in which `redis-server` differs from a managed node.
+    fn add_defaults(&mut self) -> anyhow::Result<()> {
+        let protected_mode = std::env::var(PROTECTED_MODE_VARIABLE).unwrap_or("yes".into());
+        let protected_mode = normalize(
+            "protected-mode",
+            input::trim(&protected_mode),
+            &self.settings,
+        );
+        for (name, value) in [
+            (
+                "protected-mode",
+                protected_mode.context(PROTECTED_MODE_VARIABLE)?.as_str(),
+            ),
+            ("reported-version", crate::REDIS_VERSION),
+            ("save", SAVE_POINTS),
+        ] {
+            self.settings.entry(name.into()).or_insert(value.into());
+        }
+
+        ensure!(
+            self.main_port().is_some() || self.path("unixsocket").is_some(),
+            "the server would listen nowhere; set port, tls-port or unixsocket"
+        );
+        Ok(())
+    }
+
+    /// Reads the CAs of client certificates, which Redis requires by default on its TLS port.
+    fn read_tls_files(&mut self) -> anyhow::Result<()> {
+        if self.port("tls-port").is_none() {
+            self.settings.remove("tls-auth-clients");
+            return Ok(());
+        }
+        for name in ["tls-cert-file", "tls-key-file"] {
+            ensure!(self.path(name).is_some(), "tls-port needs {name}");
+        }
+
+        let mode = self.settings.entry("tls-auth-clients".into());
+        if mode.or_insert("yes".into()) == "no" || !self.setting("tls-client-ca").is_empty() {
+            return Ok(());
+        }
+        let path = self.setting("tls-ca-cert-file");
+        ensure!(
+            !path.is_empty(),
+            "tls-port needs tls-ca-cert-file, or tls-auth-clients no"
+        );
+
+        let read = || {
+            let text = input::read_text(path)?;
+            let authorities = normalize("tls-client-ca", &text, &self.settings)?;
+            ensure!(!authorities.is_empty(), "the file is empty");
+            Ok(authorities)
+        };
+        let authorities = read().with_context(|| format!("tls-ca-cert-file: {path}"))?;
+        self.settings.insert("tls-client-ca".into(), authorities);
+        Ok(())
+    }
+
+    fn read_members(&mut self) -> anyhow::Result<()> {
+        let port = self.main_port();
+        self.members = match (
+            self.parameters.get("pontoon-members"),
+            self.path(hosts::FILE),
+        ) {
+            (None, None) => return Ok(()),
+            (Some(list), None) => hosts::parse(list, port).context("pontoon-members")?,
+            (None, Some(path)) => hosts::read(path, port).context(hosts::FILE)?,
+            (Some(_), Some(_)) => bail!("use pontoon-members or {}, not both", hosts::FILE),
+        };
+
+        ensure!(
+            self.path("pontoon-secret-file").is_some(),
+            "the members need a shared secret; create one with `openssl rand -hex 32 > FILE`, and \
+             set pontoon-secret-file"
+        );
+        Ok(())
+    }
+}
+
+fn check_module(directive: &Directive) -> anyhow::Result<()> {
+    let words = directive.words();
+    let path = words.first().context("expected the path of a module")?;
+    let file = path.rsplit('/').next().unwrap_or_default();
+    ensure!(
+        BUILT_IN_MODULES
+            .iter()
+            .any(|name| file.to_ascii_lowercase().contains(name)),
+        "{file} cannot be loaded; only JSON, search and Bloom filters are built in"
+    );
+    Ok(())
+}

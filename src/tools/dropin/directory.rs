@@ -1,0 +1,257 @@
+//! The server's own directory, `pontoon/` in the data directory.
+//!
+//! ```text
+//! node/         the log and the store
+//! state.json    the node's id, and the identities of Redis's files
+//! adopting      exists while node/ is an incomplete copy of Redis's files
+//! adopted/      Redis's files as they were found
+//! replaced-N/   node/ and adopted/ from before somebody else changed Redis's files
+//! tls/          a member's certificates
+//! ```
+//!
+//! Invariant: `node/` is deleted only while it is incomplete, or has never held data.
+
+use std::fs::{DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use pontoon_common::fs::{self, exists};
+use pontoon_common::{data_dir, lock_file};
+
+use crate::redis_files::{Identity, RedisFiles, Source};
+
+pub(crate) const ROOT: &str = "pontoon";
+pub(crate) const NODE: &str = "pontoon/node";
+const STATE: &str = "pontoon/state.json";
+const ADOPTING: &str = "pontoon/adopting";
+const ADOPTED: &str = "pontoon/adopted";
+const LOCK: &str = "pontoon/lock";
+
+const STATE_VERSION: u32 = 1;
+/// A client's id is its node's id shifted by 40 bits, and must be exact as a JavaScript number.
+const NODE_ID_MAX: u64 = (1 << 13) - 1;
+
+/// The content of `state.json`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct State {
+    version: u32,
+    pub node_id: u64,
+    /// The id that the node gets if a forced recovery, which has started, succeeds.
+    pub next_node_id: Option<u64>,
+    /// Whether the node has started its own history, and has never added another member.
+    pub is_sole_member: bool,
+    /// The contents of Redis's files that hold nothing newer than `node/`.
+    pub known_files: Vec<Identity>,
+    pub earlier_server: Option<EarlierServer>,
+}
+
+/// What the adopted files have shown about the server that wrote them.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct EarlierServer {
+    pub rdb_version: u16,
+    pub is_valkey: bool,
+    pub has_single_aof: bool,
+}
+
+/// The locked directory.
+pub(crate) struct Directory {
+    state: Mutex<State>,
+    /// The files to load, if the node is new.
+    pub to_adopt: Option<Source>,
+    _lock: File,
+}
+
+/// Creates the directory if necessary, and locks it.
+pub(crate) fn lock(data_dir: &str) -> anyhow::Result<File> {
+    let take = || {
+        DirBuilder::new().recursive(true).mode(0o700).create(ROOT)?;
+        lock_file::take(Path::new(LOCK))
+    };
+    let lock = take().with_context(|| {
+        format!(
+            "cannot write to {data_dir}/{ROOT}; choose a writable `dir`, or turn persistence off \
+             with `save \"\"` and `appendonly no`"
+        )
+    })?;
+    lock.with_context(|| format!("another server uses {data_dir}; give each server its own `dir`"))
+}
+
+/// Picks a node id other than those that are `taken`.
+pub(crate) fn new_node_id(taken: &[u64]) -> u64 {
+    let mut ids = std::iter::repeat_with(|| rand::random_range(1..=NODE_ID_MAX));
+    ids.find(|id| !taken.contains(id)).unwrap_or(1)
+}
+
+/// Returns the state of an earlier start, unless that has left no complete data.
+pub(crate) fn read_state() -> anyhow::Result<Option<State>> {
+    if exists(Path::new(ADOPTING))? || !exists(Path::new(NODE))? {
+        return Ok(None);
+    }
+
+    let read = || {
+        let value: serde_json::Value = serde_json::from_slice(&std::fs::read(STATE)?)?;
+        ensure!(
+            value["version"] == STATE_VERSION,
+            "a newer Pontoon has written it"
+        );
+        Ok(serde_json::from_value(value)?)
+    };
+    read().map(Some).with_context(|| {
+        format!("cannot read {STATE}; restore it, or move {ROOT}/ away to load Redis's files again")
+    })
+}
+
+impl Directory {
+    /// Opens the directory with the `state` of an earlier start, or prepares a new node. `source`
+    /// is what Redis would load, and `taken` are the ids that other members know.
+    pub(crate) fn open(
+        lock: File,
+        state: Option<State>,
+        source: Option<Source>,
+        is_member: bool,
+        taken: &[u64],
+    ) -> anyhow::Result<Directory> {
+        if let Some(state) = state {
+            match &source {
+                Some(source) if !source.is_among(&state.known_files)? => set_aside(source, &state)?,
+                _ => {
+                    return Ok(Directory {
+                        state: Mutex::new(state),
+                        to_adopt: None,
+                        _lock: lock,
+                    });
+                }
+            }
+        }
+
+        let state = State {
+            version: STATE_VERSION,
+            node_id: new_node_id(taken),
+            next_node_id: None,
+            is_sole_member: !is_member || source.is_some(),
+            known_files: Vec::new(),
+            earlier_server: None,
+        };
+        create_node(&state, source.is_some()).with_context(|| format!("cannot prepare {ROOT}/"))?;
+        Ok(Directory {
+            state: Mutex::new(state),
+            to_adopt: source,
+            _lock: lock,
+        })
+    }
+
+    pub(crate) fn state(&self) -> State {
+        self.state.lock().clone()
+    }
+
+    /// Changes the state, durably.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut State)) -> anyhow::Result<()> {
+        let mut state = self.state.lock();
+        let mut changed = state.clone();
+        change(&mut changed);
+        if changed != *state {
+            write_state(&changed)?;
+            *state = changed;
+        }
+        Ok(())
+    }
+
+    /// Keeps Redis's files, and records that the node has all of their data.
+    pub(crate) fn finish_adoption(
+        &self,
+        files: &RedisFiles,
+        earlier_server: EarlierServer,
+    ) -> anyhow::Result<()> {
+        let mut identities = Vec::new();
+        for source in files.all_sources() {
+            // Only a copy that Redis would not have loaded can be unreadable.
+            let Ok(identity) = source.identity(&[]) else {
+                continue;
+            };
+            let kept = source.keep_in(Path::new(ADOPTED));
+            kept.with_context(|| format!("cannot keep {} in {ADOPTED}", source.path.display()))?;
+            identities.push(identity);
+        }
+
+        self.update(|state| {
+            state.known_files = identities;
+            state.earlier_server = Some(earlier_server);
+        })?;
+        std::fs::remove_file(ADOPTING)?;
+        Ok(fs::sync_dir(Path::new(ROOT))?)
+    }
+
+    /// Makes the next start create a new node. The node must have an empty log.
+    pub(crate) fn discard_empty_node(&self) -> anyhow::Result<()> {
+        Ok(fs::replace(Path::new(ADOPTING), b"", 0o600)?)
+    }
+}
+
+fn write_state(state: &State) -> anyhow::Result<()> {
+    let json = serde_json::to_vec_pretty(state)?;
+    fs::replace(Path::new(STATE), &json, 0o600).with_context(|| format!("cannot write {STATE}"))
+}
+
+fn create_node(state: &State, adopts: bool) -> anyhow::Result<()> {
+    let is_incomplete = exists(Path::new(ADOPTING))?;
+    if is_incomplete {
+        for dir in [NODE, ADOPTED] {
+            if exists(Path::new(dir))? {
+                std::fs::remove_dir_all(dir)?;
+            }
+        }
+    } else if exists(Path::new(ADOPTED))? {
+        move_to_replaced(&[ADOPTED])?;
+    }
+
+    if adopts {
+        fs::replace(Path::new(ADOPTING), b"", 0o600)?;
+    } else if is_incomplete {
+        std::fs::remove_file(ADOPTING)?;
+    }
+    write_state(state)?;
+    Ok(data_dir::make_new(Path::new(NODE))?)
+}
+
+/// Moves the node's data away, because somebody else has written Redis's files since the last save.
+fn set_aside(source: &Source, state: &State) -> anyhow::Result<()> {
+    let name = source.path.display();
+    if !state.is_sole_member {
+        bail!(
+            "{name} was not written by this member, and one member cannot change the data of its \
+             group. To keep the group's data, move {name} away. To use that file instead, stop all \
+             members, move {ROOT}/ away here, and empty the directories of the others"
+        );
+    }
+
+    let dir = move_to_replaced(&[NODE, ADOPTED]).context("cannot set the earlier data aside")?;
+    tracing::warn!(
+        "{name} has changed since Pontoon last read or wrote it, so it is loaded again. The earlier \
+         data is kept in {}; delete that directory once you no longer need it",
+        dir.display()
+    );
+    Ok(())
+}
+
+/// Moves directories, and a copy of the state, to a new directory `replaced-N`.
+fn move_to_replaced(paths: &[&str]) -> anyhow::Result<PathBuf> {
+    let mut candidates = (1..).map(|number| PathBuf::from(format!("{ROOT}/replaced-{number}")));
+    let dir = candidates.find(|dir| !dir.exists()).unwrap_or_default();
+    std::fs::create_dir(&dir)?;
+
+    let moved = |path: &str| dir.join(Path::new(path).file_name().unwrap_or_default());
+    if let Ok(state) = std::fs::read(STATE) {
+        fs::replace(&moved(STATE), &state, 0o600)?;
+    }
+    for path in paths {
+        if exists(Path::new(path))? {
+            std::fs::rename(path, moved(path))?;
+        }
+    }
+    fs::sync_dir_and_name(&dir)?;
+    Ok(dir)
+}

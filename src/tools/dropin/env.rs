@@ -1,0 +1,183 @@
+//! The environment and the configuration of the node inside the server.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::Context;
+use futures_util::future::select_all;
+use tokio::net::TcpListener;
+use tokio::sync::SetOnce;
+
+use pontoon_common::background::SimulatedLatency;
+use pontoon_common::clock::Clock;
+use pontoon_common::ids::NodeId;
+use pontoon_config as node_config;
+use pontoon_net::tls::files::Pair;
+use pontoon_net::transport::{BoxFuture, Dial, Handshake, Listen, Protocol, Stream, TlsListen};
+use pontoon_node::env::{Env, SystemEnv, start_client_threads};
+use pontoon_raft::group::Group;
+use pontoon_server::Server;
+use pontoon_server::dropin::{self, Process};
+use pontoon_server::listener::Pool;
+use pontoon_wal::disk::Disk;
+
+use crate::config::Config;
+use crate::directory::{self, State};
+use crate::members::hosts::peer_port;
+use crate::members::network::{CLUSTER_ID, Network};
+use crate::{ports, sizing};
+
+/// Gives a node its client threads and, in a group, its peer port.
+pub(crate) struct ServerEnv {
+    pub system: SystemEnv,
+    pub config: Arc<Config>,
+    pub process: Arc<Process>,
+    pub maxclients: usize,
+    pub network: Option<Arc<Network>>,
+    pub pool: OnceLock<Pool>,
+    /// Set once the node has loaded its data.
+    pub node: SetOnce<(Arc<Group>, Arc<Server>)>,
+}
+
+/// The configuration of the node. `state` is `None` for a server without a log and a store.
+pub(crate) fn node_config(config: &Config, state: Option<&State>) -> node_config::Node {
+    let port = config.main_port().unwrap_or(0);
+    let mut restricted = config.disabled.clone();
+    if config.text("enable-debug-command") != "yes" {
+        restricted.insert("debug".into());
+    }
+
+    let mut node = node_config::Node {
+        node_id: 1,
+        cluster_id: CLUSTER_ID.into(),
+        data_dir: ".".into(),
+        client_addr: (Ipv4Addr::LOCALHOST, port).into(),
+        // The configured users replace this password, so nobody may know it.
+        password: node_config::Secret::new(hex::encode(rand::random::<[u8; 32]>())),
+        memory_mib: sizing::memory_mib(),
+        maxmemory_percent: 0,
+        restricted_commands: restricted.into_iter().collect(),
+        functions: true,
+        ..node_config::Node::default()
+    };
+    let Some(state) = state else {
+        return node;
+    };
+
+    node.node_id = state.node_id;
+    node.data_dir = directory::NODE.into();
+    sizing::fit_to_disk(&mut node, directory::ROOT.as_ref());
+    if state.is_sole_member || config.members.is_empty() {
+        // The primary of a group corrects these addresses once it knows its host.
+        node.bootstrap = true;
+        node.members = vec![node_config::Member {
+            id: state.node_id,
+            peer_addr: node.announced(),
+            client_addr: node.announced(),
+            announced: String::new(),
+            data: true,
+        }];
+    }
+    node
+}
+
+impl Env for ServerEnv {
+    fn clock(&self) -> Clock {
+        self.system.clock()
+    }
+
+    fn boot(&self) -> Option<String> {
+        // A node that knows its boot saves the cluster time in its directory.
+        self.system.boot().filter(|_| !self.process.is_volatile)
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        self.system.disk()
+    }
+
+    fn backend(&self) -> Arc<dyn pontoon_store::Backend> {
+        self.system.backend()
+    }
+
+    fn simulated_latency(&self) -> Option<SimulatedLatency> {
+        None
+    }
+
+    fn dial(&self, _: &node_config::Node) -> anyhow::Result<Arc<dyn Dial>> {
+        Ok(match &self.network {
+            Some(network) => network.clone(),
+            None => Arc::new(NoPeers),
+        })
+    }
+
+    fn listen<'a>(
+        &'a self,
+        _: &'a node_config::Node,
+    ) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>> {
+        Box::pin(async {
+            let (Some(network), Some(port)) = (&self.network, self.config.main_port()) else {
+                return Ok(Box::new(NoPeers) as Box<dyn Listen>);
+            };
+
+            let port = peer_port(port)?;
+            let sockets = ports::bind_all(self.config.text("bind"), port)
+                .with_context(|| format!("cannot listen for the other members on port {port}"))?;
+            anyhow::ensure!(!sockets.is_empty(), "a member needs an address in `bind`");
+
+            let mut listeners = Vec::new();
+            for socket in sockets {
+                listeners.push(TlsListen {
+                    tcp: TcpListener::from_std(socket)?,
+                    credentials: network.credentials(),
+                });
+            }
+            Ok(Box::new(PeerListeners(listeners)))
+        })
+    }
+
+    fn clients<'a>(
+        &'a self,
+        node_config: &'a node_config::Node,
+        server: &'a Arc<Server>,
+    ) -> BoxFuture<'a, anyhow::Result<Pool>> {
+        Box::pin(async {
+            dropin::install(server, self.process.clone(), self.maxclients);
+            let pair = self.config.port("tls-port").map(|_| Pair {
+                cert: self.config.text("tls-cert-file").into(),
+                key: self.config.text("tls-key-file").into(),
+            });
+
+            let pool = start_client_threads(node_config, server, pair)?;
+            Ok(self.pool.get_or_init(|| pool).clone())
+        })
+    }
+
+    fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
+        let _ = self.node.set((group.clone(), server.clone()));
+    }
+}
+
+/// The network of a server that has no group.
+struct NoPeers;
+
+impl Dial for NoPeers {
+    fn dial(&self, _: NodeId, _: String, _: Protocol) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(async { Err(io::Error::other("pontoon-members is not set")) })
+    }
+}
+
+impl Listen for NoPeers {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+/// The peer port on each address of `bind`.
+struct PeerListeners(Vec<TlsListen>);
+
+impl Listen for PeerListeners {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>> {
+        Box::pin(async { select_all(self.0.iter().map(Listen::accept)).await.0 })
+    }
+}

@@ -1,0 +1,71 @@
+//! `pontoon-recover`: makes the survivor of a group that has lost its majority the only voter.
+//!
+//! The survivor may lack acknowledged writes, so only an operator can decide this. The directive's
+//! token names one node in one membership, and has no effect anywhere else.
+//!
+//! Invariant: the recovered node has a new id, so the former members cannot reach it.
+
+use std::path::Path;
+
+use anyhow::Context;
+use xxhash_rust::xxh3::xxh3_64;
+
+use pontoon_raft::force_recover::Survivor;
+
+use super::network::CLUSTER_ID;
+use crate::directory::{self, Directory};
+use crate::sizing::SEGMENT_BYTES;
+
+fn token(node_id: u64, voters: impl IntoIterator<Item = u64>) -> String {
+    let voters: Vec<u64> = voters.into_iter().collect();
+    let hash = xxh3_64(format!("{node_id} {voters:?}").as_bytes());
+    format!("{:08x}", hash as u32)
+}
+
+/// Says how to continue with this node alone. `voters` are in ascending order.
+pub(crate) fn advice(node_id: u64, voters: impl IntoIterator<Item = u64>) -> String {
+    format!(
+        "If the other members are gone for good, restart this one with the directive \
+         `pontoon-recover {}`. Writes that had not reached it are then lost",
+        token(node_id, voters)
+    )
+}
+
+/// Recovers the stopped node if `given` is its token, or completes an interrupted recovery.
+pub(crate) fn recover_if_asked(directory: &Directory, given: &str) -> anyhow::Result<()> {
+    let state = directory.state();
+    if given.is_empty() && state.next_node_id.is_none() || state.is_sole_member {
+        return Ok(());
+    }
+
+    let node_dir = Path::new(directory::NODE);
+    let mut survivor = match Survivor::open(node_dir, state.node_id, SEGMENT_BYTES as u32) {
+        Ok(survivor) => survivor,
+        Err(error) if state.next_node_id.is_some() => return Err(error.context("pontoon-recover")),
+        // The node is empty, or will report its damage itself.
+        Err(_) => return Ok(()),
+    };
+
+    let voters: Vec<u64> = survivor.voters.iter().copied().collect();
+    let new_id = match state.next_node_id {
+        Some(id) if voters == [id] => id,
+        _ if given.eq_ignore_ascii_case(&token(state.node_id, voters.clone())) => {
+            let id = directory::new_node_id(&voters);
+            directory.update(|state| state.next_node_id = Some(id))?;
+            survivor.id = id;
+            let recovered = survivor.recover(node_dir, CLUSTER_ID);
+            recovered.context("pontoon-recover")?;
+            id
+        }
+        _ => {
+            tracing::info!("pontoon-recover does not apply to this member, and can be removed");
+            return directory.update(|state| state.next_node_id = None);
+        }
+    };
+
+    tracing::warn!("this member continues alone with its data, as pontoon-recover has asked");
+    directory.update(|state| {
+        state.node_id = new_id;
+        state.next_node_id = None;
+    })
+}

@@ -1,0 +1,169 @@
+//! Puts the configuration file in force, and decides when the server may open to clients.
+//!
+//! The primary replaces the stored settings and users with those of its file when the service
+//! starts, and whenever they come from a different file. CONFIG SET and ACL SETUSER therefore
+//! survive a failover, but not a restart of the whole service.
+//!
+//! Invariant: a server opens only after the current primary has done that.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use xxhash_rust::xxh3::Xxh3;
+
+use pontoon_engine::saves;
+use pontoon_raft::group::Group;
+use pontoon_server::Server;
+use pontoon_server::dropin::{self, Configuration, Process, Stamp};
+
+use crate::config::Config;
+
+/// How often the server checks its role while it starts alone, and as a member.
+const START_INTERVAL: Duration = Duration::from_millis(1);
+const MEMBER_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Keeps the stored configuration in step with the file.
+pub(crate) struct Opening {
+    config: Arc<Config>,
+    process: Arc<Process>,
+    server: Arc<Server>,
+    group: Option<Arc<Group>>,
+    /// The number of hosts in the group, or 0 without one.
+    size: watch::Receiver<usize>,
+    /// The shared configuration and its checksum, with the size for which they were made.
+    desired: Option<(usize, Configuration, u64)>,
+}
+
+impl Opening {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        process: Arc<Process>,
+        server: Arc<Server>,
+        group: Option<Arc<Group>>,
+        size: watch::Receiver<usize>,
+    ) -> Opening {
+        Opening {
+            config,
+            process,
+            server,
+            group,
+            size,
+            desired: None,
+        }
+    }
+
+    /// Waits until the server may open.
+    pub(crate) async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
+        let is_member = !self.config.members.is_empty();
+        loop {
+            if self.apply_if_primary(true).await? {
+                let engine = self.server.engine.clone();
+                let committed = move || saves::wait_for_executed_writes(&engine);
+                if tokio::task::spawn_blocking(committed).await? {
+                    return Ok(());
+                }
+            } else if is_member && self.follows_ready_primary().await {
+                return Ok(());
+            }
+            tokio::time::sleep(if is_member {
+                MEMBER_INTERVAL
+            } else {
+                START_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    /// Applies the file whenever this member has become the primary, or its group has grown.
+    pub(crate) async fn maintain(&mut self) {
+        if self.config.members.is_empty() {
+            return;
+        }
+        let mut last_error = String::new();
+        loop {
+            tokio::time::sleep(2 * MEMBER_INTERVAL).await;
+            if let Err(error) = self.apply_if_primary(false).await
+                && error.to_string() != last_error
+            {
+                last_error = error.to_string();
+                tracing::error!("cannot apply this member's configuration: {error:#}");
+            }
+        }
+    }
+
+    /// Returns whether this node is the primary, and its file is in force.
+    async fn apply_if_primary(&mut self, is_starting: bool) -> anyhow::Result<bool> {
+        let size = *self.size.borrow();
+        self.desired.take_if(|(made_for, ..)| *made_for != size);
+        let (_, configuration, checksum) = self.desired.get_or_insert_with(|| {
+            let follows = self.config.follows_appendfsync(size);
+            self.process.follows_appendfsync.store(follows, Relaxed);
+
+            let configuration = self.config.shared(size);
+            let mut hasher = Xxh3::new();
+            configuration.hash(&mut hasher);
+            (size, configuration, hasher.finish())
+        });
+
+        let engine = &self.server.engine;
+        if !engine.leading() {
+            return Ok(false);
+        }
+        let mut core = engine.locked().await;
+        if !engine.leading() || engine.pause.active() {
+            return Ok(false);
+        }
+
+        let view = self.server.view.borrow().clone();
+        let stored = dropin::stored_stamp(&core);
+        // A new group opens only when it is complete, and so can survive the loss of a member.
+        if stored.is_none() && view.members.iter().filter(|member| member.voter).count() < size {
+            return Ok(false);
+        }
+
+        let stamp = Stamp {
+            checksum: *checksum,
+            term: view.term,
+        };
+        if is_starting || stored.is_none_or(|stored| stored.checksum != stamp.checksum) {
+            dropin::apply_configuration(&mut core, configuration)?;
+        }
+        if stored != Some(stamp) {
+            dropin::write_stamp(&mut core, stamp);
+        }
+        Ok(true)
+    }
+
+    /// Whether this standby has caught up with a primary whose file is in force.
+    async fn follows_ready_primary(&self) -> bool {
+        let view = self.server.view.borrow().clone();
+        let has_other_primary = view.leader.is_some_and(|leader| leader.id != view.node_id);
+        let Some(group) = self.group.as_ref().filter(|_| has_other_primary) else {
+            return false;
+        };
+        // A restarted node still remembers a primary that may be gone.
+        if group.apply_read_index().await.is_err() {
+            return false;
+        }
+
+        let stored = dropin::stored_stamp(&*self.server.engine.locked().await);
+        let Some(stamp) = stored.filter(|stamp| stamp.term == self.server.view.borrow().term)
+        else {
+            return false;
+        };
+        if self
+            .desired
+            .as_ref()
+            .is_some_and(|desired| desired.2 != stamp.checksum)
+        {
+            tracing::warn!(
+                "the primary has other settings or users than this member's configuration; those \
+                 of the primary apply until it is restarted"
+            );
+        }
+        true
+    }
+}

@@ -1,0 +1,75 @@
+//! What a service manager expects of the server: a daemon with a pid file, or systemd's
+//! notifications.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use crate::config::Config;
+use crate::fork;
+
+const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
+/// Redis's pid file, for a daemon whose configuration names none.
+const DEFAULT_PID_FILE: &str = "/var/run/redis.pid";
+
+/// Removes the pid file when it is dropped.
+pub(crate) struct ServiceManager {
+    is_systemd: bool,
+    pid_file: Option<PathBuf>,
+}
+
+impl ServiceManager {
+    /// Becomes a daemon if that is configured, and writes the pid file. Call it before any thread
+    /// is started.
+    pub(crate) fn start(config: &Config) -> anyhow::Result<ServiceManager> {
+        let is_systemd = matches!(config.text("supervised"), "systemd" | "auto")
+            && std::env::var_os(NOTIFY_VARIABLE).is_some();
+        let is_daemon = config.text("daemonize") == "yes" && !is_systemd;
+        if is_daemon {
+            fork::daemonize().context("daemonize")?;
+        }
+
+        let default = is_daemon.then_some(Path::new(DEFAULT_PID_FILE));
+        let pid_file = config.path("pidfile").or(default).filter(|path| {
+            let written = std::fs::write(path, format!("{}\n", std::process::id()));
+            let warn = |error: &io::Error| {
+                tracing::warn!("cannot write the pid file {}: {error}", path.display());
+            };
+            written.inspect_err(warn).is_ok()
+        });
+        Ok(ServiceManager {
+            is_systemd,
+            pid_file: pid_file.map(Path::to_path_buf),
+        })
+    }
+
+    /// Sends systemd a message in the format of sd_notify(3), if it supervises the server.
+    pub(crate) fn notify(&self, message: &str) {
+        let Some(path) = std::env::var_os(NOTIFY_VARIABLE).filter(|_| self.is_systemd) else {
+            return;
+        };
+        let send = || {
+            let address = match path.as_bytes().strip_prefix(b"@") {
+                Some(name) => SocketAddr::from_abstract_name(name)?,
+                None => SocketAddr::from_pathname(&path)?,
+            };
+            UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)
+        };
+
+        if let Err(error) = send() {
+            tracing::warn!(%error, "cannot notify systemd");
+        }
+    }
+}
+
+impl Drop for ServiceManager {
+    fn drop(&mut self) {
+        if let Some(path) = &self.pid_file {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
