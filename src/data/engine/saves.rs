@@ -10,8 +10,13 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Blocks until the writes that were executed before this call are committed. Returns false if
 /// their outcome is unknown.
 pub fn wait_for_executed_writes(engine: &Engine) -> bool {
+    wait_at_most(engine, COMMIT_TIMEOUT)
+}
+
+/// Like [`wait_for_executed_writes`], with another time limit.
+pub fn wait_at_most(engine: &Engine, timeout: Duration) -> bool {
     let waker = thread_waker();
-    let deadline = Instant::now() + COMMIT_TIMEOUT;
+    let deadline = Instant::now() + timeout;
     let mut core = engine.lock();
     let Some(batch) = core.last_uncommitted_batch() else {
         return true;

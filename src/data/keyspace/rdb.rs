@@ -2,7 +2,7 @@
 //!
 //! Reading order: `input` and `output` (lengths, strings, numbers), `listpack` and `legacy`
 //! (compact encodings), `dialect`, `decode` and `encode` (values), `hash`, `stream`, `module`,
-//! `payload` (DUMP), `file` (RDB files), `target` (files for old servers), `indexes`.
+//! `payload` (DUMP), `file` (RDB files), `template`, `target` (files for old servers), `indexes`.
 //!
 //! Invariants: every version up to Redis 8.8's and Valkey 9.1's can be read. Version 11 (Redis 7.2)
 //! is written unless the value or the caller needs another [`Dialect`]. Input is untrusted:
@@ -27,6 +27,7 @@ pub mod output;
 pub mod payload;
 pub mod stream;
 pub mod target;
+mod template;
 #[cfg(test)]
 mod tests;
 mod value;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -46,6 +47,8 @@ use crate::types::NodeId;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, as when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A rejected peer retries several times a second, so one cause is logged only this often.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a connection may be idle before it is pinged.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the peer has to answer a ping.
@@ -144,6 +147,7 @@ pub(crate) async fn serve<P: Peer, A: Admin>(
         relays,
         relay_slots: Arc::new(Semaphore::new(limits::RELAYS_MAX)),
         stop: stop.clone(),
+        last_rejection: Default::default(),
     };
     let accepting = tokio::spawn(acceptor.run(listener));
 
@@ -180,9 +184,22 @@ struct Acceptor {
     relays: mpsc::Sender<Relayed>,
     relay_slots: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
+    /// The cause of the last rejection that was logged, and its time.
+    last_rejection: parking_lot::Mutex<Option<(String, Instant)>>,
 }
 
 impl Acceptor {
+    fn log_rejection(&self, addr: SocketAddr, error: String) {
+        let mut last = self.last_rejection.lock();
+        let is_repeated = last
+            .as_ref()
+            .is_some_and(|(cause, at)| *cause == error && at.elapsed() < REJECTION_LOG_INTERVAL);
+        if !is_repeated {
+            tracing::warn!(%addr, %error, "peer connection rejected");
+            *last = Some((error, Instant::now()));
+        }
+    }
+
     async fn run(self, listener: Box<dyn Listen>) {
         let this = Arc::new(self);
         let handshakes = Arc::new(Semaphore::new(limits::PEER_HANDSHAKES_MAX));
@@ -206,7 +223,7 @@ impl Acceptor {
                             Err(error) if is_disconnect(&error) => {
                                 tracing::debug!(%addr, %error, "peer left during the handshake");
                             }
-                            Err(error) => tracing::warn!(%addr, %error, "peer connection rejected"),
+                            Err(error) => this.log_rejection(addr, error.to_string()),
                         }
                     });
                 }

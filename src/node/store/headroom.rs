@@ -4,6 +4,8 @@
 //! much data for its disk. The compaction therefore starts while its output still fits, and writes
 //! are slowed down if they would take the space that it has yet to use.
 //!
+//! A node whose disk nobody has sized for its plan can also limit its write rate; see [`limit_rate`].
+//!
 //! Invariant: writes are never stopped here, so a disk that is really too small still fills up and
 //! reports that.
 
@@ -23,6 +25,9 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The space for accepted writes, which reach the log and the store however slow later ones are.
 const MARGIN_BYTES: u64 = 96 << 20;
+/// Under [`limit_rate`], writes take at least this long to fill the free space. Purging the log,
+/// compacting and deleting files all lag by a few seconds.
+const FILL_TIME_MIN: Duration = Duration::from_secs(12);
 
 /// Predicts the output of a compaction of all data.
 #[derive(Clone, Copy, Default)]
@@ -32,6 +37,8 @@ pub(crate) struct Forecast {
     /// The size of the data set at the last compaction, and that compaction's output. Tiny elements
     /// take more space as rows than in memory.
     last: Option<(u64, u64)>,
+    /// When the previous write started, if the rate is limited.
+    limited_since: Option<Instant>,
 }
 
 impl Forecast {
@@ -81,8 +88,37 @@ impl Usage {
     }
 }
 
+/// Limits the store's write rate in proportion to the free space. A burst of writes could otherwise
+/// fill a small disk with overwritten rows, although the data fits.
+pub fn limit_rate(store: &Store) {
+    store.shared.forecast.lock().limited_since = Some(Instant::now());
+}
+
+/// Delays a write of `bytes` until the rate allows it.
+fn wait_for_rate(shared: &Shared, bytes: usize) {
+    let Some(previous) = shared.forecast.lock().limited_since else {
+        return;
+    };
+
+    // Without any room, clients add no data, and their deletions must not wait.
+    while let room @ 1.. = (shared.disk_room)()
+        && !shared.closing.load(Ordering::Relaxed)
+        && !shared.has_urgent_request()
+    {
+        let rate = (room as f64 / FILL_TIME_MIN.as_secs_f64()).max(WRITE_RATE_MIN);
+        let delay = Duration::from_secs_f64(bytes as f64 / rate).min(DELAY_MAX);
+        let Some(left) = delay.checked_sub(previous.elapsed()) else {
+            break;
+        };
+        std::thread::sleep(left.min(POLL_INTERVAL));
+    }
+    shared.forecast.lock().limited_since = Some(Instant::now());
+}
+
 /// Delays a write of `bytes` while it would take the space that a compaction needs.
 pub(crate) fn pace(shared: &Shared, db: &dyn Directory, bytes: usize) {
+    wait_for_rate(shared, bytes);
+
     // Without any room, clients add no data, and their deletions must not wait.
     let must_wait = |usage: Usage| {
         usage.room > 0

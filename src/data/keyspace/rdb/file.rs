@@ -10,7 +10,9 @@ use std::io::{self, Read, Write};
 use super::dialect::{Family, header};
 use super::input::Input;
 use super::output::{put_len, put_string};
+use super::payload::Decoded;
 use super::target::Target;
+use super::template::{self, Templates};
 use super::{
     Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, auxiliary, crc64, decode, encode, kind,
     payload,
@@ -127,6 +129,7 @@ pub struct Reader<R> {
     db: u32,
     stream_db: u32,
     limits: Limits,
+    templates: Templates,
     /// The [`Item::Dropped`] reports for the last key that are yet to be returned. There are at
     /// most two.
     dropped: Vec<Item>,
@@ -153,6 +156,7 @@ impl<R: Read> Reader<R> {
             db: 0,
             stream_db: 0,
             limits,
+            templates: Templates::default(),
             dropped: Vec::new(),
             done: false,
         })
@@ -256,6 +260,9 @@ impl<R: Read> Reader<R> {
                 kind::KEY_METADATA => {
                     prefix.has_metadata = decode::skip_key_metadata(&mut self.input)?;
                 }
+                template::DEFINITION if self.family == Family::Redis => {
+                    self.templates.define(&mut self.input)?;
+                }
                 kind::MODULE_AUX => {
                     if let Some(name) = auxiliary::skip(&mut self.input)? {
                         return Ok(Some(Item::ModuleAux(name)));
@@ -290,6 +297,9 @@ impl<R: Read> Reader<R> {
             },
             kind::FUNCTION => Item::Function(self.input.string()?),
             kind::FUNCTION_OLD => Item::Function(self.read_old_function()?),
+            template::HASH_LISTPACK | template::HASH_ARRAY if self.family == Family::Redis => {
+                self.read_key(kind, prefix)?
+            }
             // Fail before reading a key name: an unknown byte may be an opcode that has none.
             _ if kind > kind::ARRAY => return Err(Error::Unknown(kind)),
             _ => self.read_key(kind, prefix)?,
@@ -315,7 +325,7 @@ impl<R: Read> Reader<R> {
         let key = self.input.string()?;
         let expire_at = prefix.expire_at;
 
-        let decoded = match decode::read(&mut self.input, self.family, kind, &self.limits)? {
+        let decoded = match self.read_value(kind)? {
             Ok(decoded) => decoded,
             Err(Error::Empty) => return Ok(Item::Empty { db, key }),
             Err(error) => {
@@ -349,6 +359,21 @@ impl<R: Read> Reader<R> {
             expire_at,
             idle: prefix.idle,
             freq: prefix.freq,
+        }))
+    }
+
+    /// Like [`decode::read`], but also reads the hashes that depend on this file's templates.
+    fn read_value(&mut self, kind: u8) -> Result<Result<Decoded, Error>, Error> {
+        if !matches!(kind, template::HASH_LISTPACK | template::HASH_ARRAY) {
+            return decode::read(&mut self.input, self.family, kind, &self.limits);
+        }
+
+        let hash = self
+            .templates
+            .read_hash(&mut self.input, kind, &self.limits)?;
+        Ok(Ok(Decoded {
+            value: Value::Hash(hash),
+            dropped: None,
         }))
     }
 

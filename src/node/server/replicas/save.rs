@@ -1,12 +1,13 @@
 //! Writes all data as an RDB file, for the saves of `pontoon server`.
 //!
-//! Invariant: the file has every write that was acknowledged before the save started.
+//! Invariant: the file has every write that this server had acknowledged when the save started,
+//! except for asynchronous writes that its group cannot commit.
 
 use std::io::{self, Write};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use pontoon_common::background;
 use pontoon_engine::{EngineState, clock, saves};
@@ -18,6 +19,9 @@ use super::scratch::Scratch;
 use super::throttle::Throttle;
 use crate::Server;
 use crate::limits::REPLICA_SORT_MAX;
+
+/// How long a member's save waits for the other members. Docker allows a stop only ten seconds.
+const GROUP_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes a checkpoint of the store, and blocks until that is done or `is_cancelled` is set. A
 /// save in the `background` yields to clients, and fails before it fills the disk.
@@ -31,9 +35,7 @@ pub fn write_checkpoint(
     in_background: bool,
     is_cancelled: &AtomicBool,
 ) -> io::Result<()> {
-    if !saves::wait_for_executed_writes(&server.engine) {
-        return Err(io::Error::other("the last writes could not be committed"));
-    }
+    wait_for_commit(server)?;
     let source = server.replicas.source()?;
     let scratch = server.replicas.scratch(server)?;
 
@@ -67,6 +69,20 @@ pub fn write_checkpoint(
     let dump = Dump::survey(&*checkpoint, &scratch, REPLICA_SORT_MAX, &mut output)?;
     format.target = Target::oldest(dump.features()?, loader);
     dump.write(&format, &mut output).map(drop)
+}
+
+/// A member without a majority cannot commit, so it saves the committed data, as a standby does.
+fn wait_for_commit(server: &Server) -> io::Result<()> {
+    if server.view.borrow().members.len() <= 1 {
+        let is_committed = saves::wait_for_executed_writes(&server.engine);
+        let error = || io::Error::other("the last writes could not be committed");
+        return is_committed.then_some(()).ok_or_else(error);
+    }
+
+    if !saves::wait_at_most(&server.engine, GROUP_COMMIT_TIMEOUT) {
+        tracing::warn!("the group has not committed the last writes, so this save lacks them");
+    }
+    Ok(())
 }
 
 /// Writes the data in memory. This takes long, so `core` should be a child process's copy.

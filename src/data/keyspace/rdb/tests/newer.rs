@@ -244,6 +244,27 @@ fn a_redis_file_continues_after_what_cannot_be_kept() {
     assert_eq!(items("REDIS0014", &parts).unwrap(), expected);
 }
 
+/// No server wrote this data. It follows the published layout of version 15.
+#[test]
+fn hashes_with_a_template_are_read_as_ordinary_hashes() {
+    let template = "f2 05 02 0161 026262";
+    let packed = "1e 0168 0f 0f0000000300 0501 817802 817902 ff";
+    let separate = "20 0169 05 0131 0132";
+    let found = items("REDIS0015", &[template, packed, separate]).unwrap();
+    assert_eq!(found, ["h hash 2 a=x,bb=y", "i hash 2 a=1,bb=2"]);
+
+    let shorter = "f2 05 01 0161";
+    let longer = "f2 05 03 0161 0162 0163";
+    for parts in [
+        &[packed][..],
+        &[template, template],
+        &[shorter, packed],
+        &[longer, packed],
+    ] {
+        assert!(matches!(items("REDIS0015", parts), Err(Error::Corrupt(_))));
+    }
+}
+
 #[test]
 fn numbers_have_the_meaning_of_the_files_family() {
     // A slot import with two ranges, then a hash with one expiring field.
