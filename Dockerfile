@@ -8,6 +8,13 @@
 # Always: the binary never runs as root, and writes only under /etc/pontoon (certificates and
 # password), /var/lib/pontoon (data) and, in a pod, /tmp.
 #
+# The targets `server` and `server-prebuilt` are a second image, which replaces the official images
+# of Redis and Valkey and follows their rules instead; see docs/server-install.md.
+#
+#   docker build -t pontoon-server:local --target server .
+#   docker build -t pontoon-server:local -f Dockerfile \
+#       --target server-prebuilt DIR       packs DIR/pontoon and DIR/cluster/docker-entrypoint.sh
+#
 # BASE is any Debian 12 image. Without a registry, cluster/base-image builds one from packages.
 ARG BASE=debian:bookworm-slim
 # RUST is any image with cargo on Debian 12.
@@ -41,6 +48,41 @@ CMD ["--help"]
 FROM base AS runtime-prebuilt
 COPY pontoo[n] prot[o] /usr/local/bin/
 
+FROM ${BASE} AS server-base
+# The official images have uid 999, so their volumes need no change. Debian's package would choose
+# another number. Valkey's image calls the same user `valkey`.
+RUN for name in redis valkey; do \
+        groupadd --system --non-unique --gid 999 $name \
+        && useradd --system --non-unique --uid 999 --gid 999 --home-dir /data \
+            --shell /usr/sbin/nologin $name || exit; \
+    done
+# Health checks run redis-cli. The package's redis-check-* are copies of Redis's server.
+RUN echo 'path-exclude=/usr/bin/redis-check-*' >/etc/dpkg/dpkg.cfg.d/no-redis-server \
+    && apt-get update && apt-get install -y --no-install-recommends ca-certificates redis-tools \
+    && rm -rf /var/lib/apt/lists/*
+COPY cluster/docker-entrypoint.sh /usr/local/bin/
+# A new volume gets the mode of /data. Any user must be able to write to it, because the server
+# creates its files when it starts, and only root with its capabilities can change the owner.
+RUN chmod 755 /usr/local/bin/docker-entrypoint.sh \
+    && for name in redis valkey; do \
+        ln -s pontoon /usr/local/bin/$name-server \
+        && ln -s /usr/bin/redis-cli /usr/local/bin/$name-cli \
+        && ln -s /usr/bin/redis-benchmark /usr/local/bin/$name-benchmark || exit; \
+    done \
+    && install -d -o redis -g redis -m 1777 /data
+WORKDIR /data
+VOLUME /data
+# The peer port is not exposed, because some launchers wait until every exposed port is open.
+EXPOSE 6379
+# As in the official images, clients are in other containers, and the network limits access.
+ENV PONTOON_PROTECTED_MODE=no
+ENV MALLOC_MMAP_THRESHOLD_=1048576
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["redis-server"]
+
+FROM server-base AS server-prebuilt
+COPY pontoo[n] prot[o] /usr/local/bin/
+
 # The workspace with every crate's source emptied. It changes only when a manifest does.
 FROM ${RUST} AS manifests
 COPY . /manifests
@@ -66,5 +108,9 @@ RUN find proto src -name '*.rs' -exec touch {} + \
     && cluster/build-release --no-default-features \
     && install -D target/release/pontoon /out/pontoon
 
+FROM server-base AS server
+COPY --from=compile /out/pontoon /usr/local/bin/pontoon
+
+# The last stage is the default target.
 FROM base AS runtime
 COPY --from=compile /out/pontoon /usr/local/bin/pontoon

@@ -1,0 +1,334 @@
+"""The image `pontoon-server` keeps the contract of the official images of Redis and Valkey."""
+
+import secrets
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from apps import environments
+
+from containers import BASE, READY, install_base, running_engine
+from harness import CACHE, REPOSITORY, wait_for
+
+pytestmark = [pytest.mark.heavy, pytest.mark.root, pytest.mark.downloads(install=install_base)]
+
+IMAGE = "pontoon-server:local"
+REDIS = "redis:debian"
+# Debian's Redis with the official image's user and directory. redis-check-rdb is the server.
+REDIS_DOCKERFILE = f"""
+FROM {BASE}
+RUN useradd --system --uid 999 --user-group redis && install -d -o redis -g redis /data \\
+    && apt-get update && apt-get install -y --no-install-recommends redis-tools \\
+    && ln -s redis-check-rdb /usr/bin/redis-server
+USER redis
+WORKDIR /data
+ENTRYPOINT ["redis-server", "--protected-mode", "no"]
+"""
+
+APPLICATION = Path(__file__).with_name("application.py")
+MEMBERS = ["redis-1", "redis-2", "redis-3"]
+
+
+@pytest.fixture(scope="module")
+def engine():
+    with running_engine() as engine:
+        engine.build_server(IMAGE)
+        yield engine
+
+
+@pytest.fixture(scope="module")
+def redis_image(engine):
+    engine("build", "--network", "none", "--tag", REDIS, "-", input=REDIS_DOCKERFILE)
+    return REDIS
+
+
+@pytest.fixture
+def docker(engine):
+    yield engine
+    engine.remove_containers()
+
+
+@pytest.fixture
+def volume():
+    """The options that mount a new volume at /data."""
+    return ["--volume", f"{secrets.token_hex(4)}:/data"]
+
+
+class Server:
+    """A container that has printed its ready line. The arguments are those of `docker run`."""
+
+    def __init__(self, docker, *arguments):
+        self.docker = docker
+        self.id = docker("run", "--detach", *arguments)
+        # Redis 7.0 prints the line without the listener's type.
+        docker.wait_ready(self.id, "* Ready to accept connections")
+
+    def shell(self, script):
+        return self.docker("exec", self.id, "sh", "-ec", script)
+
+    def cli(self, *words):
+        return self.docker("exec", self.id, "redis-cli", "--no-auth-warning", *words)
+
+    def user(self):
+        return int(self.shell("sed -n 's/^Uid:\\s*\\([0-9]*\\).*/\\1/p' /proc/1/status"))
+
+    def remote_cli(self, *words):
+        """Connects from another container."""
+        address = self.shell("hostname -i")
+        return self.docker("run", "--rm", IMAGE, "redis-cli", "-h", address, *words)
+
+    def stop(self):
+        self.docker("stop", "--time", 60, self.id)
+        assert self.docker.state(self.id)["ExitCode"] == 0, self.docker.log(self.id)
+
+
+def test_without_a_command_it_serves_other_containers_as_uid_999(docker):
+    check = ["--health-cmd", "redis-cli ping | grep PONG", "--health-interval", "200ms"]
+    server = Server(docker, *check, "--health-start-period", "60s", IMAGE)
+    wait_for("health", lambda: docker.state(server.id)["Health"]["Status"] == "healthy")
+
+    assert server.user() == 999
+    assert server.remote_cli("SET", "key", "value") == "OK"
+    assert server.shell("pwd; valkey-cli GET key; bash -c 'id -u valkey'").split() == [
+        "/data",
+        "value",
+        "999",
+    ]
+    assert server.shell("valkey-server --version | grep -c ' v='") == "1"
+    assert server.shell("find /usr/bin /usr/local/bin -name 'redis-check-*'") == ""
+    assert docker("inspect", "--format", "{{json .Config.Volumes}}", IMAGE) == '{"/data":{}}'
+
+
+@pytest.mark.parametrize(
+    ("options", "command", "user"),
+    [
+        pytest.param([], ["--requirepass", "a*"], 999, id="hyphen"),
+        pytest.param([], ["/etc/redis.conf"], 999, id="file"),
+        pytest.param([], ["/usr/local/bin/valkey-server", "--requirepass a*"], 999, id="path"),
+        pytest.param(["--env", "VALKEY_EXTRA_FLAGS=--requirepass a*"], [], 999, id="variable"),
+        pytest.param(
+            ["--env", "PASSWORD=a*"],
+            ["sh", "-c", 'exec redis-server --requirepass "$PASSWORD"'],
+            0,
+            id="shell",
+        ),
+    ],
+)
+def test_each_form_of_a_command_sets_the_password(docker, tmp_path, options, command, user):
+    file = tmp_path / "redis.conf"
+    file.write_text("requirepass a*\n")
+    file.chmod(0o644)
+    server = Server(docker, "--volume", f"{file}:/etc/redis.conf:ro", *options, IMAGE, *command)
+
+    assert server.cli("PING").startswith("NOAUTH")
+    assert server.cli("-a", "a*", "PING") == "PONG"
+    assert server.user() == user
+
+
+@pytest.mark.parametrize(
+    ("options", "user"),
+    [
+        ("--user 12345:0 --read-only --cap-drop ALL", 12345),
+        ("--read-only --cap-drop ALL", 0),
+        ("--read-only --cap-drop ALL --cap-add SETUID --cap-add SETGID", 999),
+        pytest.param("--env SKIP_DROP_PRIVS=1", 0, marks=pytest.mark.long),
+        pytest.param("--user redis --security-opt no-new-privileges", 999, marks=pytest.mark.long),
+    ],
+)
+def test_a_restricted_container_keeps_its_data(docker, options, user):
+    server = Server(docker, *options.split(), IMAGE)
+    assert server.user() == user
+    assert server.cli("SET", "key", "value") == "OK"
+
+    server.stop()
+    docker("start", server.id)
+    docker.wait_ready(server.id)
+    assert server.cli("GET", "key") == "value"
+
+
+def test_root_takes_over_a_mounted_directory_but_not_the_targets_of_links(docker, tmp_path):
+    data, file = tmp_path / "data", tmp_path / "notes"
+    data.mkdir(mode=0o700)
+    (data / "link").symlink_to("/etc/passwd")
+    file.touch()
+    mounts = ["--volume", f"{data}:/data", "--volume", f"{file}:/data/notes:ro"]
+    server = Server(docker, *mounts, IMAGE)
+
+    assert server.cli("SAVE") == "OK"
+    owners = server.shell("stat -c %u /data /data/dump.rdb /etc/passwd")
+    assert owners.split() == ["999", "999", "0"]
+    assert (data / "dump.rdb").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize("appendonly", ["no", pytest.param("yes", marks=pytest.mark.long)])
+def test_it_adopts_the_volume_of_redis_and_gives_it_back(docker, redis_image, volume, appendonly):
+    written = []
+    for image in [redis_image, IMAGE, redis_image, IMAGE]:
+        server = Server(docker, *volume, image, "--appendonly", appendonly)
+        assert server.cli("LRANGE", "servers", 0, -1).split() == written
+        server.cli("RPUSH", "servers", image)
+        written.append(image)
+        server.stop()
+
+
+@pytest.mark.long
+def test_a_flag_turns_protected_mode_on_again(docker):
+    server = Server(docker, IMAGE, "--protected-mode", "yes")
+    assert server.cli("PING") == "PONG"
+    assert server.remote_cli("PING").startswith("DENIED")
+
+
+@pytest.mark.long
+def test_a_refused_directive_stops_the_container(docker):
+    done = docker.attempt("docker", "run", IMAGE, "--cluster-enabled", "yes")
+    assert done.returncode == 1 and "cluster-enabled" in done.stdout + done.stderr
+
+
+def launcher_python():
+    return environments.python("testcontainers")
+
+
+@pytest.mark.long
+@pytest.mark.downloads(install=launcher_python)
+def test_testcontainers_starts_it(docker):
+    program = f"""
+from testcontainers.redis import RedisContainer
+for password in None, "secret":
+    with RedisContainer("{IMAGE}", password=password) as container:
+        client = container.get_client()
+        client.set("key", "value")
+        print(client.get("key").decode())
+"""
+    # Its reaper is an image from a registry.
+    variables = {
+        "TESTCONTAINERS_RYUK_DISABLED": "true",
+        "TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1",
+    }
+    output = docker.run(*docker.in_network, launcher_python(), "-c", program, **variables)
+    assert output.split() == ["value", "value"]
+
+
+def application_python():
+    return environments.python("libraries")
+
+
+class Project:
+    """The three members of cluster/server/compose.yml, and applications on their network."""
+
+    def __init__(self, docker, directory):
+        self.docker = docker
+        self.name = f"p{secrets.token_hex(4)}"
+        self.file = shutil.copy(REPOSITORY / "cluster/server/compose.yml", directory)
+        (directory / "secret").write_text(secrets.token_hex(32))
+        (directory / "secret").chmod(0o644)
+        self.network = ["--network", f"{self.name}_default"]
+        self.compose("up", "--no-start")
+        self.members = [self.compose("ps", "-aq", member) for member in MEMBERS]
+
+    def compose(self, *words):
+        has_plugin = self.docker.attempt("docker", "compose", "version").returncode == 0
+        command = ["docker", "compose"] if has_plugin else ["docker-compose"]
+        return self.docker.run(*command, "-f", self.file, "-p", self.name, *words)
+
+    def start_alone(self, image, member=1):
+        """Starts one server on a member's volume, under the same name."""
+        volume = f"{self.name}_data-{member}:/data"
+        options = [*self.network, "--network-alias", "redis", "--volume", volume]
+        return Server(self.docker, *options, image)
+
+    def application(self, *command):
+        """The arguments of `docker run` for a program of this machine's Python."""
+        shared = {"/usr", sys.base_prefix, CACHE / "search-apps", APPLICATION.parent}
+        mounts = [f"--volume={path}:{path}:ro" for path in shared]
+        return [*self.network, *mounts, BASE, application_python(), *command]
+
+    def start_writer(self, kind):
+        return self.docker("run", "--detach", *self.application(APPLICATION, "write", kind))
+
+    def acknowledged(self, writer):
+        return self.docker("logs", writer).splitlines()
+
+    def wait_for_writes(self, writer, count=20):
+        before = len(self.acknowledged(writer))
+        wait_for("more writes", lambda: len(self.acknowledged(writer)) > before + count)
+
+    def check(self, kind, lines):
+        command = self.application(APPLICATION, "check", kind)
+        self.docker("run", "--rm", "--interactive", *command, input="\n".join(lines))
+
+    def wait_for_group(self):
+        """Returns the primary, once the other two members follow it."""
+
+        def is_primary(member):
+            # Without READONLY, a standby would forward INFO to the primary.
+            lines = self.docker("exec", "-i", member, "redis-cli", input="READONLY\nINFO all\n")
+            return {"node_role:primary", "connected_slaves:2", "voters:3"} <= set(lines.split())
+
+        return wait_for("a whole group", lambda: next(filter(is_primary, self.members), None), 120)
+
+    def kill_primary(self, writer):
+        """Writes must continue while the former primary is down."""
+        primary = self.wait_for_group()
+        self.docker("kill", primary)
+        self.wait_for_writes(writer)
+        self.docker("start", primary)
+        self.docker.wait_ready(primary)
+
+
+@pytest.mark.long
+@pytest.mark.downloads(install=application_python)
+def test_three_members_lose_no_write_when_the_primary_is_killed(docker, tmp_path, record_property):
+    project = Project(docker, tmp_path)
+    project.compose("up", "-d")
+    writer = project.start_writer("keys")
+    for _ in range(5):
+        project.wait_for_writes(writer, 500)
+        project.kill_primary(writer)
+
+    project.wait_for_group()
+    docker("kill", writer)
+    project.check("keys", project.acknowledged(writer))
+    record_property("figure", f"{len(project.acknowledged(writer))} acknowledged writes, 5 kills")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.downloads(install=application_python)
+def test_rq_and_django_move_to_three_members_and_back(
+    docker, redis_image, tmp_path, record_property
+):
+    """The applications keep running, with the same URL, while their server is replaced."""
+    project = Project(docker, tmp_path)
+    server = project.start_alone(redis_image)
+    writer = project.start_writer("visits")
+    worker = project.application("-m", "rq.cli", "worker", "--url", "redis://redis:6379")
+    worker = docker("run", "--detach", "--restart", "always", *worker)
+
+    def wait_for_progress():
+        finished = docker.log(worker).count("Job OK")
+        project.wait_for_writes(writer)
+        wait_for("a finished job", lambda: docker.log(worker).count("Job OK") > finished, 120)
+
+    wait_for_progress()
+    server.stop()
+    server = project.start_alone(IMAGE)
+    wait_for_progress()
+    project.check("visits", project.acknowledged(writer))
+
+    server.stop()
+    project.compose("up", "-d")
+    for _ in range(20):
+        project.kill_primary(writer)
+    wait_for_progress()
+
+    # Only the primary is certain to have the last writes when it stops.
+    docker("kill", writer)
+    primary = project.wait_for_group()
+    project.compose("stop", "-t", 60)
+    project.start_alone(redis_image, project.members.index(primary) + 1)
+    project.check("visits", project.acknowledged(writer))
+
+    docker("start", writer)
+    wait_for_progress()
+    record_property("figure", f"{len(project.acknowledged(writer))} visits, 20 kills")
