@@ -12,7 +12,15 @@ from inputs import MISSING_INPUT
 from leftovers import no_leftovers
 from ports import LONG_LEASE, STEADY
 
-pytest_plugins = ["failure_logs", "guest_kernel", "installs", "node_errors", "resume", "scheduler"]
+pytest_plugins = [
+    "dropin",
+    "failure_logs",
+    "guest_kernel",
+    "installs",
+    "node_errors",
+    "resume",
+    "scheduler",
+]
 
 AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
 # Every new node fills a spare log segment with zeros. At the default size, those writes stall the

@@ -16,7 +16,7 @@ from .layout import API_PORT, PLANE_IP
 GROUPS = {
     "admissionregistration.k8s.io/v1": ["mutatingwebhookconfigurations"],
     "apiextensions.k8s.io/v1": ["customresourcedefinitions"],
-    "apps/v1": ["deployments"],
+    "apps/v1": ["deployments", "statefulsets"],
     "authentication.k8s.io/v1": ["tokenreviews"],
     "authorization.k8s.io/v1": ["subjectaccessreviews"],
     "coordination.k8s.io/v1": ["leases"],

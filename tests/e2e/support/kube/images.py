@@ -17,10 +17,13 @@ from .layout import PAUSE
 from .programs import busybox
 
 PONTOON = "localhost/pontoon"
+SERVER = "localhost/pontoon-server"
+REDIS = "localhost/redis:1"
 CLIENT = "localhost/client:1"
 USER = 10001
 
 WRITER = Path(__file__).with_name("writer_pod.py")
+ENTRYPOINT = Path(__file__).resolve().parents[4] / "cluster/docker-entrypoint.sh"
 ROOT_CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
@@ -106,6 +109,27 @@ def save_pontoon(path, binary, tags, mocks_ca):
     names = [f"{PONTOON}:{tag}" for tag in tags]
     layer.save(path, names, Entrypoint=["pontoon"], Env=["MALLOC_MMAP_THRESHOLD_=1048576"])
     stripped.unlink()
+
+
+def save_server(path, binary, tags):
+    """Like the Dockerfile's target `server`, with the same shell and tools for scripts."""
+    stripped = path.with_suffix(".stripped")
+    output("strip", "-o", stripped, binary)
+    layer = Layer()
+    layer.add_program("/usr/local/bin/pontoon", stripped)
+    layer.links["/usr/local/bin/redis-server"] = "pontoon"
+    layer.files[f"/usr/local/bin/{ENTRYPOINT.name}"] = ENTRYPOINT
+    for program in ("redis-cli", "sh", "od", "sed", "tr"):
+        layer.add_program(f"/usr/local/bin/{program}", shutil.which(program))
+    names = [f"{SERVER}:{tag}" for tag in tags]
+    layer.save(path, names, Entrypoint=[ENTRYPOINT.name], Cmd=["redis-server"])
+    stripped.unlink()
+
+
+def save_redis(path):
+    layer = Layer()
+    layer.add_program("/usr/local/bin/redis-server", shutil.which("redis-server"))
+    layer.save(path, [REDIS], Cmd=["redis-server"])
 
 
 def save_client(path):

@@ -36,9 +36,11 @@ WRITES_MAX = 250_000
 
 def connect(uri_key, timeout=REPLY_TIMEOUT):
     """Reads the Secret anew, as a client must for a changed password or CA to reach it."""
+    uri = (SECRET / uri_key).read_text()
+    tls = {"ssl_ca_certs": str(SECRET / "ca.crt")} if uri.startswith("rediss:") else {}
     return redis.Redis.from_url(
-        (SECRET / uri_key).read_text(),
-        ssl_ca_certs=str(SECRET / "ca.crt"),
+        uri,
+        **tls,
         socket_connect_timeout=CONNECT_TIMEOUT,
         socket_timeout=timeout,
         retry=Retry(NoBackoff(), 0),
