@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const NEWEST_RELEASE: &str = include_str!("e2e/releases/e7130be9/rust_api.in");
+const NEWEST_RELEASE: &str = include_str!("e2e/releases/6714bfe2/rust_api.in");
 
 #[test]
 #[allow(deprecated, unused, clippy::all)]
@@ -32,6 +32,11 @@ fn release_ac6ad85() {
 #[allow(warnings, unused, clippy::all)]
 fn release_e7130be9() {
     include!("e2e/releases/e7130be9/rust_api.in");
+}
+
+#[allow(warnings, unused, clippy::all)]
+fn release_6714bfe2() {
+    include!("e2e/releases/6714bfe2/rust_api.in");
 }
 
 /// Returns the paths of the public items in `source`, the source text of `module`. A glob re-export

@@ -12,7 +12,7 @@ import pytest
 from harness import REPOSITORY
 from release_data import RELEASES
 
-NEWEST = "e7130be9"
+NEWEST = "6714bfe2"
 
 
 def promises(program):
