@@ -154,6 +154,7 @@ impl Env for ServerEnv {
     }
 
     fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
+        pontoon_store::headroom::limit_rate(&group.store);
         let _ = self.node.set((group.clone(), server.clone()));
     }
 }

@@ -56,6 +56,12 @@ fn lists(status: &StatusReply, id: u64) -> bool {
     status.members.iter().any(|member| member.id == id)
 }
 
+/// Whether a host answers as the primary. A node's own status still names a primary that is gone.
+fn has_primary(answers: &[Answer]) -> bool {
+    let mut statuses = answers.iter().flat_map(|answer| &answer.status);
+    statuses.any(|status| status.serving)
+}
+
 async fn status_of(group: &Arc<Group>) -> anyhow::Result<StatusReply> {
     let service = Service(group.clone());
     Ok(service
@@ -171,7 +177,7 @@ impl Membership {
             let reported = std::mem::take(&mut self.reported);
             self.problems
                 .retain(|subject, _| reported.contains(subject));
-            let is_complete = own.leader != 0 && voters(&own).count() == self.hosts.len();
+            let is_complete = has_primary(&answers) && voters(&own).count() == self.hosts.len();
             tokio::time::sleep(if is_complete {
                 IDLE_INTERVAL
             } else {
@@ -245,7 +251,7 @@ impl Membership {
                 "this server is not on its list of members".into()
             });
         }
-        if own.leader == 0 && voters(own).any(|id| id == own.id) {
+        if !has_primary(answers) && voters(own).any(|id| id == own.id) {
             self.report("majority", || {
                 let advice = recovery::advice(own.id, voters(own));
                 format!("there is no primary until most members are back with their data. {advice}")
@@ -269,7 +275,7 @@ impl Membership {
                 format!("{host} has data, but it and this server are not members of one group")
             });
             let is_alone = own.members.len() == 1 && !lists(other, own.id);
-            let is_replaced = persists && own.leader == 0 && !lists(other, own.id);
+            let is_replaced = persists && !own.serving && !lists(other, own.id);
             if other.serving && (is_alone || is_replaced) {
                 return Err(conflict(host));
             }

@@ -36,7 +36,8 @@ use crate::service_manager::ServiceManager;
 use crate::{adopt, sizing};
 
 /// The log filters of a member and of a single server. The omitted lines describe a managed node.
-const MEMBER_LOG: &str = "info,pontoon_node::lifecycle=warn,pontoon_raft::join_guard=warn";
+const MEMBER_LOG: &str = "info,pontoon_node::lifecycle=warn,pontoon_raft::join_guard=warn,\
+    pontoon_net::tls::files=warn";
 const SINGLE_LOG: &str = "info,pontoon_node=warn,pontoon_raft=warn,pontoon_wal=warn";
 /// How often a node that must adopt files checks whether it has become the primary.
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -268,7 +269,14 @@ impl Startup {
     }
 }
 
+/// Adds advice to the error of a node, unless its cause is not in the node's files.
 fn explain_node_error(error: anyhow::Error) -> anyhow::Error {
+    use std::io::ErrorKind::{AddrInUse, AddrNotAvailable, PermissionDenied, StorageFull};
+    let kind = error.root_cause().downcast_ref().map(std::io::Error::kind);
+    if let Some(AddrInUse | AddrNotAvailable | PermissionDenied | StorageFull) = kind {
+        return error;
+    }
+
     let root = directory::ROOT;
     anyhow!(
         "{error:#}. If the files in {root}/ are corrupt, move that directory away: a single server \

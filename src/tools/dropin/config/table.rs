@@ -128,7 +128,8 @@ pub(crate) const GROUPS: &[Group] = &[
         "cluster-* slot-migration-max-failover-repl-bytes"),
     group(Class::NoEffect, "They tune internals or features that Pontoon lacks",
         "array-slice-size array-sparse-kmax array-sparse-kmin bf-* cf-* enable-debug-assert \
-         hash-seed key-load-delay key-memory-histograms list-compress-depth \
+         hash-max-template-entries hash-min-template-entries hash-rdb-load-* hash-seed \
+         key-load-delay key-memory-histograms list-compress-depth \
          list-max-ziplist-entries list-max-ziplist-value locale-collate lua-replicate-commands \
          rdb-key-save-delay rdma-bind rdma-completion-vector rdma-rx-size req-res-logfile search-* \
          stream-idmp-duration stream-idmp-maxsize ts-* use-exit-on-panic \
