@@ -129,11 +129,12 @@ pub(crate) fn info_field(server: &Server, name: &str) -> Option<String> {
             ("0", port) => format!("name=tls,bind=*,port={port}"),
             (port, _) => format!("name=tcp,bind=*,port={port}"),
         },
-        "rdb_bgsave_in_progress" => saves.unfinished.min(1).to_string(),
+        // One save writes both kinds of files.
+        "rdb_bgsave_in_progress" | "aof_rewrite_in_progress" => saves.unfinished.min(1).to_string(),
         "rdb_last_save_time" => saves.last_success_s.to_string(),
         "rdb_last_bgsave_status" if saves.has_failed => "err".into(),
         "rdb_last_bgsave_time_sec" => saves.last_duration_s?.to_string(),
-        "rdb_saves" => saves.count.to_string(),
+        "rdb_saves" | "aof_rewrites" => saves.count.to_string(),
         "aof_enabled" => u8::from(!process.is_volatile).to_string(),
         _ => return None,
     })

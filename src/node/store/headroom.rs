@@ -229,6 +229,7 @@ mod tests {
             let forecast = Forecast {
                 data_bytes: Some(data),
                 last: Some((100, 160)),
+                ..Forecast::default()
             };
             forecast.output_bytes().unwrap()
         };

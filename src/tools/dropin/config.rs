@@ -111,8 +111,8 @@ impl Config {
         let mut problems = Vec::new();
         for directive in &source.directives {
             if let Err(error) = config.apply(directive) {
-                let Directive { origin, name, .. } = directive;
-                problems.push(format!("\n  {origin}: {name}: {error:#}"));
+                let name = directive.shown_name();
+                problems.push(format!("\n  {}: {name}: {error:#}", directive.origin));
             }
         }
         ensure!(
@@ -218,6 +218,10 @@ impl Config {
     fn apply(&mut self, directive: &Directive) -> anyhow::Result<()> {
         let name = directive.name.as_str();
         let Some(group) = table::group_of(name) else {
+            ensure!(
+                name == directive.shown_name(),
+                "expected a space between the name and the value"
+            );
             match nearest(name, table::names()) {
                 Some(known) => bail!("unknown directive; did you mean {known}?"),
                 None => bail!("unknown directive; remove it"),

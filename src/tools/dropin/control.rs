@@ -285,7 +285,17 @@ impl Control {
         Ok(())
     }
 
+    /// Another member's unchanged file would later undo the change, such as a user's removal.
+    fn require_single_server(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.saver.server.view.borrow().members.len() <= 1,
+            "each member of a group has its own files; make this change in all of them"
+        );
+        Ok(())
+    }
+
     async fn rewrite_config(&mut self) -> anyhow::Result<()> {
+        self.require_single_server()?;
         let running = {
             let mut core = self.saver.server.engine.locked().await;
             core.refresh_users();
@@ -300,6 +310,7 @@ impl Control {
     }
 
     async fn save_users(&self) -> anyhow::Result<()> {
+        self.require_single_server()?;
         let path = self.config.path("aclfile").context("aclfile is not set")?;
         let users = {
             let mut core = self.saver.server.engine.locked().await;

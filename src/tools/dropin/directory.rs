@@ -5,14 +5,15 @@
 //! state.json    the node's id, and the identities of Redis's files
 //! adopting      exists while node/ is an incomplete copy of Redis's files
 //! adopted/      Redis's files as they were found
-//! replaced-N/   node/ and adopted/ from before somebody else changed Redis's files
+//! replaced-N/   what was replaced after somebody else had changed Redis's files
 //! tls/          a member's certificates
 //! ```
 //!
-//! Invariant: `node/` is deleted only while it is incomplete, or has never held data.
+//! Invariants: `node/` is deleted only while it is incomplete, or has never held data. A file of
+//! Redis is replaced only if its data is in `node/`, or a copy of it is kept here.
 
 use std::fs::{DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -44,8 +45,15 @@ pub(crate) struct State {
     pub next_node_id: Option<u64>,
     /// Whether the node has started its own history, and has never added another member.
     pub is_sole_member: bool,
-    /// The contents of Redis's files that hold nothing newer than `node/`.
+    /// Whether the node has had log entries while it was a member.
+    pub has_joined: bool,
+    /// The files of Redis that `node/` has loaded or written.
     pub known_files: Vec<Identity>,
+    /// The files that were not loaded, but have a copy in `adopted/`.
+    kept_files: Vec<Identity>,
+    /// The inode of `node/` when `known_files` were recorded. If it differs, the whole directory
+    /// has been copied or a save was interrupted, and only the files' contents can be compared.
+    node_inode: u64,
     pub earlier_server: Option<EarlierServer>,
 }
 
@@ -116,8 +124,15 @@ impl Directory {
         taken: &[u64],
     ) -> anyhow::Result<Directory> {
         if let Some(state) = state {
+            if source.is_none() && !state.known_files.is_empty() {
+                tracing::warn!(
+                    "Redis's files have been removed, but the data is still in {ROOT}/; to start \
+                     without any data, remove that directory too"
+                );
+            }
+
             match &source {
-                Some(source) if !source.is_among(&state.known_files)? => set_aside(source, &state)?,
+                Some(source) if !recognize(source, &state)? => set_aside(source, &state)?,
                 _ => {
                     return Ok(Directory {
                         state: Mutex::new(state),
@@ -133,7 +148,10 @@ impl Directory {
             node_id: new_node_id(taken),
             next_node_id: None,
             is_sole_member: !is_member || source.is_some(),
+            has_joined: false,
             known_files: Vec::new(),
+            kept_files: Vec::new(),
+            node_inode: 0,
             earlier_server: None,
         };
         create_node(&state, source.is_some()).with_context(|| format!("cannot prepare {ROOT}/"))?;
@@ -166,29 +184,84 @@ impl Directory {
         files: &RedisFiles,
         earlier_server: EarlierServer,
     ) -> anyhow::Result<()> {
-        let mut identities = Vec::new();
+        let known = self.to_adopt.iter().map(|source| source.identity(&[]));
+        let known = known.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut kept_files = Vec::new();
         for source in files.all_sources() {
             // Only a copy that Redis would not have loaded can be unreadable.
-            let Ok(identity) = source.identity(&[]) else {
+            let Ok(identity) = source.identity(&known) else {
                 continue;
             };
             let kept = source.keep_in(Path::new(ADOPTED));
             kept.with_context(|| format!("cannot keep {} in {ADOPTED}", source.path.display()))?;
-            identities.push(identity);
+            kept_files.push(identity);
         }
 
+        self.record_files(known)?;
         self.update(|state| {
-            state.known_files = identities;
+            state.kept_files = kept_files;
             state.earlier_server = Some(earlier_server);
         })?;
         std::fs::remove_file(ADOPTING)?;
         Ok(fs::sync_dir(Path::new(ROOT))?)
     }
 
+    /// Makes the next start recognize any file with this content, until [`Self::record_files`].
+    pub(crate) fn expect_content(&self, identity: Identity) -> anyhow::Result<()> {
+        self.update(|state| {
+            state.known_files.push(identity);
+            state.node_inode = 0;
+        })
+    }
+
+    /// Records which of Redis's files the node has loaded or written.
+    pub(crate) fn record_files(&self, known: Vec<Identity>) -> anyhow::Result<()> {
+        let node_inode = node_inode()?;
+        self.update(|state| {
+            state.known_files = known;
+            state.node_inode = node_inode;
+        })
+    }
+
+    /// Keeps a copy of files that are about to be replaced, if their data is nowhere else.
+    pub(crate) fn keep_if_unknown(&self, source: &Source) -> anyhow::Result<()> {
+        let state = self.state();
+        let known = [state.known_files, state.kept_files].concat();
+        let identity = source.identity(&known)?;
+        if identity.has_content_of(&known) || source.bytes() == 0 {
+            return Ok(());
+        }
+
+        let dir = move_to_replaced(&[])?;
+        source.keep_in(&dir)?;
+        tracing::warn!(
+            "{} was never loaded, and is now replaced; its data is kept in {}",
+            source.path.display(),
+            dir.display()
+        );
+        self.update(|state| state.kept_files = vec![identity])
+    }
+
     /// Makes the next start create a new node. The node must have an empty log.
     pub(crate) fn discard_empty_node(&self) -> anyhow::Result<()> {
         Ok(fs::replace(Path::new(ADOPTING), b"", 0o600)?)
     }
+}
+
+fn node_inode() -> std::io::Result<u64> {
+    Ok(Path::new(NODE).metadata()?.ino())
+}
+
+/// Whether the node's data is at least as current as `source`. If a single server finds its last
+/// save in a new file, somebody has restored that save to undo the later writes.
+fn recognize(source: &Source, state: &State) -> anyhow::Result<bool> {
+    let identity = source.identity(&state.known_files)?;
+    if state.known_files.contains(&identity) {
+        return Ok(true);
+    }
+
+    let is_restored = state.is_sole_member && state.node_inode == node_inode()?;
+    Ok(!is_restored && identity.has_content_of(&state.known_files))
 }
 
 fn write_state(state: &State) -> anyhow::Result<()> {
@@ -237,14 +310,16 @@ fn set_aside(source: &Source, state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves directories, and a copy of the state, to a new directory `replaced-N`.
+/// Moves directories to a new directory `replaced-N`. A node gets a copy of its state.
 fn move_to_replaced(paths: &[&str]) -> anyhow::Result<PathBuf> {
     let mut candidates = (1..).map(|number| PathBuf::from(format!("{ROOT}/replaced-{number}")));
     let dir = candidates.find(|dir| !dir.exists()).unwrap_or_default();
     std::fs::create_dir(&dir)?;
 
     let moved = |path: &str| dir.join(Path::new(path).file_name().unwrap_or_default());
-    if let Ok(state) = std::fs::read(STATE) {
+    if paths.contains(&NODE)
+        && let Ok(state) = std::fs::read(STATE)
+    {
         fs::replace(&moved(STATE), &state, 0o600)?;
     }
     for path in paths {

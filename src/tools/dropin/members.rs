@@ -2,16 +2,17 @@
 //!
 //! Each server polls all hosts (`network`). A group starts as one node, which is the one that has
 //! data or, if all are empty, the first on the list. Its primary adds the empty nodes (`plan`).
+//! `checks` finds an operator's mistakes.
 //!
 //! Invariants: an empty node never votes before a primary has added it under its new id. It starts
 //! a group only if every host answers that it is empty. Two histories are never merged.
 
+pub(crate) mod checks;
 pub(crate) mod hosts;
 pub(crate) mod network;
 mod plan;
 pub(crate) mod recovery;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +27,7 @@ use pontoon_raft::admin::Service;
 use pontoon_raft::group::Group;
 use pontoon_raft::types::Member;
 
+use self::checks::Problems;
 use self::hosts::Host;
 use self::network::{Answer, Network};
 use crate::config::Config;
@@ -36,9 +38,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long all hosts must be empty. A node with data looks empty for a moment when it starts.
 const BOOTSTRAP_DELAY: Duration = Duration::from_millis(300);
-/// How long a problem must last before it is logged, and how often it is logged again.
-const WARNING_DELAY: Duration = Duration::from_secs(5);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a member waits for a primary that is not on its list.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Whether a node has no log entries.
 fn is_empty(status: &StatusReply) -> bool {
@@ -57,7 +58,7 @@ fn lists(status: &StatusReply, id: u64) -> bool {
 }
 
 /// Whether a host answers as the primary. A node's own status still names a primary that is gone.
-fn has_primary(answers: &[Answer]) -> bool {
+pub(crate) fn has_primary(answers: &[Answer]) -> bool {
     let mut statuses = answers.iter().flat_map(|answer| &answer.status);
     statuses.any(|status| status.serving)
 }
@@ -75,23 +76,6 @@ pub(crate) fn known_ids(answers: &[Answer]) -> Vec<u64> {
     let statuses = answers.iter().flat_map(|answer| &answer.status);
     let ids = statuses.flat_map(|s| s.members.iter().map(|member| member.id).chain([s.id]));
     ids.collect()
-}
-
-/// Fails if another host has data. Call it before a node starts that has its own history.
-pub(crate) fn require_empty(answers: &[Answer]) -> anyhow::Result<()> {
-    let has_data = |answer: &&Answer| answer.status.as_ref().is_ok_and(|s| !is_empty(s));
-    match answers.iter().find(has_data) {
-        Some(answer) => Err(conflict(&answer.host)),
-        None => Ok(()),
-    }
-}
-
-fn conflict(host: &Host) -> anyhow::Error {
-    anyhow::anyhow!(
-        "this server and {host} both have data, and are not members of one group. Nothing was \
-         merged or deleted. Move all files out of the `dir` of the server whose data you do not \
-         need, and start it again: it then receives the other's data"
-    )
 }
 
 /// Checks that a node without `pontoon-members` can run alone, and removes its former learners.
@@ -130,9 +114,7 @@ pub(crate) struct Membership {
     /// The change of the membership that is in progress.
     change: Option<JoinHandle<Result<(), tonic::Status>>>,
     all_empty_since: Option<Instant>,
-    /// For each current problem, when it started and when it was last logged.
-    problems: BTreeMap<String, (Instant, Option<Instant>)>,
-    reported: BTreeSet<String>,
+    problems: Problems,
 }
 
 impl Membership {
@@ -150,8 +132,7 @@ impl Membership {
             directory,
             change: None,
             all_empty_since: None,
-            problems: BTreeMap::new(),
-            reported: BTreeSet::new(),
+            problems: Problems::default(),
         }
     }
 
@@ -166,17 +147,14 @@ impl Membership {
             let answers = self.network.prober.probe(&self.hosts).await;
             let own = status_of(&self.group).await?;
 
-            self.check_hosts(&own, &answers)?;
-            self.check_histories(&own, &answers)?;
+            self.check(&own, &answers).await?;
             if is_empty(&own) {
                 self.bootstrap_if_first(&own, &answers).await?;
             } else if own.serving {
                 self.change_membership(&own, &answers).await?;
             }
 
-            let reported = std::mem::take(&mut self.reported);
-            self.problems
-                .retain(|subject, _| reported.contains(subject));
+            self.problems.forget_resolved();
             let is_complete = has_primary(&answers) && voters(&own).count() == self.hosts.len();
             tokio::time::sleep(if is_complete {
                 IDLE_INTERVAL
@@ -187,18 +165,26 @@ impl Membership {
         }
     }
 
-    /// Notes that a problem exists now, and logs it if it persists. Returns whether it does.
-    fn report(&mut self, subject: &str, text: impl FnOnce() -> String) -> bool {
-        self.reported.insert(subject.into());
-        let entry = self.problems.entry(subject.into());
-        let (since, logged) = entry.or_insert((Instant::now(), None));
-
-        let persists = since.elapsed() >= WARNING_DELAY;
-        if persists && logged.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            tracing::warn!("{}", text());
-            *logged = Some(Instant::now());
+    /// Logs what is wrong with the group, and fails if this server cannot stay in it.
+    async fn check(&mut self, own: &StatusReply, answers: &[Answer]) -> anyhow::Result<()> {
+        if !is_empty(own) {
+            self.directory.update(|state| state.has_joined = true)?;
         }
-        persists
+        if let Err(error) = checks::check_hosts(&mut self.problems, own, answers) {
+            // Two new members can have drawn the same id.
+            if is_empty(own) && self.group.awaits_admission() {
+                self.directory.discard_empty_node()?;
+            }
+            return Err(error);
+        }
+        checks::check_histories(&mut self.problems, own, answers)?;
+
+        if !has_primary(answers) && voters(own).any(|id| id == own.id) {
+            let read = tokio::time::timeout(READ_INDEX_TIMEOUT, self.group.apply_read_index());
+            let follows_primary = read.await.is_ok_and(|result| result.is_ok());
+            checks::report_missing_primary(&mut self.problems, own, follows_primary);
+        }
+        Ok(())
     }
 
     fn reread_hosts(&mut self) {
@@ -212,75 +198,11 @@ impl Membership {
             }
             Ok(_) => {}
             Err(error) => {
-                self.report("file", || {
+                self.problems.report("file", || {
                     format!("{}: {error:#}; keeping the old list", hosts::FILE)
                 });
             }
         }
-    }
-
-    fn check_hosts(&mut self, own: &StatusReply, answers: &[Answer]) -> anyhow::Result<()> {
-        let mut own_hosts = Vec::new();
-        for Answer { host, status } in answers {
-            match status {
-                Ok(status) if status.id == own.id => own_hosts.push(host),
-                Ok(_) => {}
-                Err(error) => {
-                    self.report(&host.peer_addr, || {
-                        format!(
-                            "the member {host} is unreachable ({error:#}); check that it runs, \
-                             with the same pontoon-secret-file"
-                        )
-                    });
-                }
-            }
-        }
-
-        if let [first, second, ..] = own_hosts[..] {
-            // Two new members can also have drawn the same id.
-            if is_empty(own) && self.group.awaits_admission() {
-                self.directory.discard_empty_node()?;
-                bail!("{first} and {second} answer as the same member; list each member once");
-            }
-            self.report("twice", || {
-                format!("{first} and {second} are the same member")
-            });
-        }
-        if own_hosts.is_empty() && answers.iter().all(|answer| answer.status.is_ok()) {
-            self.report("unlisted", || {
-                "this server is not on its list of members".into()
-            });
-        }
-        if !has_primary(answers) && voters(own).any(|id| id == own.id) {
-            self.report("majority", || {
-                let advice = recovery::advice(own.id, voters(own));
-                format!("there is no primary until most members are back with their data. {advice}")
-            });
-        }
-        Ok(())
-    }
-
-    /// Fails if this node must give way to another history.
-    fn check_histories(&mut self, own: &StatusReply, answers: &[Answer]) -> anyhow::Result<()> {
-        for Answer { host, status } in answers {
-            let Some(other) = status.as_ref().ok().filter(|other| other.id != own.id) else {
-                continue;
-            };
-            if is_empty(own) || is_empty(other) || lists(own, other.id) && lists(other, own.id) {
-                continue;
-            }
-
-            // A node can briefly lag behind a change of the membership.
-            let persists = self.report(&host.client_addr, || {
-                format!("{host} has data, but it and this server are not members of one group")
-            });
-            let is_alone = own.members.len() == 1 && !lists(other, own.id);
-            let is_replaced = persists && !own.serving && !lists(other, own.id);
-            if other.serving && (is_alone || is_replaced) {
-                return Err(conflict(host));
-            }
-        }
-        Ok(())
     }
 
     async fn bootstrap_if_first(
@@ -293,7 +215,7 @@ impl Membership {
         let is_first = statuses().next().flatten().is_some_and(|s| s.id == own.id);
         if !all_empty || !is_first {
             self.all_empty_since = None;
-            self.report("waiting", || {
+            self.problems.report("waiting", || {
                 "this member is empty, and waits for a primary to add it, or for all members of a \
                  new group to start"
                     .into()
@@ -329,20 +251,19 @@ impl Membership {
     ) -> anyhow::Result<()> {
         if let Some(change) = self.change.take_if(|change| change.is_finished()) {
             if let Err(refusal) = change.await? {
-                self.report("change", || {
+                self.problems.report("change", || {
                     format!("the group is incomplete: {}", refusal.message())
                 });
             }
             // `own` may be older than the change.
             return Ok(());
         }
-        self.reported.insert("change".into());
         if self.change.is_some() {
+            self.problems.keep("change");
             return Ok(());
         }
 
         let Some(change) = plan::next_change(own, answers) else {
-            self.reported.remove("change");
             let is_sole_member = own.members.len() == 1;
             return self
                 .directory
@@ -352,6 +273,7 @@ impl Membership {
             self.directory
                 .update(|state| state.is_sole_member = false)?;
         }
+        self.problems.keep("change");
         self.change = Some(tokio::spawn(change.apply(self.group.clone())));
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Puts the configuration file in force, and decides when the server may open to clients.
 //!
 //! The primary replaces the stored settings and users with those of its file when the service
-//! starts, and whenever they come from a different file. CONFIG SET and ACL SETUSER therefore
-//! survive a failover, but not a restart of the whole service.
+//! starts, and when it was restarted with a file that is not in force yet. CONFIG SET and ACL
+//! SETUSER therefore survive a failover, but not a restart of the whole service.
 //!
 //! Invariant: a server opens only after the current primary has done that.
 
@@ -35,6 +35,9 @@ pub(crate) struct Opening {
     size: watch::Receiver<usize>,
     /// The shared configuration and its checksum, with the size for which they were made.
     desired: Option<(usize, Configuration, u64)>,
+    /// The checksum of this member's file, once that has been in force. Any other file that is in
+    /// force afterwards is a newer one.
+    was_in_force: Option<u64>,
 }
 
 impl Opening {
@@ -52,6 +55,7 @@ impl Opening {
             group,
             size,
             desired: None,
+            was_in_force: None,
         }
     }
 
@@ -84,13 +88,13 @@ impl Opening {
         }
         let mut last_error = String::new();
         loop {
-            tokio::time::sleep(2 * MEMBER_INTERVAL).await;
             if let Err(error) = self.apply_if_primary(false).await
                 && error.to_string() != last_error
             {
                 last_error = error.to_string();
                 tracing::error!("cannot apply this member's configuration: {error:#}");
             }
+            tokio::time::sleep(2 * MEMBER_INTERVAL).await;
         }
     }
 
@@ -109,28 +113,33 @@ impl Opening {
         });
 
         let engine = &self.server.engine;
-        if !engine.leading() {
-            return Ok(false);
-        }
         let mut core = engine.locked().await;
+        let stored = dropin::stored_stamp(&core);
+        if !is_starting && stored.is_some_and(|stored| stored.checksum == *checksum) {
+            self.was_in_force = Some(*checksum);
+        }
         if !engine.leading() || engine.pause.active() {
             return Ok(false);
         }
 
         let view = self.server.view.borrow().clone();
-        let stored = dropin::stored_stamp(&core);
         // A new group opens only when it is complete, and so can survive the loss of a member.
         if stored.is_none() && view.members.iter().filter(|member| member.voter).count() < size {
             return Ok(false);
         }
 
+        let kept = stored.filter(|_| self.was_in_force == Some(*checksum));
+        if kept.is_none() {
+            dropin::apply_configuration(&mut core, configuration)?;
+            if !is_starting {
+                tracing::info!("the settings and users of this member's file are now in force");
+            }
+        }
+
         let stamp = Stamp {
-            checksum: *checksum,
+            checksum: kept.map_or(*checksum, |kept| kept.checksum),
             term: view.term,
         };
-        if is_starting || stored.is_none_or(|stored| stored.checksum != stamp.checksum) {
-            dropin::apply_configuration(&mut core, configuration)?;
-        }
         if stored != Some(stamp) {
             dropin::write_stamp(&mut core, stamp);
         }
@@ -161,7 +170,7 @@ impl Opening {
         {
             tracing::warn!(
                 "the primary has other settings or users than this member's configuration; those \
-                 of the primary apply until it is restarted"
+                 of the primary apply until this member becomes the primary"
             );
         }
         true

@@ -48,6 +48,13 @@ pub(crate) struct Identity {
     checksum: u64,
 }
 
+impl Identity {
+    /// Whether one of the `others` has the same content, even if in other files.
+    pub(crate) fn has_content_of(&self, others: &[Identity]) -> bool {
+        others.iter().any(|other| other.checksum == self.checksum)
+    }
+}
+
 impl Source {
     pub(crate) fn file(path: &Path, is_append_only: bool) -> Source {
         Source {
@@ -68,6 +75,10 @@ impl Source {
         let mut hasher = Xxh3::new();
         for part in &self.parts {
             let found = part.metadata().with_context(|| failed(part))?;
+            // Redis adds an empty incremental file when it starts.
+            if found.len() == 0 {
+                continue;
+            }
             let time = [found.mtime(), found.mtime_nsec()].map(i64::cast_unsigned);
             for number in [found.ino(), found.len(), time[0], time[1]] {
                 hasher.update(&number.to_le_bytes());
@@ -84,12 +95,6 @@ impl Source {
         }
         let checksum = hasher.digest();
         Ok(Identity { stamp, checksum })
-    }
-
-    /// Whether the files have the content of one of the `known` identities.
-    pub(crate) fn is_among(&self, known: &[Identity]) -> anyhow::Result<bool> {
-        let checksum = self.identity(known)?.checksum;
-        Ok(known.iter().any(|other| other.checksum == checksum))
     }
 
     /// Keeps the files under `dir`, with the same relative paths.

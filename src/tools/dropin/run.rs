@@ -27,7 +27,7 @@ use crate::control::{self, Control, Signals};
 use crate::directory::{self, Directory, EarlierServer};
 use crate::env::{self, ServerEnv};
 use crate::members::network::{self, Network, Prober};
-use crate::members::{self, Membership, recovery};
+use crate::members::{self, Membership, checks, recovery};
 use crate::opening::Opening;
 use crate::ports::{Gate, Ports};
 use crate::redis_files::{RedisFiles, Source};
@@ -227,18 +227,16 @@ impl Startup {
             Some(prober) => prober.probe(&self.config.members).await,
             None => Vec::new(),
         };
-        if state
-            .as_ref()
-            .map_or(self.source.is_some(), |state| state.is_sole_member)
-        {
-            members::require_empty(&answers)?;
-        }
+        checks::check_before_start(state.as_ref(), self.source.is_some(), &answers)?;
 
         let taken = members::known_ids(&answers);
         let directory = tokio::task::block_in_place(|| {
             let source = self.source.clone();
             let directory = Directory::open(lock, state, source, prober.is_some(), &taken)?;
-            recovery::recover_if_asked(&directory, self.config.text("pontoon-recover"))?;
+            // A group that has a primary needs no recovery, which would split it.
+            let token = self.config.text("pontoon-recover");
+            let has_primary = members::has_primary(&answers);
+            recovery::recover_if_asked(&directory, if has_primary { "" } else { token })?;
             anyhow::Ok(Arc::new(directory))
         })?;
 

@@ -81,12 +81,17 @@ impl Saver {
             return Ok(fs::put(temporary, &self.files.rdb)?);
         };
 
-        let identity = Source::file(temporary, false).identity(&[])?;
-        directory.update(|state| state.known_files.push(identity))?;
-        fs::put(temporary, &self.files.rdb)?;
-
         // Redis ignores the RDB file if it has an append-only file.
-        if shown(&self.server, &self.server.engine.lock(), "appendonly") == "yes" {
+        let has_aof = shown(&self.server, &self.server.engine.lock(), "appendonly") == "yes";
+        for source in self.files.all_sources() {
+            if has_aof || !source.is_append_only {
+                directory.keep_if_unknown(&source)?;
+            }
+        }
+
+        directory.expect_content(Source::file(temporary, false).identity(&[])?)?;
+        fs::put(temporary, &self.files.rdb)?;
+        if has_aof {
             let is_single_file = self.earlier_server.has_single_aof;
             let published = self.files.publish_as_aof(is_single_file);
             published.context("cannot replace the append-only file")?;
@@ -94,11 +99,9 @@ impl Saver {
 
         // Forget the replaced files, so that a backup of them counts as a restore.
         let known = directory.state().known_files;
-        let mut present = Vec::new();
-        for source in self.files.all_sources() {
-            present.extend(source.identity(&known).ok());
-        }
-        directory.update(|state| state.known_files = present)
+        let sources = self.files.all_sources();
+        let present = sources.iter().flat_map(|source| source.identity(&known));
+        directory.record_files(present.filter(|file| file.has_content_of(&known)).collect())
     }
 }
 

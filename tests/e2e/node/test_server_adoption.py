@@ -91,6 +91,33 @@ def test_appendonly_chooses_the_files(serve, saved, appendonly, value):
     assert serve("--appendonly", appendonly).client().get("key") == value
 
 
+def test_files_that_were_never_loaded_are_never_lost(serve, saved):
+    saved("key", "aof", flags=["--appendonly", "yes"])
+    saved("key", "rdb")
+    serve("--appendonly", "no").terminate()
+
+    server = serve("--appendonly", "yes")
+    assert server.client().get("key") == b"aof"
+    server.terminate()
+
+    saved("key", "only in the RDB file")
+    server.start().wait_ready().terminate()
+    kept = [path.read_bytes() for path in server.dir.glob("pontoon/replaced-*/dump.rdb")]
+    assert len(kept) == 1 and b"only in the RDB file" in kept[0]
+
+
+def test_restoring_the_last_save_undoes_the_later_writes(serve):
+    server = serve()
+    server.client().set("key", "saved")
+    server.client().save()
+    backup = (server.dir / "dump.rdb").read_bytes()
+    server.client().delete("key")
+    shut_down(server, "NOSAVE")
+
+    (server.dir / "dump.rdb").write_bytes(backup)
+    assert server.start().wait_ready().client().get("key") == b"saved"
+
+
 def test_a_kill_keeps_the_writes_since_the_last_save(serve, saved):
     saved("key", "adopted")
     server = serve("--appendonly", "yes", "--appendfsync", "always")

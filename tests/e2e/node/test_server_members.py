@@ -173,9 +173,13 @@ def test_a_stranger_can_neither_join_nor_read_the_peer_port(serve, group, tmp_pa
 
 
 def test_a_member_does_not_start_alone_and_the_file_decides(spawn, tmp_path):
-    group = Group(spawn, tmp_path)
+    (tmp_path / "users.acl").touch()
+    group = Group(spawn, tmp_path, "--aclfile", tmp_path / "users.acl")
     group.start_all()
     group.members[0].client().execute_command("ACL SETUSER added on >secret +@all")
+    with pytest.raises(redis.ResponseError, match="each member of a group has its own files"):
+        group.members[0].client().acl_save()
+
     group.members[group.primary()].terminate()
     assert wait_for("the users", group.running()[0].client().acl_users) == ["added", "default"]
     for member in group.running():
@@ -184,3 +188,41 @@ def test_a_member_does_not_start_alone_and_the_file_decides(spawn, tmp_path):
     assert "pontoon-members is not set" in spawn().refusal()
     group.start_all()
     assert group.members[0].client().acl_users() == ["default"]
+
+
+def test_copies_of_one_server_do_not_all_become_primaries(serve, group, tmp_path):
+    serve().terminate()
+    for name in "b", "c":
+        shutil.copytree(tmp_path / "data", tmp_path / name)
+
+    for index in range(3):
+        group.start(index)
+    wait_for("the copies to stop", lambda: len(group.running()) <= 1)
+
+
+def test_an_old_copy_of_a_member_says_why_it_cannot_catch_up(group, tmp_path):
+    group.start_all()
+    standby = group.members[(group.primary() + 1) % 3]
+    standby.terminate()
+    shutil.copytree(standby.dir, tmp_path / "old")
+    standby.start().wait_ready()
+    group.wait_complete()
+
+    lose_volume(standby)
+    shutil.copytree(tmp_path / "old", standby.dir)
+    assert "its directory is an old copy" in standby.start().refusal()
+
+
+def test_former_members_do_not_displace_a_recovered_one(group):
+    group.start_all()
+    survivor = group.members[2]
+    for index in 0, 1:
+        group.members[index].stop()
+    output = survivor.wait_for_line("pontoon-recover").output()
+    survivor.stop()
+
+    token = re.search("pontoon-recover ([0-9a-f]+)", output)[1]
+    survivor = group.start(2, "--pontoon-recover", token).wait_ready()
+    for former in [group.start(0), group.start(1)]:
+        assert "has continued without this member" in former.refusal()
+    assert survivor.client().set("key", 1)

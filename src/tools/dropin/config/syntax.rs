@@ -52,6 +52,12 @@ impl Directive {
         }
     }
 
+    /// The name for an error message, without a value that a wrong separator has joined to it.
+    pub(crate) fn shown_name(&self) -> &str {
+        let is_in_name = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        self.name.split(|c| !is_in_name(c)).next().unwrap_or("")
+    }
+
     /// Returns the only argument.
     pub(crate) fn bytes(&self) -> anyhow::Result<&[u8]> {
         match &self.arguments[..] {
@@ -69,7 +75,10 @@ impl Directive {
     pub(crate) fn words(&self) -> Vec<String> {
         let joined = self.arguments.join(&b' ');
         let joined = String::from_utf8_lossy(&joined);
-        joined.split_whitespace().map(String::from).collect()
+        let words = joined.split_whitespace();
+        // A launcher without a shell passes the quotes of an empty value.
+        let words = words.filter(|word| !matches!(*word, "\"\"" | "''"));
+        words.map(String::from).collect()
     }
 }
 
@@ -183,6 +192,9 @@ pub(crate) fn lines(text: &str, name: &str) -> anyhow::Result<Vec<Directive>> {
         }
 
         let origin = Origin::Line(name.into(), number);
+        // Text that is pasted from a web page can have a no-break space after the name.
+        let (name, values) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        let line = format!("{name} {}", values.trim_start());
         let words = pontoon_resp::words(line.as_bytes()).filter(|words| !words.is_empty());
         let words = words.with_context(|| format!("{origin}: unbalanced quotes"))?;
         directives.push(Directive::new(words, origin));
@@ -261,6 +273,13 @@ mod tests {
         let word: Vec<u8> = (1..=255).collect();
         let line = format!("requirepass {}", quote(&word));
         assert_eq!(lines(&line, "a").unwrap()[0].arguments, [word]);
+    }
+
+    #[test]
+    fn a_wrong_separator_does_not_make_a_value_part_of_the_name() {
+        let parsed = lines("requirepass\u{a0}a\u{a0}b\nrequirepass=secret", "file").unwrap();
+        assert_eq!(parsed[0].text().unwrap(), "a\u{a0}b");
+        assert_eq!(parsed[1].shown_name(), "requirepass");
     }
 
     #[test]

@@ -134,7 +134,10 @@ impl Change {
                 };
                 service.replace(Request::new(request)).await
             }
-            Change::Remove(id) => service.remove(Request::new(NodeRequest { id })).await,
+            Change::Remove(id) => {
+                tracing::warn!("removing node {id}, which is on none of the listed hosts");
+                service.remove(Request::new(NodeRequest { id })).await
+            }
             Change::SwitchOver(id) => service.transfer(Request::new(NodeRequest { id })).await,
         };
         reply.map(drop)

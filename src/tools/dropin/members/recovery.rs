@@ -25,8 +25,9 @@ fn token(node_id: u64, voters: impl IntoIterator<Item = u64>) -> String {
 /// Says how to continue with this node alone. `voters` are in ascending order.
 pub(crate) fn advice(node_id: u64, voters: impl IntoIterator<Item = u64>) -> String {
     format!(
-        "If the other members are gone for good, restart this one with the directive \
-         `pontoon-recover {}`. Writes that had not reached it are then lost",
+        "If the other members' data is gone for good, restart this one with the directive \
+         `pontoon-recover {}`. Writes that had not reached it are then lost, and the others may \
+         return only with empty directories",
         token(node_id, voters)
     )
 }

@@ -251,7 +251,7 @@ fn hashes_with_a_template_are_read_as_ordinary_hashes() {
     let packed = "1e 0168 0f 0f0000000300 0501 817802 817902 ff";
     let separate = "20 0169 05 0131 0132";
     let found = items("REDIS0015", &[template, packed, separate]).unwrap();
-    assert_eq!(found, ["h hash 2 a=x,bb=y", "i hash 2 a=1,bb=2"]);
+    assert_eq!(found, ["h hash 2 a=x bb=y", "i hash 2 a=1 bb=2"]);
 
     let shorter = "f2 05 01 0161";
     let longer = "f2 05 03 0161 0162 0163";

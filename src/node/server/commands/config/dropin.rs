@@ -57,6 +57,8 @@ static ROWS: &[Row] = &[
     own!("logfile"),
     own!("pidfile"),
     own!("port"),
+    own!("shutdown-on-sigint"),
+    own!("shutdown-on-sigterm"),
     own!("supervised"),
     own!("tls-port"),
     own!("unixsocket"),

@@ -195,11 +195,13 @@ pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
 
     // The write-ahead log is reported as the AOF.
     process_field(exec, text, "aof_enabled", 1);
-    zeros(text, &["aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
+    process_field(exec, text, "aof_rewrite_in_progress", 0);
+    field(text, "aof_rewrite_scheduled", 0);
     field(text, "aof_last_rewrite_time_sec", -1);
     field(text, "aof_current_rewrite_time_sec", -1);
     field(text, "aof_last_bgrewrite_status", "ok");
-    zeros(text, &["aof_rewrites", "aof_rewrites_consecutive_failures"]);
+    process_field(exec, text, "aof_rewrites", 0);
+    field(text, "aof_rewrites_consecutive_failures", 0);
     field(text, "aof_last_write_status", "ok");
     field(text, "aof_last_cow_size", 0);
     field(text, "module_fork_in_progress", 0);
