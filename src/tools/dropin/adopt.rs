@@ -66,7 +66,7 @@ pub(crate) fn load(
         started.elapsed().as_secs_f64()
     );
     if adoption.omissions > 0 {
-        tracing::warn!("{} items of {name} were left out", adoption.omissions);
+        tracing::warn!("items of {name} that were left out: {}", adoption.omissions);
     }
 
     let has_single_aof = RedisFiles::of(config).has_single_aof();

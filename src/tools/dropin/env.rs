@@ -23,9 +23,10 @@ use pontoon_server::listener::Pool;
 use pontoon_wal::disk::Disk;
 
 use crate::config::Config;
-use crate::directory::{self, State};
+use crate::directory::{self, Directory};
 use crate::members::hosts::peer_port;
 use crate::members::network::{CLUSTER_ID, Network};
+use crate::redis_files::Source;
 use crate::{ports, sizing};
 
 /// Gives a node its client threads and, in a group, its peer port.
@@ -40,8 +41,8 @@ pub(crate) struct ServerEnv {
     pub node: SetOnce<(Arc<Group>, Arc<Server>)>,
 }
 
-/// The configuration of the node. `state` is `None` for a server without a log and a store.
-pub(crate) fn node_config(config: &Config, state: Option<&State>) -> node_config::Node {
+/// The configuration of the node. `directory` is `None` for a server without a log and a store.
+pub(crate) fn node_config(config: &Config, directory: Option<&Directory>) -> node_config::Node {
     let port = config.main_port().unwrap_or(0);
     let mut restricted = config.disabled.clone();
     if config.text("enable-debug-command") != "yes" {
@@ -61,13 +62,15 @@ pub(crate) fn node_config(config: &Config, state: Option<&State>) -> node_config
         functions: true,
         ..node_config::Node::default()
     };
-    let Some(state) = state else {
+    let Some(directory) = directory else {
         return node;
     };
 
+    let state = directory.state();
+    let adopted_bytes = directory.to_adopt.as_ref().map_or(0, Source::bytes);
     node.node_id = state.node_id;
     node.data_dir = directory::NODE.into();
-    sizing::fit_to_disk(&mut node, directory::ROOT.as_ref());
+    sizing::fit_to_disk(&mut node, directory::ROOT.as_ref(), adopted_bytes);
     if state.is_sole_member || config.members.is_empty() {
         // The primary of a group corrects these addresses once it knows its host.
         node.bootstrap = true;

@@ -176,8 +176,7 @@ impl Startup {
             pool: Default::default(),
             node: Default::default(),
         };
-        let state = directory.as_ref().map(|directory| directory.state());
-        let node_config = env::node_config(&self.config, state.as_ref());
+        let node_config = env::node_config(&self.config, directory.as_deref());
         let mut running = Running {
             startup: &self,
             env: &env,
@@ -186,7 +185,7 @@ impl Startup {
             signals: &mut signals,
         };
 
-        if state.is_none() {
+        if running.directory.is_none() {
             let extras = Default::default();
             let server = pontoon_node::volatile::start(&env, &node_config, &extras).await?;
             return running.serve(server, None, requests).await;

@@ -14,6 +14,8 @@ const MIB: u64 = 1 << 20;
 pub(crate) const SEGMENT_BYTES: u64 = 4 * MIB;
 /// The least free space below which writes are refused.
 const LOW_SPACE_MIN: u64 = 16 * MIB;
+/// An adoption should write this many sorted runs, which are too few to start a compaction.
+const ADOPTION_RUNS: u64 = 16;
 /// The memory to assume if it cannot be measured.
 const MEMORY_FALLBACK: u64 = 1024 * MIB;
 
@@ -56,7 +58,8 @@ pub(crate) fn maxclients(wanted: u64) -> u64 {
 }
 
 /// Sets the sizes of the log, the store's buffers and the reserve for the disk that holds `dir`.
-pub(crate) fn fit_to_disk(config: &mut node_config::Node, dir: &Path) {
+/// `adopted_bytes` is the size of the files that the node is about to load.
+pub(crate) fn fit_to_disk(config: &mut node_config::Node, dir: &Path, adopted_bytes: u64) {
     let capacity = disk::capacity(dir).unwrap_or(u64::MAX);
     let free = disk::Os.free(dir).unwrap_or(capacity);
 
@@ -67,7 +70,10 @@ pub(crate) fn fit_to_disk(config: &mut node_config::Node, dir: &Path) {
     config.log_disk_cap_bytes = (capacity / 8).clamp(4 * SEGMENT_BYTES, LOG_CAP);
 
     // The backlog has been acknowledged, so it must fit in the reserve.
-    let window = (config.disk_low_mib * MIB / 16).min(config.memory_mib * MIB / 32);
-    config.store_window_bytes = window.clamp(MIB, STORE_WINDOW_BYTES as u64);
+    let reserve = config.disk_low_mib * MIB;
+    let usual = (reserve / 16).min(STORE_WINDOW_BYTES as u64);
+    let for_adoption = (adopted_bytes / ADOPTION_RUNS).min(reserve / 4);
+    let window = usual.max(for_adoption).min(config.memory_mib * MIB / 32);
+    config.store_window_bytes = window.max(MIB);
     config.store_backlog_bytes = 3 * config.store_window_bytes;
 }

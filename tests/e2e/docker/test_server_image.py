@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from apps import environments
 
-from containers import BASE, READY, install_base, running_engine
+from containers import BASE, install_base, running_engine
 from harness import CACHE, REPOSITORY, wait_for
 
 pytestmark = [pytest.mark.heavy, pytest.mark.root, pytest.mark.downloads(install=install_base)]

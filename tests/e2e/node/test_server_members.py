@@ -15,7 +15,8 @@ import redis
 from dropin import READY, Group
 from harness import wait_for
 
-pytestmark = [pytest.mark.heavy, pytest.mark.separate]
+# The members have the default election timeouts, which a busy machine would exceed.
+pytestmark = [pytest.mark.quiet, pytest.mark.separate]
 
 
 @pytest.fixture
