@@ -72,7 +72,11 @@ enum Command<E: Edition> {
         after_help = pontoon_dropin::HELP,
         override_usage = "pontoon server [FILE | -] [--name value ...]"
     )]
-    Server,
+    Server {
+        /// A configuration file, and directives such as --port 6379
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<std::ffi::OsString>,
+    },
     Node(node::Args),
     Cluster(cluster::Args),
     Dev(dev::Args),
@@ -120,7 +124,7 @@ pub fn main<E: Edition>() -> ExitCode {
     };
 
     let result = match cli.command {
-        Command::Server => Err(anyhow::anyhow!("`server` must be the first argument")),
+        Command::Server { .. } => Err(anyhow::anyhow!("`server` must be the first argument")),
         Command::Node(args) => node::run(args),
         Command::Cluster(args) => cluster::run(args, &E::console_integrations()),
         Command::Dev(args) => dev::run(args, &E::console_integrations()),
