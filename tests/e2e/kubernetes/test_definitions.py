@@ -5,7 +5,7 @@ import secrets
 import pytest
 
 from harness import REPOSITORY
-from inputs import RELEASE_COMMITS, needs_release, release_binary
+from inputs import RELEASE_COMMITS, needs_full_release, release_binary
 from kube.api import ApiError, wait_for
 from kube.caches import CLIENT_PORT, column
 from kube.cluster import TAGS
@@ -111,7 +111,7 @@ def test_a_source_cannot_be_deleted_without_its_status(operator, namespace):
         namespace.delete("caches", "east")
 
 
-@needs_release("0.5.0")
+@needs_full_release("0.5.0")
 def test_the_service_gets_one_target_port_during_an_upgrade(kube, namespace):
     kube.load_pontoon(release_binary("0.5.0"), ["0.5.0"])
     cache = namespace.new_cache("wide", "business", shards=2, version="0.5.0")

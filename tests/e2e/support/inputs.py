@@ -52,5 +52,12 @@ def needs_release(release):
     return needs(os.path.exists(release_binary(release)), what)
 
 
+def needs_full_release(release):
+    """Like `needs_release`, for a test whose pods run that release."""
+    commit = RELEASE_COMMITS[release]
+    is_full = release_binary(release) == OLD_BIN or (CACHE / "releases" / commit / "full").exists()
+    return needs(is_full, f"release {release}; run tests/build-release --full {commit}")
+
+
 needs_rdb_corpus = needs(RDB_CORPUS, "a directory of RDB files in PONTOON_RDB_CORPUS")
 needs_redis_checkout = needs(REDIS_CHECKOUT, "a checkout of Redis 7.2.6 in REDIS_CHECKOUT")
