@@ -175,7 +175,10 @@ def test_a_type_that_pontoon_lacks_needs_consent(serve, spawn):
     earlier.client().set("key", "value")
     earlier.terminate()
 
-    assert "array" in spawn().refusal()
+    assert "set pontoon-adopt-partially to yes" in spawn().refusal()
+    server = serve("--pontoon-adopt-partially", "yes")
+    assert server.client().keys() == [b"key"]
+    assert 'left out: the key "array"' in server.output()
 
 
 def test_maxmemory_and_databases_hide_no_data(serve, spawn):
