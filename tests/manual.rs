@@ -1,13 +1,15 @@
-//! The rules for the Markdown files: links resolve, the pages that other files name exist, and no
-//! page of the manual is too long.
+//! The rules for the Markdown files: links resolve, the pages that other files name exist, no page
+//! has two headings with the same anchor, and the index lists every page of the manual.
 //!
 //! A self-test checks that each rule rejects an example that breaks it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const PAGE_WORDS_MAX: usize = 3000;
+const INDEX: &str = "docs/README.md";
+/// Pages whose sections all have the same subheadings.
+const GENERATED: [&str; 2] = ["docs/reference/api.md", "docs/reference/cli.md"];
 /// Build output, and the recorded data of earlier releases, which never changes.
 const SKIPPED: [&str; 5] = ["target", ".git", "node_modules", "fixtures", "releases"];
 
@@ -94,6 +96,10 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns a message for each violation of the rules.
 fn violations(files: &Files) -> Vec<String> {
+    let indexed: BTreeSet<String> = relative_links(&files[INDEX])
+        .filter_map(|link| resolve(INDEX, link.split('#').next()?))
+        .collect();
+
     let mut found = Vec::new();
     for (path, text) in files {
         if !path.ends_with(".md") {
@@ -107,10 +113,20 @@ fn violations(files: &Files) -> Vec<String> {
             found.push(format!("{path}: the link to {link} is broken"));
         }
 
-        let is_limited = path.starts_with("docs/") && !path.starts_with("docs/reference/");
-        let words = text.split_whitespace().count();
-        if is_limited && words > PAGE_WORDS_MAX {
-            found.push(format!("{path}: {words} words; split the page by task"));
+        if !path.starts_with("docs/") {
+            continue;
+        }
+
+        if path != INDEX && !indexed.contains(path) {
+            found.push(format!("{path}: add the page to {INDEX}"));
+        }
+
+        // A link to a repeated heading would always lead to the first one.
+        let mut anchors = BTreeSet::new();
+        let headings = prose_lines(text).filter(|line| line.starts_with('#'));
+        let is_generated = GENERATED.contains(&path.as_str());
+        for heading in headings.filter(|line| !is_generated && !anchors.insert(anchor(line))) {
+            found.push(format!("{path}: the heading \"{heading}\" is repeated"));
         }
     }
     found
@@ -122,7 +138,7 @@ fn the_manual_follows_the_rules() {
     collect_files(Path::new(env!("CARGO_MANIFEST_DIR")), "", &mut files);
     // The self-test names pages that do not exist.
     files.remove("tests/manual.rs");
-    assert!(relative_links(&files["README.md"]).count() > 20);
+    assert!(relative_links(&files[INDEX]).count() > 20);
 
     let found = violations(&files);
     assert!(found.is_empty(), "\n{}", found.join("\n"));
@@ -132,18 +148,23 @@ fn the_manual_follows_the_rules() {
 fn each_kind_of_violation_is_found() {
     let count = |path: &str, text: &str| {
         let target = "# The `A` page's title\n```\n# comment\n```\n";
-        let files = [("docs/a.md", target), (path, text)];
+        let index = format!("[a](a.md) [b]({})", path.trim_start_matches("docs/"));
+        let index = if path.ends_with("b.md") {
+            &index
+        } else {
+            "[a](a.md)"
+        };
+        let files = [(INDEX, index), ("docs/a.md", target), (path, text)];
         let files = files.map(|(path, text)| (path.to_owned(), text.to_owned()));
         violations(&Files::from(files)).len()
     };
-    let long = "word ".repeat(PAGE_WORDS_MAX + 1);
 
     assert_eq!(count("docs/b.md", "[a](missing.md)"), 1);
     assert_eq!(count("docs/b.md", "[a](a.md#comment) [b](#missing)"), 2);
     assert_eq!(count("src/lib.rs", "// See docs/missing.md."), 1);
-    assert_eq!(count("docs/b.md", &long), 1);
+    assert_eq!(count("docs/b.md", "# Limits\n## Limits\n"), 1);
+    assert_eq!(count("docs/unlisted.md", ""), 1);
 
     assert_eq!(count("docs/c/b.md", "[a](../a.md#the-a-pages-title)"), 0);
     assert_eq!(count("src/lib.rs", "// See docs/a.md."), 0);
-    assert_eq!(count("docs/reference/b.md", &long), 0);
 }

@@ -1,6 +1,6 @@
 # Three nodes and a gateway, each in a container, without a console or access to the Docker socket.
 # A node that loses its volume must be replaced by hand, with `pontoon admin replace`.
-# For backups, see "With Compose" in docs/standalone-backups.md.
+# For backups, see "With Compose" in docs/operate/backups.md.
 #
 #   cd cluster/nodes
 #   docker compose up -d --build        (or docker-compose 1.29 and later)

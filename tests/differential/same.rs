@@ -104,7 +104,7 @@ fn number(reply: &Reply) -> Option<i64> {
 }
 
 /// Returns Redis's XINFO reply with each negative consumer group `lag` replaced by Pontoon's value,
-/// unless Pontoon's is negative too. See XINFO in docs/compatibility.md.
+/// unless Pontoon's is negative too. See XINFO in docs/reference/compatibility.md.
 fn without_negative_lag(pontoon: &Reply, redis: &Reply) -> Reply {
     let mut reply = redis.clone();
     let mut is_lag = false;
@@ -201,7 +201,7 @@ fn clear_idle_times(reply: &mut Reply) {
     }
 }
 
-/// Whether this is an intended difference that docs/compatibility.md lists.
+/// Whether this is an intended difference that docs/reference/compatibility.md lists.
 fn by_design(command: &str, pontoon: &Reply, redis: &Reply) -> bool {
     let ours = |text: &str| pontoon.text.starts_with(text.as_bytes());
     let theirs = |text: &str| String::from_utf8_lossy(&redis.text).contains(text);
@@ -288,7 +288,7 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
         "xinfo|consumers" => masked(pontoon) == masked(redis),
         "xinfo|groups" => *pontoon == without_negative_lag(pontoon, redis),
         "xinfo|stream" => masked(pontoon) == masked(&without_negative_lag(pontoon, redis)),
-        // A string's encoding depends on how it was modified. See docs/compatibility.md.
+        // A string's encoding depends on how it was modified. See docs/reference/compatibility.md.
         "object|encoding" if is_string_encoding(pontoon) => is_string_encoding(redis),
         // In Redis, SORT and even SORT_RO convert a sorted set to a skiplist.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"skiplist" => true,

@@ -179,7 +179,7 @@ def test_every_quick_test_exists():
 
 
 def test_changes_select_their_planes(checkout):
-    write(checkout.dir / "docs/search.md", "")
+    write(checkout.dir / "docs/guides/search.md", "")
     assert checkout.run("--changed") == {"cargo build", "cargo nextest"}
 
     write(checkout.dir / "src/console/web/Cargo.toml", 'name = "web"\n')

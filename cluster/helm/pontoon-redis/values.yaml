@@ -1,6 +1,6 @@
 # The chart's settings. Except for replicaCount and group, they have the names that Bitnami's Redis
 # chart uses. Unknown values are accepted; templates/checks.yaml lists those that are refused.
-# docs/server-chart.md is the manual.
+# docs/deploy/server-chart.md is the manual.
 
 global:
   imageRegistry: ""

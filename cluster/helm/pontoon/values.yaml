@@ -1,4 +1,4 @@
-# The chart's settings. values.schema.json validates them, and docs/kubernetes.md is the manual.
+# The chart's settings. values.schema.json validates them, and docs/deploy/kubernetes.md is the manual.
 
 # The image of the operator, the console and the nodes. Build it and push it to your own registry.
 image:

@@ -1,20 +1,20 @@
 //! The ways in which the manual lets a service with shards differ from one Valkey under faults.
 //! `later.rs` has those of single commands. Any other difference fails a run.
 //!
-//! The workloads send no request that docs/shards.md refuses, such as a transaction across slots.
+//! The workloads send no request that docs/guides/shards.md refuses, such as a transaction across slots.
 
 use crate::wire::Reply;
 
 pub(super) const CLOSED: &str =
     "a connection is closed, and its unanswered writes may have run (concepts.md#guarantees)";
 pub(super) const REFUSED: &str =
-    "a request gets CLUSTERDOWN or TRYAGAIN, and has not run (shards.md, resharding.md)";
+    "a request gets CLUSTERDOWN or TRYAGAIN, and has not run (shards.md, scaling.md)";
 pub(super) const PARTIAL: &str =
     "a failed command that spans shards may have run on some (shards.md#plain-clients)";
 pub(super) const ABORTED: &str =
     "a change of primary aborts an open transaction (failures.md#the-primary-crashes-or-hangs)";
 pub(super) const WATCH_FAILED: &str =
-    "a watched key counts as changed after a move or a failover (resharding.md, failures.md)";
+    "a watched key counts as changed after a move or a failover (scaling.md, failures.md)";
 pub(super) const CACHE_FLUSHED: &str =
     "a client's whole cache is invalidated (failures.md#the-primary-crashes-or-hangs)";
 pub(super) const MESSAGE_LOST: &str =

@@ -1,4 +1,4 @@
-"""Unmodified libraries that need JSON and search, and the examples of docs/search.md.
+"""Unmodified libraries that need JSON and search, and the examples of docs/guides/search.md.
 
 The programs in scenarios/ follow each library's quick start, and check their own results. They
 share one service with TLS and the default list of restricted commands.
@@ -22,7 +22,7 @@ def needs_packages(name):
 pytestmark = [pytest.mark.compat, needs_packages("common"), pytest.mark.step(name="apps")]
 
 SCENARIOS = Path(__file__).parent / "scenarios"
-MANUAL = (REPOSITORY / "docs/search.md").read_text()
+MANUAL = (REPOSITORY / "docs/guides/search.md").read_text()
 
 
 @pytest.fixture(scope="module")

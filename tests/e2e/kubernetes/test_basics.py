@@ -57,7 +57,7 @@ BAD_SPECS = [
 
 
 def test_the_quick_start_leads_to_a_first_write(kube, bare_namespace, tmp_path):
-    manual = (REPOSITORY / "docs/kubernetes.md").read_text()
+    manual = (REPOSITORY / "docs/deploy/kubernetes.md").read_text()
     section = manual.split("\n## Quick start\n")[1].split("\n## ")[0]
     # The first block builds and pushes the image, which the machines already have.
     build, *blocks = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)

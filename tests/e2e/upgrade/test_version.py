@@ -40,7 +40,7 @@ def test_the_examples_name_the_version():
         for file in REPOSITORY.glob(pattern)
         for version in EXAMPLE.findall(file.read_text())
     }
-    assert ("docs/kubernetes.md", VERSION) in found
+    assert ("docs/deploy/kubernetes.md", VERSION) in found
     assert [place for place in found if place[1] != VERSION] == []
 
 

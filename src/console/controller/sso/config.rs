@@ -19,7 +19,7 @@ use pontoon_control::model::Role;
 /// The maximum number of group mappings.
 const MAPPINGS_MAX: usize = 10_000;
 
-/// The contents of the file. `docs/sso.md` describes the keys.
+/// The contents of the file. `docs/deploy/sso.md` describes the keys.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {

@@ -196,7 +196,7 @@ mod tests {
         let mut text = String::from(
             "# Directives of `pontoon server`\n\n\
              This page is generated from `src/tools/dropin/config/table.rs`. A directive that is not \
-             listed\nhere is refused. [Replace Redis or Valkey](../replace-redis.md) describes the \
+             listed\nhere is refused. [Replace Redis or Valkey](../start/replace-redis.md) describes the \
              differences.\n",
         );
         text += &section("Honoured", "Subject", |class| {
