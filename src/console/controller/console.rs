@@ -381,7 +381,7 @@ mod tests {
         };
         let service = new_service("s-1", MAIN, (&create, 256, catalog::OWN));
         let store = Store::open(&dir.path().join("console.db")).unwrap();
-        store.add_kubernetes(&service, true).unwrap();
+        store.add_kubernetes_shards(&service, true, 1).unwrap();
 
         assert_eq!(
             error_without_integrations(dir.path()),

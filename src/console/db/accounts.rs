@@ -22,7 +22,7 @@ use utoipa::ToSchema;
 use pontoon_console_provisioning::limits;
 use pontoon_control::model::{Member, Organization, Principal, Role};
 
-use crate::store::Store;
+use crate::store::{Store, select};
 
 /// Sorts an account's memberships so that the first is the one in which a new session starts.
 const PREFERRED_FIRST: &str = "ORDER BY chosen_ms DESC, created_ms, org";
@@ -84,10 +84,8 @@ fn read_organization(row: &Row<'_>) -> rusqlite::Result<Organization> {
 impl Store {
     /// All organizations, oldest first.
     pub fn organizations(&self) -> anyhow::Result<Vec<Organization>> {
-        let db = self.reader.lock();
-        let mut query = db.prepare("SELECT id, name FROM organizations ORDER BY created_ms, id")?;
-        let query = query.query_map([], read_organization)?;
-        Ok(query.collect::<Result<_, _>>()?)
+        let sql = "SELECT id, name FROM organizations ORDER BY created_ms, id";
+        select(&self.reader.lock(), sql, [], read_organization)
     }
 
     /// Adds an organization and its first administrator. `password` is a hash.
@@ -98,37 +96,30 @@ impl Store {
         password: &str,
         now_ms: i64,
     ) -> ChangeResult {
-        let mut db = self.writer.lock();
-        let tx = db.transaction()?;
-        let count: u32 = tx.query_row("SELECT count(*) FROM organizations", [], |r| r.get(0))?;
-        if count >= limits::ORGANIZATIONS_MAX {
-            return denied(format!(
-                "organization limit reached ({count} organizations)"
-            ));
-        }
+        self.transact(|db| {
+            let count: u32 =
+                db.query_row("SELECT count(*) FROM organizations", [], |r| r.get(0))?;
+            if count >= limits::ORGANIZATIONS_MAX {
+                return denied(format!(
+                    "organization limit reached ({count} organizations)"
+                ));
+            }
 
-        let sql = "INSERT INTO organizations VALUES (?, ?, ?)";
-        tx.execute(sql, params![org.id, org.name, now_ms])?;
-        let member = Member {
-            name: admin.into(),
-            role: Role::Admin,
-        };
-        match insert_member(&tx, &org.id, &member, password, now_ms)? {
-            Ok(()) => tx.commit()?,
-            Err(why) => return Ok(Err(why)),
-        }
-        Ok(Ok(()))
+            let sql = "INSERT INTO organizations VALUES (?, ?, ?)";
+            db.execute(sql, params![org.id, org.name, now_ms])?;
+            let member = Member {
+                name: admin.into(),
+                role: Role::Admin,
+            };
+            insert_member(db, &org.id, &member, password, now_ms)
+        })
     }
 
     /// The organizations that an account belongs to, sorted by name.
     pub fn organizations_of(&self, name: &str) -> anyhow::Result<Vec<Organization>> {
-        let db = self.reader.lock();
-        let mut query = db.prepare(
-            "SELECT o.id, o.name FROM organizations o JOIN memberships m ON m.org = o.id
-             WHERE m.name = ? ORDER BY o.name COLLATE NOCASE, o.id",
-        )?;
-        let rows = query.query_map([name], read_organization)?;
-        Ok(rows.collect::<Result<_, _>>()?)
+        let sql = "SELECT o.id, o.name FROM organizations o JOIN memberships m ON m.org = o.id
+             WHERE m.name = ? ORDER BY o.name COLLATE NOCASE, o.id";
+        select(&self.reader.lock(), sql, [name], read_organization)
     }
 
     /// Whether any account exists, which is false only in a new database.
@@ -146,12 +137,10 @@ impl Store {
 
     /// Like [`Store::members`], with how each member signs in.
     pub fn detailed_members(&self, org: &str) -> anyhow::Result<Vec<DetailedMember>> {
-        let db = self.reader.lock();
-        let mut query = db.prepare(
+        let sql =
             "SELECT name, role, password IS NULL AS sso FROM memberships JOIN accounts USING (name)
-             WHERE org = ? ORDER BY name",
-        )?;
-        let rows = query.query_map([org], |row| {
+             WHERE org = ? ORDER BY name";
+        select(&self.reader.lock(), sql, [org], |row| {
             Ok(DetailedMember {
                 member: Member {
                     name: row.get("name")?,
@@ -159,8 +148,7 @@ impl Store {
                 },
                 sso: row.get("sso")?,
             })
-        })?;
-        Ok(rows.collect::<Result<_, _>>()?)
+        })
     }
 
     /// Adds a member with a new local account. `password` is a hash.

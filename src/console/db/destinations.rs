@@ -7,7 +7,7 @@ use serde::Serialize;
 use strum::{EnumString, IntoStaticStr};
 use utoipa::ToSchema;
 
-use crate::store::{NewEvent, SET, Store};
+use crate::store::{NewEvent, SET, Store, select};
 
 /// The number of deliveries kept in each destination's history.
 const HISTORY_LEN_MAX: i64 = 100;
@@ -63,12 +63,9 @@ pub struct DeliveryRecord {
 impl Store {
     /// Returns the destinations of all organizations, oldest first.
     pub fn destinations(&self) -> anyhow::Result<Vec<DestinationRow>> {
-        let db = self.reader.lock();
-        let mut query = db.prepare(
-            "SELECT d.*, COALESCE(s.value, 'info') AS min_severity FROM destinations d
-             LEFT JOIN settings s ON s.name = ? || '/' || d.id ORDER BY created_ms, id",
-        )?;
-        let rows = query.query_map([MIN_SEVERITY], |row| {
+        let sql = "SELECT d.*, COALESCE(s.value, 'info') AS min_severity FROM destinations d
+             LEFT JOIN settings s ON s.name = ? || '/' || d.id ORDER BY created_ms, id";
+        select(&self.reader.lock(), sql, [MIN_SEVERITY], |row| {
             Ok(DestinationRow {
                 id: row.get("id")?,
                 org: row.get("org")?,
@@ -80,8 +77,7 @@ impl Store {
                 created_ms: row.get("created_ms")?,
                 min_severity: row.get("min_severity")?,
             })
-        })?;
-        Ok(rows.collect::<Result<_, _>>()?)
+        })
     }
 
     pub fn add_destination(&self, row: &DestinationRow) -> anyhow::Result<()> {
@@ -177,12 +173,11 @@ impl Store {
         message: &str,
     ) -> anyhow::Result<()> {
         let status: &str = status.into();
-        self.writer.lock().execute(
+        self.execute(
             "UPDATE delivery_history SET attempts = attempts + ?, status = ?, message = ?
              WHERE destination = ? AND id = ?",
             params![new_attempts, status, message, destination, id],
-        )?;
-        Ok(())
+        )
     }
 }
 

@@ -13,9 +13,12 @@ use pontoon_console_provisioning::limits;
 use pontoon_control::events::Details;
 use pontoon_control::model::Event;
 
-use crate::command_events::{self, COMMAND};
 use crate::destinations;
-use crate::store::{ARCHIVED, NewEvent, PASSWORD_READ, SET, SIGN_IN, Store};
+use crate::store::{ARCHIVED, COMMAND, NewEvent, PASSWORD_READ, SET, SIGN_IN, Store, select};
+
+/// Maximum number of command events kept per organization. They do not count toward the limit of
+/// the other events, so that no number of commands can delete the record of anything else.
+const COMMAND_EVENTS_MAX: i64 = 10_000;
 
 // These queries name their index, so that fetching a page of events reads only that page's rows.
 // SQLite has no statistics from which to choose the right index itself.
@@ -189,33 +192,26 @@ impl Store {
             kinds
         ];
 
-        let db = self.reader.lock();
-        let mut query = db.prepare(&format!("{source} {MATCHING_PAGE}"))?;
-        let events = query.query_map(params, read_event)?;
-        Ok(events.collect::<Result<_, _>>()?)
+        let sql = format!("{source} {MATCHING_PAGE}");
+        select(&self.reader.lock(), &sql, params, read_event)
     }
 
     /// Returns the pending deliveries of all webhooks, oldest first.
     pub fn deliveries(&self) -> anyhow::Result<Vec<Delivery>> {
-        let db = self.reader.lock();
-        let mut query = db.prepare("SELECT * FROM deliveries ORDER BY position")?;
-        let deliveries = query.query_map([], |row| {
+        let sql = "SELECT * FROM deliveries ORDER BY position";
+        select(&self.reader.lock(), sql, [], |row| {
             Ok(Delivery {
                 webhook: row.get("webhook")?,
                 id: row.get("id")?,
                 queued_ms: row.get("queued_ms")?,
                 body: row.get("body")?,
             })
-        })?;
-        Ok(deliveries.collect::<Result<_, _>>()?)
+        })
     }
 
     pub fn remove_delivery(&self, delivery: &Delivery) -> anyhow::Result<()> {
         let sql = "DELETE FROM deliveries WHERE webhook = ? AND id = ?";
-        self.writer
-            .lock()
-            .execute(sql, [&delivery.webhook, &delivery.id])?;
-        Ok(())
+        self.execute(sql, [&delivery.webhook, &delivery.id])
     }
 }
 
@@ -230,12 +226,10 @@ fn prune(db: &Connection, id: i64, event: NewEvent<'_>) -> rusqlite::Result<()> 
     let sql = "SELECT org FROM events WHERE id = ?";
     let org: String = db.query_row(sql, [id], |row| row.get(0))?;
     if event.kind == COMMAND {
-        return command_events::prune(db, &org);
+        return prune_kind(db, &org, COMMAND, COMMAND_EVENTS_MAX);
     }
     if [SIGN_IN, PASSWORD_READ].contains(&event.kind) {
-        let sql = "DELETE FROM events WHERE org = ?1 AND kind = ?2 AND id <= (SELECT id FROM events
-                   WHERE org = ?1 AND kind = ?2 ORDER BY id DESC LIMIT 1 OFFSET ?3)";
-        db.execute(sql, params![org, event.kind, limits::SIGN_INS_NOTED_MAX])?;
+        prune_kind(db, &org, event.kind, limits::SIGN_INS_NOTED_MAX)?;
     }
 
     // Find the cutoff by counting rows instead of subtracting from the ID, because deleted archive
@@ -244,6 +238,14 @@ fn prune(db: &Connection, id: i64, event: NewEvent<'_>) -> rusqlite::Result<()> 
                (SELECT id FROM events WHERE org = ?1 AND kind != 'command'
                 ORDER BY id DESC LIMIT 1 OFFSET ?2)";
     db.execute(sql, params![org, limits::EVENTS_MAX])?;
+    Ok(())
+}
+
+/// Deletes all but the newest `kept` of an organization's events of one kind.
+fn prune_kind(db: &Connection, org: &str, kind: &str, kept: i64) -> rusqlite::Result<()> {
+    let sql = "DELETE FROM events WHERE org = ?1 AND kind = ?2 AND id <= (SELECT id FROM events
+               WHERE org = ?1 AND kind = ?2 ORDER BY id DESC LIMIT 1 OFFSET ?3)";
+    db.execute(sql, params![org, kind, kept])?;
     Ok(())
 }
 
@@ -262,4 +264,39 @@ pub(crate) fn read_event(row: &Row<'_>) -> rusqlite::Result<DetailedEvent> {
         .and_then(|json| serde_json::from_str(&json).ok())
         .unwrap_or_else(|| Details::of_earlier_release(&entry.kind, &entry.by, &entry.text));
     Ok(DetailedEvent { entry, details })
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_console_provisioning::names::MAIN;
+
+    use super::*;
+    use crate::store::automatic;
+
+    #[test]
+    fn commands_and_other_events_do_not_displace_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&dir.path().join("console.db")).unwrap();
+        let limits = [("power", limits::EVENTS_MAX), (COMMAND, COMMAND_EVENTS_MAX)];
+        let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
+                    INSERT INTO events (at_ms, kind, text, by, org)
+                    SELECT 0, ?2, '', '', ?3 FROM n";
+        for (kind, limit) in limits {
+            store
+                .writer
+                .lock()
+                .execute(fill, params![limit, kind, MAIN])
+                .unwrap();
+        }
+
+        for (kind, _) in limits {
+            store.note(0, automatic(None, kind, "one more")).unwrap();
+        }
+
+        let events = store.events(MAIN, None, 100_000).unwrap();
+        for (kind, limit) in limits {
+            let kept = events.iter().filter(|event| event.kind == kind).count();
+            assert_eq!(kept as i64, limit, "{kind}");
+        }
+    }
 }

@@ -29,11 +29,6 @@ impl Store {
         })
     }
 
-    /// Adds a service that runs in Kubernetes.
-    pub fn add_kubernetes(&self, service: &Service, has_cache: bool) -> anyhow::Result<()> {
-        self.add_kubernetes_shards(service, has_cache, 1)
-    }
-
     /// Adds a service that runs in Kubernetes with `shards` shards.
     pub fn add_kubernetes_shards(
         &self,

@@ -7,7 +7,6 @@
 //! - Migrations are append-only, and each runs in one transaction.
 
 pub mod accounts;
-pub mod command_events;
 mod destinations;
 mod erasure;
 mod events;
@@ -24,5 +23,5 @@ pub use accounts::Denied;
 pub use destinations::{DeliveryRecord, DeliveryStatus, DestinationRow};
 pub use events::{Delivery, DetailedEvent, EventFilter};
 pub use primary_changes::Marker;
-pub use store::{ALERT, ARCHIVED, NewEvent, PASSWORD_READ, SIGN_IN, Store, automatic};
+pub use store::{ALERT, ARCHIVED, COMMAND, NewEvent, PASSWORD_READ, SIGN_IN, Store, automatic};
 pub use tombstones::{ENCRYPTED_DISKS, Tombstone};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
-use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Params, Row, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,6 +30,9 @@ pub const SIGN_IN: &str = "sign-in";
 pub const PASSWORD_READ: &str = "password-read";
 /// The event kind for a threshold alert that fires or resolves.
 pub const ALERT: &str = "alert";
+/// The event kind for a use of the command prompt. These have a separate retention limit too. The
+/// partial index `other_events_of_org` and its query repeat the value.
+pub const COMMAND: &str = "command";
 
 /// An event to be recorded.
 #[derive(Debug, Clone, Copy)]
@@ -228,8 +231,7 @@ impl Store {
     /// Writes a consistent copy of the database to `to`, which must not exist.
     pub fn copy(&self, to: &Path) -> anyhow::Result<()> {
         let to = to.to_str().context("the path is not UTF-8")?;
-        self.writer.lock().execute("VACUUM INTO ?", [to])?;
-        Ok(())
+        self.execute("VACUUM INTO ?", [to])
     }
 
     /// Inserts a service. `port` chooses its port, given the ports in use.
@@ -256,10 +258,7 @@ impl Store {
     ) -> anyhow::Result<Service> {
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
-        let taken: Vec<u16> = tx
-            .prepare("SELECT port FROM services")?
-            .query_map([], port_of)?
-            .collect::<Result<_, _>>()?;
+        let taken = select(&tx, "SELECT port FROM services", [], port_of)?;
         ensure!(
             taken.len() + usize::from(count) <= limits::SERVICES_MAX,
             "service limit reached ({} services); delete a service first",
@@ -305,27 +304,23 @@ impl Store {
         } else {
             &discovered.name
         };
-        self.writer.lock().execute(
+        self.execute(
             "INSERT INTO services (id, name, cloud, region, plan, port, wanted, created_ms, org, memory_mib)
              VALUES (?, ?, 'here', '', ?, ?, 'on', ?, ?, ?)",
             params![discovered.id, name, discovered.plan, discovered.port, now_ms, org, discovered.memory_mib],
-        )?;
-        Ok(())
+        )
     }
 
     /// Sets the cloud and region of an adopted service.
     pub fn set_region(&self, id: &str, cloud: &str, region: &str) -> anyhow::Result<()> {
         let sql = "UPDATE services SET cloud = ?2, region = ?3 WHERE id = ?1";
-        self.writer.lock().execute(sql, [id, cloud, region])?;
-        Ok(())
+        self.execute(sql, [id, cloud, region])
     }
 
     /// All services, oldest first.
     pub fn services(&self) -> anyhow::Result<Vec<Service>> {
-        let db = self.reader.lock();
-        let mut query = db.prepare("SELECT * FROM services ORDER BY created_ms, id")?;
-        let services = query.query_map([], service)?.collect::<Result<_, _>>()?;
-        Ok(services)
+        let sql = "SELECT * FROM services ORDER BY created_ms, id";
+        select(&self.reader.lock(), sql, [], service)
     }
 
     /// Looks up a service by ID.
@@ -336,9 +331,14 @@ impl Store {
     }
 
     /// Runs `UPDATE services SET assignments` on all shards of the service `?1`.
-    fn update(&self, assignments: &str, params: impl rusqlite::Params) -> anyhow::Result<()> {
+    fn update(&self, assignments: &str, params: impl Params) -> anyhow::Result<()> {
         let sql = format!("UPDATE services SET {assignments} WHERE {ALL_SHARDS}");
-        self.writer.lock().execute(&sql, params)?;
+        self.execute(&sql, params)
+    }
+
+    /// Runs one statement that changes the database.
+    pub(crate) fn execute(&self, sql: &str, params: impl Params) -> anyhow::Result<()> {
+        self.writer.lock().execute(sql, params)?;
         Ok(())
     }
 
@@ -385,21 +385,17 @@ impl Store {
     /// Sets the target of a pending restore. An empty string clears it.
     pub fn set_restore(&self, id: &str, to: &str) -> anyhow::Result<()> {
         let sql = "UPDATE services SET restore = ?2 WHERE id = ?1";
-        self.writer.lock().execute(sql, [id, to])?;
-        Ok(())
+        self.execute(sql, [id, to])
     }
 
     /// Returns a service's timelines, newest first, each as its cluster ID and highest known
     /// manifest number. The number is stored here so that a rollback of the archive can be
     /// detected.
     pub fn timelines(&self, id: &str) -> anyhow::Result<Vec<(String, u64)>> {
-        let db = self.reader.lock();
         let sql = "SELECT cluster, seen FROM timelines WHERE service = ? ORDER BY number DESC";
-        let mut query = db.prepare(sql)?;
-        let query = query.query_map([id], |row| {
+        select(&self.reader.lock(), sql, [id], |row| {
             Ok((row.get(0)?, row.get::<_, i64>(1)?.cast_unsigned()))
-        })?;
-        Ok(query.collect::<Result<_, _>>()?)
+        })
     }
 
     /// Records that manifest number `manifest` was written to the archive of `cluster`. If the
@@ -422,41 +418,31 @@ impl Store {
     /// Records the hash of a rotated password that stays valid until `until_ms`.
     pub fn add_old_password(&self, id: &str, hash: &str, until_ms: i64) -> anyhow::Result<()> {
         let sql = "INSERT OR REPLACE INTO old_passwords VALUES (?, ?, ?)";
-        self.writer
-            .lock()
-            .execute(sql, params![id, hash, until_ms])?;
-        Ok(())
+        self.execute(sql, params![id, hash, until_ms])
     }
 
     /// The hashes of a service's rotated passwords that have not been revoked yet.
     pub fn old_passwords(&self, id: &str) -> anyhow::Result<Vec<String>> {
-        let db = self.writer.lock();
-        let mut query = db.prepare("SELECT hash FROM old_passwords WHERE service = ?")?;
-        let query = query.query_map([id], |row| row.get(0))?;
-        Ok(query.collect::<Result<_, _>>()?)
+        let sql = "SELECT hash FROM old_passwords WHERE service = ?";
+        select(&self.writer.lock(), sql, [id], |row| row.get(0))
     }
 
     /// The service IDs and hashes of rotated passwords whose grace period has expired.
     pub fn ended_passwords(&self, now_ms: i64) -> anyhow::Result<Vec<(String, String)>> {
-        let db = self.writer.lock();
         let sql = "SELECT service, hash FROM old_passwords WHERE until_ms <= ?";
-        let mut query = db.prepare(sql)?;
-        let query = query.query_map([now_ms], |row| Ok((row.get(0)?, row.get(1)?)))?;
-        Ok(query.collect::<Result<_, _>>()?)
+        select(&self.writer.lock(), sql, [now_ms], |row| row.try_into())
     }
 
     /// Removes the record of a rotated password after it has been revoked.
     pub fn forget_password(&self, id: &str, hash: &str) -> anyhow::Result<()> {
         let sql = "DELETE FROM old_passwords WHERE service = ? AND hash = ?";
-        self.writer.lock().execute(sql, [id, hash])?;
-        Ok(())
+        self.execute(sql, [id, hash])
     }
 
     /// Removes a timeline whose archive has been deleted.
     pub fn forget_timeline(&self, id: &str, cluster: &str) -> anyhow::Result<()> {
         let sql = "DELETE FROM timelines WHERE service = ? AND cluster = ?";
-        self.writer.lock().execute(sql, [id, cluster])?;
-        Ok(())
+        self.execute(sql, [id, cluster])
     }
 
     /// Detaches a timeline from its service and schedules its archive for deletion at `until_ms`.
@@ -474,10 +460,8 @@ impl Store {
 
     /// The IDs of deleted services whose archive retention has expired by `now_ms`.
     pub fn graves(&self, now_ms: i64) -> anyhow::Result<Vec<String>> {
-        let db = self.writer.lock();
-        let mut query = db.prepare("SELECT service FROM graves WHERE until_ms <= ?")?;
-        let query = query.query_map([now_ms], |row| row.get(0))?;
-        Ok(query.collect::<Result<_, _>>()?)
+        let sql = "SELECT service FROM graves WHERE until_ms <= ?";
+        select(&self.writer.lock(), sql, [now_ms], |row| row.get(0))
     }
 
     /// Reads a value from the console's key-value table.
@@ -489,27 +473,22 @@ impl Store {
 
     /// Returns the settings named `PREFIX/KEY`, as pairs of `KEY` and value.
     pub fn settings(&self, prefix: &str) -> anyhow::Result<Vec<(String, String)>> {
-        let db = self.reader.lock();
         // A range comparison uses the index, and LIKE does not. `0` is the ASCII character after
         // `/`, so the range covers exactly the names that start with `PREFIX/`.
         let sql = "SELECT substr(name, length(?1) + 2), value FROM settings
                    WHERE name > ?1 || '/' AND name < ?1 || '0' ORDER BY name";
-        let mut query = db.prepare(sql)?;
-        let query = query.query_map([prefix], |row| Ok((row.get(0)?, row.get(1)?)))?;
-        Ok(query.collect::<Result<_, _>>()?)
+        select(&self.reader.lock(), sql, [prefix], |row| row.try_into())
     }
 
     /// Deletes a setting.
     pub fn unset(&self, name: &str) -> anyhow::Result<()> {
         let sql = "DELETE FROM settings WHERE name = ?";
-        self.writer.lock().execute(sql, [name])?;
-        Ok(())
+        self.execute(sql, [name])
     }
 
     /// Stores a setting.
     pub fn set(&self, name: &str, value: &str) -> anyhow::Result<()> {
-        self.writer.lock().execute(SET, [name, value])?;
-        Ok(())
+        self.execute(SET, [name, value])
     }
 
     /// Reads a setting and parses its value as JSON.
@@ -565,6 +544,17 @@ fn schema_version(db: &Connection, path: &Path) -> anyhow::Result<usize> {
         MIGRATIONS.len()
     );
     Ok(version)
+}
+
+/// Runs a query, and converts each of its rows with `read`.
+pub(crate) fn select<T>(
+    db: &Connection,
+    sql: &str,
+    params: impl Params,
+    read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+) -> anyhow::Result<Vec<T>> {
+    let mut query = db.prepare(sql)?;
+    Ok(query.query_map(params, read)?.collect::<Result<_, _>>()?)
 }
 
 /// Reads a service's port. For a service in Kubernetes, the column holds a negative placeholder,

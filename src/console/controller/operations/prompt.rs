@@ -5,7 +5,7 @@
 //! - Viewers can read events, so an event has the command's name but nothing that the caller typed.
 //! - A viewer's attempt is not an event, or a viewer could push the real records out of the log.
 
-use pontoon_console_db::command_events::COMMAND;
+use pontoon_console_db::COMMAND;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::prompt::reply::CommandReply;
 use pontoon_console_service_admin::prompt::{CommandInput, PendingCommand, Verdict};

@@ -17,7 +17,7 @@ use pontoon_control::model::Role;
 use super::roles::change_membership;
 use super::tokens::TokenPolicy;
 use super::{ChangeResult, Denied, denied, insert_membership, is_taken, role_in};
-use crate::store::Store;
+use crate::store::{Store, select};
 
 /// Maximum number of single sign-on accounts. The first sign-in of a further user is refused.
 const EXTERNAL_ACCOUNTS_MAX: u32 = 20_000;
@@ -89,11 +89,8 @@ impl Store {
 
     /// An organization's restrictions, sorted by name.
     pub fn member_restrictions(&self, org: &str) -> anyhow::Result<Vec<MemberRestriction>> {
-        let db = self.reader.lock();
-        let mut query =
-            db.prepare("SELECT * FROM member_restrictions WHERE org = ? ORDER BY name")?;
-        let rows = query.query_map([org], read_restriction)?;
-        Ok(rows.collect::<Result<_, _>>()?)
+        let sql = "SELECT * FROM member_restrictions WHERE org = ? ORDER BY name";
+        select(&self.reader.lock(), sql, [org], read_restriction)
     }
 
     /// Removes a restriction and returns whether it existed.

@@ -17,7 +17,7 @@ use super::tokens::{ACCESS_ENDED, Credential, owner_of};
 use super::{
     ChangeResult, denied, has_session, insert_membership, read_principal, replace_password, role,
 };
-use crate::store::Store;
+use crate::store::{Store, select};
 
 /// Maximum number of pending invitations per organization. Creating another is refused.
 const INVITATIONS_MAX: u32 = 200;
@@ -36,17 +36,14 @@ pub struct Invitation {
 impl Store {
     /// An organization's pending invitations, sorted by name.
     pub fn invitations(&self, org: &str, now_ms: i64) -> anyhow::Result<Vec<Invitation>> {
-        let db = self.reader.lock();
         let sql = "SELECT * FROM invitations WHERE org = ? AND expires_ms > ? ORDER BY name";
-        let mut query = db.prepare(sql)?;
-        let rows = query.query_map(params![org, now_ms], |row| {
+        select(&self.reader.lock(), sql, params![org, now_ms], |row| {
             Ok(Invitation {
                 name: row.get("name")?,
                 role: role(row, "role")?,
                 expires_ms: row.get("expires_ms")?,
             })
-        })?;
-        Ok(rows.collect::<Result<_, _>>()?)
+        })
     }
 
     /// Adds an invitation with the hash of its code. It replaces an earlier one for the same name.

@@ -95,9 +95,6 @@ impl Store {
 
     /// Deletes a session.
     pub fn end_session(&self, hash: &str) -> anyhow::Result<()> {
-        self.writer
-            .lock()
-            .execute("DELETE FROM sessions WHERE hash = ?", [hash])?;
-        Ok(())
+        self.execute("DELETE FROM sessions WHERE hash = ?", [hash])
     }
 }

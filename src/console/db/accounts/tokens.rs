@@ -180,8 +180,7 @@ impl Store {
     pub fn mark_token_file(&self, hash: &str) -> anyhow::Result<()> {
         let sql = "UPDATE tokens SET token_file = NOT token_file
                    WHERE token_file <> (hash = ? AND owner IS NULL)";
-        self.writer.lock().execute(sql, [hash])?;
-        Ok(())
+        self.execute(sql, [hash])
     }
 
     /// Removes a token and returns whether it existed.
