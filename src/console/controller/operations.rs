@@ -45,8 +45,8 @@ use pontoon_console_monitoring::alerts::rule::AlertMetric;
 use pontoon_console_monitoring::metrics_history::Sample;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::Backup;
-use pontoon_console_provisioning::names::{checked_name, member_name};
-use pontoon_console_service_admin::browser::{Keys, Slow};
+use pontoon_console_provisioning::names::{MAIN, checked_name, member_name};
+use pontoon_console_service_admin::browser::{Browser, Keys, Slow};
 use pontoon_console_service_state::admin_client;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::encryption::{EncryptionState, EncryptionStatus};
@@ -146,6 +146,18 @@ impl Operations {
         )))
     }
 
+    /// Checks that the caller is an administrator of the main organization. `action` completes the
+    /// error message.
+    fn check_main_admin(&self, action: &str) -> Result<(), Error> {
+        self.may(Role::Admin)?;
+        if self.who.org != MAIN {
+            return Err(Error::Forbidden(format!(
+                "only administrators of the main organization can {action}"
+            )));
+        }
+        Ok(())
+    }
+
     /// Looks up a whole service and checks that the caller may change it.
     fn authorize_change(&self, id: &str) -> Result<Service, Error> {
         let service = self.authorize_shard_change(id)?;
@@ -184,6 +196,12 @@ impl Operations {
             kind,
             text,
         });
+    }
+
+    /// Records an event about a change to a service, and wakes its reconciler to apply the change.
+    fn note_change(&self, id: &str, kind: &str, text: &str) {
+        self.note(Some(id), kind, text);
+        self.console.services.status_cache.wake(id);
     }
 
     /// The services of the caller's organization with their status, oldest first.
@@ -316,11 +334,8 @@ impl Operations {
 
     fn check_state_change(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
-        if service.wanted == DesiredState::Gone && wanted != DesiredState::Gone {
-            return Err(Error::Conflict(format!(
-                "{} is being deleted",
-                service.name
-            )));
+        if wanted != DesiredState::Gone {
+            check_not_deleted(&service)?;
         }
         if wanted == DesiredState::On {
             self.check_can_power_on(&service)?;
@@ -356,8 +371,7 @@ impl Operations {
         if service.name != name {
             self.console.store.rename(id, &name)?;
             let text = format!("service {} renamed to {name}", service.name);
-            self.note(Some(id), "rename", &text);
-            self.console.services.status_cache.wake(id);
+            self.note_change(id, "rename", &text);
         }
         Ok(())
     }
@@ -411,8 +425,7 @@ impl Operations {
             restarted.map_err(|e| Error::Conflict(format!("{e:#}")))?;
             STATUS_UPDATE_TIMEOUT
         };
-        self.note(Some(id), "restart", &format!("node {node} restarted"));
-        self.console.services.status_cache.wake(id);
+        self.note_change(id, "restart", &format!("node {node} restarted"));
 
         // Wait until the node is seen to be down, so that a second restart cannot pass the quorum
         // check on a stale status.
@@ -448,15 +461,11 @@ impl Operations {
         let primary = node.id;
         let client = admin_client::connect(&deployment, &node.address.peer, primary).await;
         let mut client = client.map_err(|e| Error::Conflict(format!("{e:#}")))?;
-        let reply = self
-            .console
-            .services
-            .status_cache
-            .switch_over(id, &mut client, transfer_request(successor, to.is_some()))
-            .await;
+        let status_cache = &self.console.services.status_cache;
+        let request = transfer_request(successor, to.is_some());
+        let reply = status_cache.switch_over(id, &mut client, request).await;
         let reply = reply.map_err(|status| Error::Conflict(status.message().to_string()))?;
 
-        let status_cache = &self.console.services.status_cache;
         status_cache.note_manual_switchover(service_of(id));
 
         // Earlier releases do not report the new leader, but fail if another node is elected.
@@ -558,7 +567,7 @@ impl Operations {
     /// Fails if the service has no primary.
     pub async fn slow(&self, id: &str) -> Result<Vec<Slow>, Error> {
         self.authorize_read(id)?;
-        self.console.admin.browser.slow_log(id).await
+        self.browser().slow_log(id).await
     }
 
     /// The connected clients.
@@ -567,7 +576,7 @@ impl Operations {
     /// Fails if the service has no primary.
     pub async fn clients(&self, id: &str) -> Result<Vec<String>, Error> {
         let _permit = self.acquire_query_permit(id).await?;
-        self.console.admin.browser.clients(id).await
+        self.browser().clients(id).await
     }
 
     /// A page of the keys that match `pattern`.
@@ -582,11 +591,7 @@ impl Operations {
         cursor: &str,
     ) -> Result<Keys, Error> {
         let _permit = self.acquire_query_permit(id).await?;
-        self.console
-            .admin
-            .browser
-            .keys(id, db, pattern, cursor)
-            .await
+        self.browser().keys(id, db, pattern, cursor).await
     }
 
     /// The first elements or bytes of a key's value.
@@ -600,7 +605,7 @@ impl Operations {
         key: &str,
     ) -> Result<Vec<(String, String)>, Error> {
         let _permit = self.acquire_query_permit(id).await?;
-        self.console.admin.browser.value(id, db, key).await
+        self.browser().value(id, db, key).await
     }
 
     /// The service's recent metric samples, oldest first.
@@ -652,12 +657,25 @@ impl Operations {
         self.authorize_shard_change(id).map(drop)
     }
 
+    fn browser(&self) -> &Browser {
+        &self.console.admin.browser
+    }
+
     /// Authorizes a query whose reply may be large, and waits for a permit to run it.
     async fn acquire_query_permit(&self, id: &str) -> Result<SemaphorePermit<'_>, Error> {
         self.authorize_read(id)?;
-        let permit = self.console.admin.browser.query_permits.acquire().await;
+        let permit = self.browser().query_permits.acquire().await;
         permit.map_err(|e| Error::Failed(e.into()))
     }
+}
+
+/// Fails if the deletion of `service` has been requested.
+fn check_not_deleted(service: &Service) -> Result<(), Error> {
+    if service.wanted == DesiredState::Gone {
+        let name = &service.name;
+        return Err(Error::Conflict(format!("{name} is being deleted")));
+    }
+    Ok(())
 }
 
 /// Formats an unknown service ID with a suggestion, in case it is a name or a typo. `services`

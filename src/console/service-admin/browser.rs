@@ -186,49 +186,34 @@ impl Browser {
             std::iter::from_fn(|| Some((values.next()?, values.next().unwrap_or_default())))
                 .collect()
         };
-        let scanned = |reply: &Value| {
-            reply
-                .as_slice()
-                .and_then(|r| r.get(1))
-                .map(texts)
-                .unwrap_or_default()
-        };
 
-        Ok(match kind.as_str() {
+        let last_byte = (limits::BROWSED_LEN - 1).to_string();
+        let words: &[&str] = match kind.as_str() {
             "none" => return Err(Error::Missing(format!("key {key:?} not found"))),
-            "string" => {
-                let end = (limits::BROWSED_LEN - 1).to_string();
-                let value = execute(&mut session, &["GETRANGE", key, "0", &end]).await?;
-                vec![(String::new(), text(&value))]
-            }
-            "list" => indexed(texts(
-                &execute(&mut session, &["LRANGE", key, "0", &last_index]).await?,
-            )),
-            "set" => indexed(scanned(
-                &execute(&mut session, &["SSCAN", key, "0", "COUNT", &count]).await?,
-            )),
-            "hash" => pairs(scanned(
-                &execute(&mut session, &["HSCAN", key, "0", "COUNT", &count]).await?,
-            )),
-            "zset" => pairs(texts(
-                &execute(
-                    &mut session,
-                    &["ZRANGE", key, "0", &last_index, "WITHSCORES"],
-                )
-                .await?,
-            )),
-            _ => {
-                let reply =
-                    execute(&mut session, &["XRANGE", key, "-", "+", "COUNT", &count]).await?;
-                let entries = reply.as_slice().unwrap_or_default().iter();
-                let entry = |e: &Value| {
-                    let [id, fields] = e.as_slice()? else {
-                        return None;
-                    };
-                    Some((text(id), texts(fields).join(" ")))
-                };
-                entries.filter_map(entry).collect()
-            }
+            "string" => &["GETRANGE", key, "0", &last_byte],
+            "list" => &["LRANGE", key, "0", &last_index],
+            "set" => &["SSCAN", key, "0", "COUNT", &count],
+            "hash" => &["HSCAN", key, "0", "COUNT", &count],
+            "zset" => &["ZRANGE", key, "0", &last_index, "WITHSCORES"],
+            _ => &["XRANGE", key, "-", "+", "COUNT", &count],
+        };
+        let reply = execute(&mut session, words).await?;
+
+        let items = reply.as_slice().unwrap_or_default();
+        let scanned = || items.get(1).map(texts).unwrap_or_default();
+        let entry = |entry: &Value| {
+            let [id, fields] = entry.as_slice()? else {
+                return None;
+            };
+            Some((text(id), texts(fields).join(" ")))
+        };
+        Ok(match kind.as_str() {
+            "string" => vec![(String::new(), text(&reply))],
+            "list" => indexed(texts(&reply)),
+            "set" => indexed(scanned()),
+            "hash" => pairs(scanned()),
+            "zset" => pairs(texts(&reply)),
+            _ => items.iter().filter_map(entry).collect(),
         })
     }
 }

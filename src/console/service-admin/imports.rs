@@ -142,10 +142,7 @@ impl Importer {
         let setting = setting(&id);
         self.store.set(&setting, source)?;
         let started = spawn_import(&connection, &admin, &tunnels.addresses, source, replace);
-        if started.is_err() {
-            self.store.forget_task(&setting);
-        }
-        let (child, ca) = started?;
+        let (child, ca) = started.inspect_err(|_| self.store.forget_task(&setting))?;
 
         let pid = child.id().and_then(|p| Pid::from_raw(p.cast_signed()));
         let import = Import {
@@ -273,16 +270,9 @@ impl Importer {
     }
 
     async fn monitor_import(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
-        let mut stderr = BufReader::new(
-            child
-                .stderr
-                .take()
-                .context("cannot read the output of the import")?,
-        );
-        let mut stdout = child
-            .stdout
-            .take()
-            .context("cannot read the output of the import")?;
+        let pipes = child.stderr.take().zip(child.stdout.take());
+        let (stderr, mut stdout) = pipes.context("cannot read the output of the import")?;
+        let mut stderr = BufReader::new(stderr);
 
         let mut report = Vec::new();
         let read_progress = async {
@@ -368,48 +358,45 @@ fn spawn_import(
     shard_addresses: &[String],
     source: &str,
     replace: bool,
-) -> Result<(Child, tempfile::NamedTempFile), Error> {
-    let spawn = || -> anyhow::Result<_> {
-        let ca = tempfile::NamedTempFile::new()?;
-        std::fs::write(ca.path(), &connection.ca)?;
-        let mut command = tokio::process::Command::new(self_exec::path()?);
-        command.args(["import", "--follow", "--attached", "--output=json"]);
-        if replace {
-            command.arg("--flush");
-        }
-        if shard_addresses.len() > 1 {
-            command
-                .arg("--shard-addresses")
-                .arg(shard_addresses.join(","));
-        }
+) -> anyhow::Result<(Child, tempfile::NamedTempFile)> {
+    let ca = tempfile::NamedTempFile::new()?;
+    std::fs::write(ca.path(), &connection.ca)?;
+    let mut command = tokio::process::Command::new(self_exec::path()?);
+    command.args(["import", "--follow", "--attached", "--output=json"]);
+    if replace {
+        command.arg("--flush");
+    }
+    if shard_addresses.len() > 1 {
+        command
+            .arg("--shard-addresses")
+            .arg(shard_addresses.join(","));
+    }
 
-        if let Some(list) = outbound::Policy::current().to_variable() {
-            command.env(outbound::VARIABLE, list);
-        }
+    if let Some(list) = outbound::Policy::current().to_variable() {
+        command.env(outbound::VARIABLE, list);
+    }
 
-        // Pass passwords in the environment, because other users can read the arguments.
-        let child = command
-            .env("PONTOON_IMPORT_SOURCE", source)
-            // Passwords in the console's own environment must not be sent to a server that a user
-            // chose.
-            .env_remove("PONTOON_IMPORT_PASSWORD")
-            .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
-            .env("PONTOON_URI", &connection.uri)
-            .env("PONTOON_CA", ca.path())
-            // The service may require a client certificate.
-            .env("PONTOON_CLIENT_CERT", &admin.cert)
-            .env("PONTOON_CLIENT_KEY", &admin.key)
-            // The import exits when this pipe closes, even if the console was killed. Its own
-            // process group shields it from a Ctrl-C meant for the console.
-            .stdin(Stdio::piped())
-            .process_group(0)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        Ok((child, ca))
-    };
-    Ok(spawn()?)
+    // Pass passwords in the environment, because other users can read the arguments.
+    let child = command
+        .env("PONTOON_IMPORT_SOURCE", source)
+        // Passwords in the console's own environment must not be sent to a server that a user
+        // chose.
+        .env_remove("PONTOON_IMPORT_PASSWORD")
+        .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
+        .env("PONTOON_URI", &connection.uri)
+        .env("PONTOON_CA", ca.path())
+        // The service may require a client certificate.
+        .env("PONTOON_CLIENT_CERT", &admin.cert)
+        .env("PONTOON_CLIENT_KEY", &admin.key)
+        // The import exits when this pipe closes, even if the console was killed. Its own
+        // process group shields it from a Ctrl-C meant for the console.
+        .stdin(Stdio::piped())
+        .process_group(0)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    Ok((child, ca))
 }
 
 /// Reads the next progress line. Lines are split at `IMPORT_LINE_LEN_MAX` to bound memory use,

@@ -102,8 +102,7 @@ impl KeyDeletions {
 
     /// Like [`KeyDeletions::get`], but first waits briefly for a running pass to end.
     pub async fn settled(&self, service: &str, id: &str) -> Result<KeyDeletion, Error> {
-        let job = self.find(service, id)?;
-        Ok(job.settled_report().await)
+        Ok(self.find(service, id)?.settled_report().await)
     }
 
     /// Withdraws a count, or makes a running pass stop after its current batch. Returns the job as

@@ -18,9 +18,9 @@ use pontoon_console_service_state::Services;
 use pontoon_control::http;
 use pontoon_login::console_cas::CLIENT_CRL;
 use pontoon_login::revocation_lists;
-use pontoon_resp::Value;
 use pontoon_settings::SETTINGS;
 
+use crate::browser::database::property;
 use crate::rules::RulesCopier;
 use crate::session::{CommandError, execute};
 use locks::SettingsLocks;
@@ -61,16 +61,11 @@ impl Settings {
         let reply = execute(&mut session, &words).await?;
 
         // The values are not shortened, because a document is edited and written back.
-        let values = reply.as_slice().unwrap_or_default().iter();
-        let text = |value: &Value| {
-            String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
-        };
-        let pairs: Vec<String> = values.map(text).collect();
         let settings = SETTINGS.iter().filter_map(|s| {
-            let at = pairs.iter().step_by(2).position(|name| name == s.name)?;
+            let value = property(&reply, s.name).as_bytes()?;
             Some(Set {
                 name: s.name.into(),
-                value: pairs.get(2 * at + 1)?.clone(),
+                value: String::from_utf8_lossy(value).into_owned(),
                 about: labels::description(s),
             })
         });

@@ -26,6 +26,7 @@ use pontoon_control::model::Service;
 use pontoon_control::shards::service_of;
 use pontoon_resp::Value;
 
+use crate::browser::database::property;
 use crate::rules::RulesCopier;
 use crate::session::{CommandError, execute, texts};
 use access::Access;
@@ -415,9 +416,7 @@ impl Users {
 
 /// Returns one of the lists in a reply to ACL GETUSER.
 fn field_of(user: &Value, name: &str) -> Vec<String> {
-    let parts = user.as_slice().unwrap_or_default().iter();
-    let mut rest = parts.skip_while(|part| part.as_bytes() != Some(name.as_bytes()));
-    rest.nth(1).map(texts).unwrap_or_default()
+    texts(property(user, name))
 }
 
 #[cfg(test)]

@@ -72,10 +72,15 @@ impl Workloads {
 
     /// The allow-list that the service's nodes must enforce until its settings are applied.
     pub fn initial_allow_list(&self, id: &str) -> anyhow::Result<Option<String>> {
+        self.pending_value(id, "allow-list")
+    }
+
+    /// The initial value of the setting `name`, if it has not been applied yet.
+    fn pending_value(&self, id: &str, name: &str) -> anyhow::Result<Option<String>> {
         let pending = self.store.json::<Pending>(&record_name(id))?;
         let mut settings = pending.into_iter().flat_map(|pending| pending.settings);
-        let found = settings.find(|(name, _)| name == "allow-list");
-        Ok(found.map(|(_, list)| list))
+        let found = settings.find(|(own, _)| own == name);
+        Ok(found.map(|(_, value)| value))
     }
 
     /// Applies the pending settings, if any, of a service that has a primary.
@@ -99,19 +104,14 @@ impl Workloads {
 
     /// Refuses to change a setting whose initial value is still pending, because applying that
     /// value later would overwrite the change.
-    pub fn check_not_pending(&self, id: &str, wanted: &[(String, String)]) -> Result<(), Error> {
-        let Some(pending) = self.store.json::<Pending>(&record_name(id))? else {
-            return Ok(());
-        };
-
-        let is_pending = |name: &&String| pending.settings.iter().any(|(own, _)| own == *name);
-        match wanted.iter().map(|(name, _)| name).find(is_pending) {
-            Some(name) => Err(Error::Conflict(format!(
+    pub fn check_not_pending(&self, id: &str, name: &str) -> Result<(), Error> {
+        if self.pending_value(id, name)?.is_some() {
+            return Err(Error::Conflict(format!(
                 "the initial value of {name} is not in force yet; try again when the service is \
                  running"
-            ))),
-            None => Ok(()),
+            )));
         }
+        Ok(())
     }
 
     /// Hides a service's connection details until its initial settings have been applied, and

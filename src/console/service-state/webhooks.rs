@@ -206,24 +206,6 @@ impl Hooks {
         Ok(hooks)
     }
 
-    pub(crate) fn list(&self) -> Vec<Webhook> {
-        self.endpoints.iter().map(|e| e.webhook.clone()).collect()
-    }
-
-    /// Sends a test event to all webhooks concurrently, bypassing their queues and without retries.
-    pub(crate) async fn test(&self, who: &Principal) -> Result<Vec<TestResult>, Error> {
-        let _testing = self.testing.try_lock().map_err(|_| {
-            Error::Conflict("another webhook test is running; try again in a few seconds".into())
-        })?;
-        let payload = Payload::test(now_ms(), who);
-        let requests: Vec<_> = self
-            .endpoints
-            .iter()
-            .map(|e| e.post(payload.body(e.webhook.format)))
-            .collect();
-        Ok(join_all(requests).await)
-    }
-
     /// Builds one delivery of the event for each webhook, or none if webhooks do not receive this
     /// kind of event.
     pub(crate) fn deliveries(
@@ -302,12 +284,20 @@ impl Webhooks {
 
     /// The operator's webhooks.
     pub fn list(&self) -> Vec<Webhook> {
-        self.hooks.list()
+        let endpoints = self.hooks.endpoints.iter();
+        endpoints.map(|e| e.webhook.clone()).collect()
     }
 
-    /// Sends a test event to each of the operator's webhooks.
+    /// Sends a test event to all of the operator's webhooks concurrently, bypassing their queues
+    /// and without retries.
     pub async fn test(&self, who: &Principal) -> Result<Vec<TestResult>, Error> {
-        self.hooks.test(who).await
+        let _testing = self.hooks.testing.try_lock().map_err(|_| {
+            Error::Conflict("another webhook test is running; try again in a few seconds".into())
+        })?;
+        let payload = Payload::test(now_ms(), who);
+        let endpoints = self.hooks.endpoints.iter();
+        let requests = endpoints.map(|e| e.post(payload.body(e.webhook.format)));
+        Ok(join_all(requests.collect::<Vec<_>>()).await)
     }
 }
 

@@ -403,7 +403,7 @@ async fn add_user(
 
     if input::switch(field(fields, "without_password")).unwrap_or(false) {
         let operations = &caller.operations;
-        let added = operations.add_user_without_password(id, name, &access, durability);
+        let added = operations.create_user(id, name, &access, durability, None);
         added.await.map_err(|error| at_list_or("name", error))?;
         let notice = format!("The user {name} was created. Add a certificate or a token rule.");
         return Ok(redirect_with_notice(&logins::path(id, name), &notice));

@@ -20,18 +20,10 @@ impl Operations {
         self.authorize_change(id)?;
         self.check_not_standby(id, "data")?;
         let permit = self.acquire_query_permit(id).await?;
-        let deletion = self
-            .console
-            .admin
-            .key_deletions
-            .count(&self.who, id, db, pattern)
-            .await?;
+        let deletions = &self.console.admin.key_deletions;
+        let deletion = deletions.count(&self.who, id, db, pattern).await?;
         drop(permit);
-        self.console
-            .admin
-            .key_deletions
-            .settled(id, &deletion)
-            .await
+        deletions.settled(id, &deletion).await
     }
 
     /// The running and recent deletions of a service, newest first.
@@ -54,12 +46,9 @@ impl Operations {
     ) -> Result<KeyDeletion, Error> {
         self.authorize_change(id)?;
         self.check_not_standby(id, "data")?;
-        self.console
-            .admin
-            .key_deletions
-            .confirm(&self.who, id, deletion)
-            .await?;
-        self.console.admin.key_deletions.settled(id, deletion).await
+        let deletions = &self.console.admin.key_deletions;
+        deletions.confirm(&self.who, id, deletion).await?;
+        deletions.settled(id, deletion).await
     }
 
     /// Stops a count or a deletion. Keys that were already deleted stay deleted.
@@ -81,11 +70,8 @@ impl Operations {
     /// Starts preparing an RDB file of all data, or of the data of one `shard`.
     pub async fn start_export(&self, id: &str, shard: Option<u16>) -> Result<ExportStatus, Error> {
         self.authorize_read(id)?;
-        self.console
-            .admin
-            .exports
-            .start(&self.console.services, id, shard)
-            .await
+        let exports = &self.console.admin.exports;
+        exports.start(&self.console.services, id, shard).await
     }
 
     /// Reports whether an export is ready.
@@ -108,10 +94,7 @@ impl Operations {
             let text = format!("download of an RDB export is incomplete: {error}");
             caller.note(Some(&service), "data", &text);
         };
-        self.console
-            .admin
-            .exports
-            .download(id, export, on_start, on_failure)
-            .await
+        let exports = &self.console.admin.exports;
+        exports.download(id, export, on_start, on_failure).await
     }
 }

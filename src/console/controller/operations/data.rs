@@ -5,7 +5,6 @@
 //! - Viewers can read events, so the event of an edit contains no key name, field or value.
 
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_admin::browser::Browser;
 use pontoon_console_service_admin::browser::edit::{EditResult, KeyEdit, Refusal};
 use pontoon_console_service_admin::browser::indexes::{IndexMatches, SearchIndex};
 use pontoon_console_service_admin::browser::keys::{DataType, KeyPage, KeySummary};
@@ -16,10 +15,6 @@ use pontoon_console_service_admin::hot_keys::HotKeys;
 use super::Operations;
 
 impl Operations {
-    fn browser(&self) -> &Browser {
-        &self.console.admin.browser
-    }
-
     /// Fails unless the caller may see the data of this service.
     pub fn may_browse(&self, id: &str) -> Result<(), Error> {
         self.authorize_read(id)

@@ -4,10 +4,9 @@
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::Runtime;
-use pontoon_control::model::DesiredState;
 use pontoon_supervisor::encryption::check_program;
 
-use super::Operations;
+use super::{Operations, check_not_deleted};
 
 impl Operations {
     /// Turns a service's encrypted disks on or off. Its nodes are then replaced one at a time.
@@ -50,10 +49,7 @@ impl Operations {
             return Ok(());
         }
 
-        if service.wanted == DesiredState::Gone {
-            let name = &service.name;
-            return Err(Error::Conflict(format!("{name} is being deleted")));
-        }
+        check_not_deleted(service)?;
         self.check_managed_here(id, "use `pontoon cluster encrypt` or `decrypt`")?;
         if !is_encrypted {
             return Ok(());

@@ -13,10 +13,8 @@ impl Operations {
     pub fn import(&self, id: &str, source: &str, replace: bool) -> Result<Import, Error> {
         let service = self.authorize_change(id)?;
         self.check_not_standby(id, "data")?;
-        self.console
-            .admin
-            .imports
-            .start(&service, source, replace)?;
+        let imports = &self.console.admin.imports;
+        imports.start(&service, source, replace)?;
         let import = self.importing(id)?;
         let text = format!("import from {} requested", import.source);
         self.note(Some(id), "import", &text);

@@ -8,7 +8,6 @@ use pontoon_console_db::accounts::tokens::Credential;
 use pontoon_console_monitoring::alerts::thresholds::{AlertChange, ServiceAlerts};
 use pontoon_console_monitoring::metrics_history::{Metrics, Range};
 use pontoon_console_provisioning::Error;
-use pontoon_console_provisioning::names::MAIN;
 use pontoon_console_service_state::webhooks::{
     CreatedDestination, Destination, NewDestination, TestResult, Webhook,
 };
@@ -51,13 +50,8 @@ impl Operations {
             remove: change.remove.clone(),
             version: None,
         };
-        for other in self
-            .console
-            .store
-            .shard_ids(id)?
-            .iter()
-            .filter(|other| *other != id)
-        {
+        let shards = self.console.store.shard_ids(id)?;
+        for other in shards.iter().filter(|other| *other != id) {
             thresholds.change_alerts(other, &same)?;
         }
 
@@ -97,12 +91,8 @@ impl Operations {
             author.name.clone_from(owner);
         }
 
-        let created = self
-            .console
-            .events
-            .webhooks
-            .add_destination(&author, request)
-            .await?;
+        let webhooks = &self.console.events.webhooks;
+        let created = webhooks.add_destination(&author, request).await?;
         let name = &created.destination.name;
         self.note(None, "webhook", &format!("destination {name} added"));
         Ok(created)
@@ -111,10 +101,8 @@ impl Operations {
     /// Removes a destination, and discards its pending deliveries.
     pub fn remove_destination(&self, id: &str) -> Result<(), Error> {
         let name = self.destination(id)?.name;
-        self.console
-            .events
-            .webhooks
-            .remove_destination(&self.who.org, id)?;
+        let webhooks = &self.console.events.webhooks;
+        webhooks.remove_destination(&self.who.org, id)?;
         self.note(None, "webhook", &format!("destination {name} removed"));
         Ok(())
     }
@@ -125,11 +113,8 @@ impl Operations {
         // Record the event first, because a caller that disconnects cancels the rest.
         let text = format!("test of destination {name} requested");
         self.note(None, "webhook", &text);
-        self.console
-            .events
-            .webhooks
-            .test_destination(&self.who, id)
-            .await
+        let webhooks = &self.console.events.webhooks;
+        webhooks.test_destination(&self.who, id).await
     }
 
     /// A destination's recent deliveries, newest first.
@@ -143,12 +128,7 @@ impl Operations {
     /// # Errors
     /// Fails if the caller is not an administrator of the main organization.
     pub fn webhooks(&self) -> Result<Vec<Webhook>, Error> {
-        self.may(Role::Admin)?;
-        if self.who.org != MAIN {
-            return Err(Error::Forbidden(
-                "only administrators of the main organization can list or test webhooks".into(),
-            ));
-        }
+        self.check_main_admin("list or test webhooks")?;
         Ok(self.console.events.webhooks.list())
     }
 

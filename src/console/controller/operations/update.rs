@@ -20,7 +20,7 @@ use pontoon_control::planner::shape_of;
 use pontoon_control::shards::service_of;
 use pontoon_control::tiering::TieringStatus;
 
-use super::Operations;
+use super::{Operations, check_not_deleted};
 
 /// How long a downgrade waits for a starting service to report its memory usage.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -98,12 +98,7 @@ impl Operations {
         let service = self.authorize_change(id)?;
         let new = self.allowed_plan(&self.console.overview(id)?, plan, next_shards)?;
         let plan = new.id.as_str();
-        if service.wanted == DesiredState::Gone {
-            return Err(Error::Conflict(format!(
-                "{} is being deleted",
-                service.name
-            )));
-        }
+        check_not_deleted(&service)?;
         if (service.plan.as_str(), service.memory_mib) == (plan, new.memory_mib) {
             return Ok(());
         }
@@ -146,8 +141,7 @@ impl Operations {
         if is_held && self.can_undelete(id)? {
             text += &format!("; the previous backup history is kept for {GRACE_DAYS} more days");
         }
-        self.note(Some(id), "plan", &text);
-        self.console.services.status_cache.wake(id);
+        self.note_change(id, "plan", &text);
         Ok(())
     }
 
@@ -248,65 +242,40 @@ impl Operations {
         let service = self.authorize_change(id)?;
         self.check_release(&service, release)?;
 
-        let scheduled = &service.next_release;
-        if service.release == release && (now || scheduled.is_empty()) {
-            if !scheduled.is_empty() {
-                self.console.store.set_release(id, release, true)?;
-                self.note(
-                    Some(id),
-                    "upgrade",
-                    &format!("scheduled upgrade to {scheduled} canceled"),
-                );
-                self.console.services.status_cache.wake(id);
-            }
+        let is_current = service.release == release;
+        if is_current && service.next_release.is_empty() {
             return Ok(());
         }
 
-        let next = if service.release == release {
-            // Scheduling the current release cancels the pending upgrade.
-            ""
-        } else {
-            release
-        };
-        if now {
-            self.console.store.set_release(id, release, true)?
-        } else {
-            self.console.store.set_release(id, next, false)?
-        }
+        // A request for the current release cancels the scheduled upgrade.
+        let stored = if is_current && !now { "" } else { release };
+        self.console.store.set_release(id, stored, now)?;
 
-        let text = match now {
-            true => format!("upgrade from {} to {release} requested", service.release),
-            false if next.is_empty() => format!("scheduled upgrade to {scheduled} canceled"),
-            false => format!(
-                "upgrade to {release} scheduled for {}",
-                service.window.text()
-            ),
+        let text = if is_current {
+            format!("scheduled upgrade to {} canceled", service.next_release)
+        } else if now {
+            format!("upgrade from {} to {release} requested", service.release)
+        } else {
+            let window = service.window.text();
+            format!("upgrade to {release} scheduled for {window}")
         };
-        self.note(Some(id), "upgrade", &text);
-        self.console.services.status_cache.wake(id);
+        self.note_change(id, "upgrade", &text);
         Ok(())
     }
 
     pub(super) fn check_release(&self, service: &Service, release: &str) -> Result<(), Error> {
-        let deployment = self.console.services.provider.place(&service.id)?;
-        let containers = self.console.services.remotes.of(&service.id).is_some()
-            || self
-                .console
-                .services
+        let services = &self.console.services;
+        let deployment = services.provider.place(&service.id)?;
+        let containers = services.remotes.of(&service.id).is_some()
+            || services
                 .catalog
                 .has_containers(service, deployment.as_ref());
         self.check_release_exists(release, containers)?;
-        if !containers && self.console.services.encryptions.is_wanted(&service.id)? {
+        if !containers && services.encryptions.is_wanted(&service.id)? {
             self.check_release_encrypts(Runtime::Local, release)?;
         }
 
-        if service.wanted == DesiredState::Gone {
-            return Err(Error::Conflict(format!(
-                "{} is being deleted",
-                service.name
-            )));
-        }
-        Ok(())
+        check_not_deleted(service)
     }
 
     /// Checks that the catalog has a release for `containers`, or else for processes.
@@ -337,8 +306,7 @@ impl Operations {
         if service.window != window {
             self.console.store.set_window(id, window)?;
             let text = format!("maintenance window set to {}", window.text());
-            self.note(Some(id), "upgrade", &text);
-            self.console.services.status_cache.wake(id);
+            self.note_change(id, "upgrade", &text);
         }
         Ok(())
     }
@@ -353,8 +321,7 @@ impl Operations {
         if service.backup_hour != Some(hour) {
             self.console.store.set_backup_hour(id, hour)?;
             let text = format!("daily full backup scheduled for {hour:02}:00 UTC");
-            self.note(Some(id), "backup", &text);
-            self.console.services.status_cache.wake(id);
+            self.note_change(id, "backup", &text);
         }
         Ok(())
     }

@@ -83,18 +83,8 @@ impl Operations {
         created.await.map(|()| password.clone())
     }
 
-    /// Creates an ACL user that signs in only with certificates and tokens.
-    pub async fn add_user_without_password(
-        &self,
-        id: &str,
-        name: &str,
-        access: &Access,
-        durability: UserDurability,
-    ) -> Result<(), Error> {
-        self.create_user(id, name, access, durability, None).await
-    }
-
-    async fn create_user(
+    /// Creates an ACL user. Without a `password`, it signs in only with certificates and tokens.
+    pub async fn create_user(
         &self,
         id: &str,
         name: &str,
@@ -168,11 +158,8 @@ impl Operations {
         command: CheckedCommand,
     ) -> Result<CommandVerdict, Error> {
         self.authorize_read(id)?;
-        self.console
-            .admin
-            .users
-            .check_user_command(id, name, command)
-            .await
+        let users = &self.console.admin.users;
+        users.check_user_command(id, name, command).await
     }
 
     /// Whether a user is enabled and has this password.

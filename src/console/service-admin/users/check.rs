@@ -13,7 +13,8 @@ use pontoon_console_provisioning::Error;
 use pontoon_resp::Value;
 
 use crate::command_line;
-use crate::session::{CommandError, execute, text, texts};
+use crate::session::{CommandError, execute, text};
+use crate::settings::config_value;
 use crate::users::Users;
 
 /// A command line with redis-cli's quoting, or an array of the command and its arguments.
@@ -111,7 +112,7 @@ async fn restriction(
     session: &mut AdminSession,
     command: &str,
     words: &[Vec<u8>],
-) -> Result<Option<String>, CommandError> {
+) -> Result<Option<String>, Error> {
     // The restricted list has exceptions, which show in what the default user may run.
     if dry_run(session, "default", words).await?.is_none() {
         return Ok(None);
@@ -123,7 +124,7 @@ async fn restriction(
         _ => None,
     };
     if let Some(switch) = switch
-        && setting(session, switch).await? == "no"
+        && config_value(session, switch).await? == "no"
     {
         return Ok(Some(format!(
             "No user may run this command while the setting {switch} is off"
@@ -131,27 +132,13 @@ async fn restriction(
     }
 
     // Restricting SLOWLOG also restricts COMMANDLOG.
-    let names = [
-        command,
-        if command == "commandlog" {
-            "slowlog"
-        } else {
-            command
-        },
-    ];
-    let restricted = setting(session, "restricted-commands").await?;
+    let is_command = |name: &str| name == command || (name, command) == ("slowlog", "commandlog");
+    let restricted = config_value(session, "restricted-commands").await?;
     let mut listed = restricted
         .split(' ')
         .filter_map(|entry| entry.split('|').next());
     let reason = "No user may run this command while the setting restricted-commands lists it";
-    Ok(listed
-        .any(|name| names.contains(&name))
-        .then(|| reason.to_string()))
-}
-
-async fn setting(session: &mut AdminSession, name: &str) -> Result<String, CommandError> {
-    let reply = execute(session, &["CONFIG", "GET", name]).await?;
-    Ok(texts(&reply).pop().unwrap_or_default())
+    Ok(listed.any(is_command).then(|| reason.to_string()))
 }
 
 /// Explains a command that reaches keys other than those in its arguments.

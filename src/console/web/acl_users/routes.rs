@@ -164,7 +164,7 @@ async fn add_user(
 
     let durability = new.durability.unwrap_or_default();
     let password = if new.without_password == Some(true) {
-        let added = operations.add_user_without_password(&id, &new.name, &access, durability);
+        let added = operations.create_user(&id, &new.name, &access, durability, None);
         added.await.map(|()| String::new())?
     } else {
         let added = operations.add_user_with(&id, &new.name, &access, durability);

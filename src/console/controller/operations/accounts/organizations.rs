@@ -37,7 +37,7 @@ impl Operations {
         name: &str,
         admin: &str,
     ) -> Result<(Organization, String), Error> {
-        self.check_main_admin("create")?;
+        self.check_main_admin("create organizations")?;
 
         let name = checked_name(name)?;
         let admin = member_name(admin)?;
@@ -61,7 +61,7 @@ impl Operations {
         admin: &str,
         token_name: &str,
     ) -> Result<(WithSecret<Organization>, WithSecret<Token>), Error> {
-        self.check_main_admin("create")?;
+        self.check_main_admin("create organizations")?;
         let token = Token {
             id: auth::new_token_id(),
             name: checked_name(token_name)?,
@@ -118,7 +118,7 @@ impl Operations {
     /// Fails for the main organization, and for one that has a service.
     pub fn remove_organization(&self, id: &str) -> Result<(), Error> {
         let organization = self.organization(id)?;
-        self.check_main_admin("delete")?;
+        self.check_main_admin("delete organizations")?;
         if id == MAIN {
             return Err(Error::Conflict(
                 "the main organization cannot be deleted".into(),
@@ -184,15 +184,5 @@ impl Operations {
     fn organization(&self, id: &str) -> Result<Organization, Error> {
         let found = self.organizations()?.into_iter().find(|org| org.id == id);
         found.ok_or_else(|| Error::Missing(format!("organization {id:?} not found")))
-    }
-
-    fn check_main_admin(&self, verb: &str) -> Result<(), Error> {
-        self.may(Role::Admin)?;
-        if self.who.org != MAIN {
-            return Err(Error::Forbidden(format!(
-                "only administrators of the main organization can {verb} organizations"
-            )));
-        }
-        Ok(())
     }
 }

@@ -28,19 +28,12 @@ impl Operations {
 
     /// Checks the caller's current password.
     pub async fn confirm_password(&self, password: &str, from: ClientAddress) -> Result<(), Error> {
-        match self
-            .console
-            .auth
-            .check_client(from, &self.who.name, password)
-            .await?
-        {
+        let auth = &self.console.auth;
+        match auth.check_client(from, &self.who.name, password).await? {
             Ok(_) => Ok(()),
             Err(Refused::Wrong) => {
-                self.note(
-                    None,
-                    SIGN_IN,
-                    &format!("incorrect current password from {}", from.ip),
-                );
+                let text = format!("incorrect current password from {}", from.ip);
+                self.note(None, SIGN_IN, &text);
                 Err(Error::Invalid("the current password is incorrect".into()))
             }
             Err(Refused::TooMany(seconds)) => Err(Error::Conflict(format!(

@@ -190,10 +190,8 @@ impl Operations {
     ) -> Result<Option<Edit>, Reason> {
         let name = edit.name;
         let value = self.normalized_value(service, edit)?;
-        self.console
-            .admin
-            .workloads
-            .check_not_pending(&service.id, &[(name.into(), value.clone())])?;
+        let workloads = &self.console.admin.workloads;
+        workloads.check_not_pending(&service.id, name)?;
 
         let current = current_value(service, server.as_deref().unwrap_or_default(), name);
         let current = current.ok_or_else(|| match server {
