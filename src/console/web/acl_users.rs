@@ -64,11 +64,7 @@ pub(crate) async fn show(
     } else if let Some(name) = query.get("edit") {
         permissions::edit_page(&caller, &id, name, &state).await
     } else if let Some(name) = query.get("logins") {
-        let page = logins::Page {
-            caller: &caller,
-            id: &id,
-            name,
-        };
+        let page = logins::Page::new(&caller, &id, name);
         page.render(&state, None).await
     } else if query.contains_key("new") {
         permissions::new_page(&caller, &id, &state)
@@ -317,11 +313,7 @@ pub(crate) async fn submit(
                 }
                 action if logins::ACTIONS.contains(&action) => {
                     let name = field(&fields, "name");
-                    let page = logins::Page {
-                        caller: &caller,
-                        id: &id,
-                        name,
-                    };
+                    let page = logins::Page::new(&caller, &id, name);
                     page.render(&form, None).await
                 }
                 _ => render(&caller, &id, &form, None).await,
@@ -339,7 +331,7 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
     let result = match field(fields, "action") {
         "add" | "add-limited" => return add_user(caller, id, name, fields).await,
         action if logins::ACTIONS.contains(&action) => {
-            return logins::Page { caller, id, name }.perform(fields).await;
+            return logins::Page::new(caller, id, name).perform(fields).await;
         }
         "check" => return check_command(caller, id, name, field(fields, "command")).await,
         "set-limits" | "set-preset" => {

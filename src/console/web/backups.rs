@@ -43,11 +43,11 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/services/{id}/backups", get(show).post(act))
         .route(
             "/backups.css",
-            get(|| file("text/css", include_str!("backups/backups.css"))),
+            file("text/css", include_str!("backups/backups.css")),
         )
         .route(
             "/backups.js",
-            get(|| file("text/javascript", include_str!("backups/backups.js"))),
+            file("text/javascript", include_str!("backups/backups.js")),
         )
 }
 

@@ -40,8 +40,8 @@ use super::user::TokenUser;
 
 /// Returns the routes for the Data tab's pages, style sheet and script.
 pub(crate) fn routes() -> Router<Arc<Console>> {
-    let style = || file("text/css", include_str!("browser/data.css"));
-    let script = || file("text/javascript", include_str!("browser/data.js"));
+    let style = file("text/css", include_str!("browser/data.css"));
+    let script = file("text/javascript", include_str!("browser/data.js"));
     let edit = get(key::element_page).post(submit::submit);
     let drop_index = get(indexes::drop_page).post(indexes::submit_drop);
     let count_keys = get(delete_keys::form_page).post(delete_keys::submit_count);
@@ -66,8 +66,8 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/services/{id}/data/export", start_export)
         .route("/services/{id}/data/export/{export}", poll_export)
         .route("/services/{id}/data/export/{export}/file", download)
-        .route("/data.css", get(style))
-        .route("/data.js", get(script))
+        .route("/data.css", style)
+        .route("/data.js", script)
 }
 
 /// The API routes of this module.

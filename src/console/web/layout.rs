@@ -3,11 +3,14 @@
 //! Invariant: a user's text reaches a page only through `html!`, which escapes it.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use axum::http::header;
 use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
 use maud::{DOCTYPE, Markup, html};
 
+use pontoon_console_controller::Console;
 use pontoon_console_provisioning::Error;
 use pontoon_control::model::{Health, Role};
 
@@ -24,15 +27,13 @@ pub(crate) fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
     fields.get(name).map_or("", String::as_str)
 }
 
-/// Serves a style sheet or a script.
-pub(crate) async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
-    (
-        [
-            (header::CONTENT_TYPE, kind),
-            (header::CACHE_CONTROL, "max-age=300"),
-        ],
-        text,
-    )
+/// Builds the route that serves a style sheet, a script or an image.
+pub(crate) fn file(kind: &'static str, text: &'static str) -> MethodRouter<Arc<Console>> {
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::CACHE_CONTROL, "max-age=300"),
+    ];
+    get(move || async move { (headers, text) })
 }
 
 /// Builds a URL from a path and query parameters. Parameters with empty values are left out.

@@ -45,7 +45,7 @@ mod webhooks;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -62,7 +62,6 @@ use pontoon_net::{http, socket};
 
 use conn_limit::ConnectionLimiter;
 use problem::Problem;
-use user::Peer;
 
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -195,9 +194,9 @@ async fn run_to_completion(request: Request, next: Next) -> Response {
 
     // The task holds the connection limiter's permit until it finishes, so a client cannot start
     // unlimited tasks by reconnecting.
-    let peer = request.extensions().get::<ConnectInfo<Peer>>().cloned();
+    let connection = request.extensions().get::<proxy::Connection>().cloned();
     let task = tokio::spawn(async move {
-        let _peer = peer;
+        let _connection = connection;
         next.run(request).await
     });
     let task = task.await;
@@ -313,8 +312,9 @@ mod tests {
 
         let limiter = Arc::new(ConnectionLimiter::default());
         let ip = IpAddr::from([10, 0, 0, 1]);
-        let peer = Peer::new(ip, limiter.try_acquire(ip).unwrap());
-        let request = axum::http::Request::post("/").extension(ConnectInfo(peer));
+        let permit = limiter.try_acquire(ip).unwrap();
+        let connection = proxy::Connection { peer: ip, permit };
+        let request = axum::http::Request::post("/").extension(connection);
         let request = request.body(Body::empty()).unwrap();
 
         tokio::select! {

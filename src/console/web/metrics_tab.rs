@@ -200,12 +200,12 @@ fn charts(metrics: &Metrics) -> impl Iterator<Item = &'static Chart> {
 
 /// Returns the routes for the Metrics tab and its static files.
 pub(crate) fn routes() -> Router<Arc<Console>> {
-    let style = || layout::file("text/css", include_str!("metrics.css"));
-    let script = || layout::file("text/javascript", include_str!("metrics.js"));
+    let style = layout::file("text/css", include_str!("metrics.css"));
+    let script = layout::file("text/javascript", include_str!("metrics.js"));
     Router::new()
         .route("/services/{id}/metrics", get(page))
-        .route("/metrics.css", get(style))
-        .route("/metrics.js", get(script))
+        .route("/metrics.css", style)
+        .route("/metrics.js", script)
 }
 
 /// The API route of this module.

@@ -19,7 +19,6 @@ use super::{
 
 /// Builds the router for all pages and static files of the web console.
 pub(crate) fn router() -> Router<Arc<Console>> {
-    let asset = |kind: &'static str, text: &'static str| get(move || file(kind, text));
     Router::new()
         .route("/", get(service_list::list))
         .route("/sign-in", get(sign_in::show).post(sign_in::submit))
@@ -31,15 +30,9 @@ pub(crate) fn router() -> Router<Arc<Console>> {
         .route("/members", get(members::show).post(members::act))
         .route("/organization", post(members::switch_organization))
         .merge(alerts::routes())
-        .route("/style.css", asset("text/css", include_str!("style.css")))
-        .route(
-            "/live.js",
-            asset("text/javascript", include_str!("live.js")),
-        )
-        .route(
-            "/icon.svg",
-            asset("image/svg+xml", include_str!("icon.svg")),
-        )
+        .route("/style.css", file("text/css", include_str!("style.css")))
+        .route("/live.js", file("text/javascript", include_str!("live.js")))
+        .route("/icon.svg", file("image/svg+xml", include_str!("icon.svg")))
         .merge(live::routes())
         .merge(service::routes())
         .route(

@@ -69,15 +69,12 @@ pub(crate) struct Place<'a> {
 impl<'a> Place<'a> {
     /// All regions, in the catalog's order.
     pub(crate) fn all(console: &'a Console) -> Vec<Place<'a>> {
-        let mut all = Vec::new();
-        for cloud in &console.catalog().clouds {
-            all.extend(cloud.regions.iter().map(|region| Place {
-                cloud,
-                region,
-                runtime: console.services.runtime(&cloud.id, &region.id),
-            }));
-        }
-        all
+        let places = console.catalog().places().map(|(cloud, region)| Place {
+            cloud,
+            region,
+            runtime: console.services.runtime(&cloud.id, &region.id),
+        });
+        places.collect()
     }
 
     /// The value of the create form's field `place`.

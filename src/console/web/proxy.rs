@@ -1,7 +1,8 @@
 //! Middleware that identifies the client behind a reverse proxy, and fits responses to the default
 //! limits of such a proxy.
 //!
-//! Invariant: handlers see the client's address in [`Peer`], and read no forwarding header.
+//! Invariant: handlers get the client's address from the extension `ClientAddress`, and read no
+//! forwarding header.
 
 pub(crate) mod long_requests;
 
@@ -9,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::HttpBody;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -21,7 +22,6 @@ use pontoon_console_controller::proxy::looks_proxied;
 use super::conn_limit::ConnectionPermit;
 use super::layout;
 use super::problem::Problem;
-use super::user::Peer;
 
 /// Maximum size of a redirect's own headers behind a proxy, in bytes. nginx has 4 KiB for all
 /// headers, and the security headers need the rest.
@@ -40,7 +40,7 @@ pub(crate) async fn identify_client(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let Some(Connection { peer, permit }) = request.extensions_mut().remove::<Connection>() else {
+    let Some(Connection { peer, permit }) = request.extensions().get().cloned() else {
         return next.run(request).await;
     };
 
@@ -54,9 +54,7 @@ pub(crate) async fn identify_client(
         return (close, Problem::too_many_connections()).into_response();
     }
 
-    let extensions = request.extensions_mut();
-    extensions.insert(ConnectInfo(Peer::new(client.ip, permit)));
-    extensions.insert(client);
+    request.extensions_mut().insert(client);
     next.run(request).await
 }
 

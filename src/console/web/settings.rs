@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{ConnectInfo, Form};
+use axum::extract::{Extension, Form};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -17,6 +17,7 @@ use utoipa_axum::routes;
 
 use pontoon_console_controller::Console;
 use pontoon_console_controller::operations::settings::save::{Edit, Outcome, combined_error};
+use pontoon_console_controller::proxy::ClientAddress;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::settings::Set;
 use pontoon_console_service_admin::settings::labels::{RELEASE, group_and_label};
@@ -29,7 +30,7 @@ use super::notice::redirect_with_notice;
 use super::problem::{Body, BodyErrors, CommonErrors, ErrorBody, Path, Problem};
 use super::release::upgrade_result;
 use super::tabs::Tab;
-use super::user::{Peer, SessionUser, TokenUser};
+use super::user::{SessionUser, TokenUser};
 use draft::{CONFIRM, Draft};
 
 /// The longest value, in bytes, that the notice of a save repeats. The notice must fit in a cookie.
@@ -98,13 +99,13 @@ struct Settings {
     request_body = Settings, responses((status = 200, body = Vec<LabeledSetting>), CommonErrors, BodyErrors))]
 async fn set(
     TokenUser(operations): TokenUser,
-    ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
+    Extension(client): Extension<ClientAddress>,
     Path(id): Path<String>,
     Body(request): Body<Settings>,
 ) -> Result<Json<Vec<LabeledSetting>>, Problem> {
     let settings: Vec<(String, String)> = request.settings.into_iter().collect();
     let expected: Vec<(String, String)> = request.expected.into_iter().collect();
-    let keep_allowed = (!request.confirm).then_some(from);
+    let keep_allowed = (!request.confirm).then_some(client.ip);
     operations
         .set_if_unchanged(&id, &settings, &expected, keep_allowed)
         .await?;
@@ -128,7 +129,7 @@ pub(crate) async fn settings_tab(
 /// Saves the form, or one setting given as `name` and `value`, as earlier releases' pages post it.
 pub(crate) async fn submit(
     caller: SessionUser,
-    ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
+    Extension(client): Extension<ClientAddress>,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
 ) -> PageResult {
@@ -144,7 +145,7 @@ pub(crate) async fn submit(
         let setting = values::parse_name(field(&fields, "name")).map_err(fail)?;
         Draft::single(setting.name, field(&fields, "value"))
     };
-    request.keep_allowed = (!controls::is_checked(&fields, CONFIRM)).then_some(from);
+    request.keep_allowed = (!controls::is_checked(&fields, CONFIRM)).then_some(client.ip);
 
     let error = match caller.operations.save_settings(&id, request).await {
         Ok(Outcome::Saved(edits)) => {

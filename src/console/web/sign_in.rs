@@ -1,8 +1,9 @@
 //! Sign-in and sign-out.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, Extension, Form, State};
+use axum::extract::{Extension, Form, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum_extra::extract::CookieJar;
@@ -16,12 +17,12 @@ use pontoon_console_controller::sso::SingleSignOn;
 use pontoon_console_db::{NewEvent, SIGN_IN};
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::names::MAIN;
+use pontoon_control::model::Principal;
 
 use super::deep_link::take_target;
 use super::layout::{Fields, PageResult, error_response, field, page};
 use super::user::{
-    COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, expired_cookie, form_token, new_cookie,
-    verify_csrf,
+    COOKIE, FORM_COOKIE, SessionUser, cookie, cookie_token, expired_cookie, new_cookie, verify_csrf,
 };
 
 /// Shows the sign-in form, or redirects a user who is already signed in.
@@ -46,7 +47,7 @@ fn form_response(
     name: &str,
     problem: Option<&str>,
 ) -> Response {
-    let token = form_token(headers);
+    let token = cookie_token(headers, FORM_COOKIE);
     let page = form(console.sso(), &token, name, problem);
     let cookies = CookieJar::new().add(new_cookie(FORM_COOKIE, token));
     (status, cookies, page).into_response()
@@ -103,7 +104,6 @@ pub(crate) struct SignIn {
 /// Checks the credentials and starts a session.
 pub(crate) async fn submit(
     State(console): State<Arc<Console>>,
-    ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Extension(client): Extension<ClientAddress>,
     headers: HeaderMap,
     Form(sent): Form<SignIn>,
@@ -115,62 +115,60 @@ pub(crate) async fn submit(
         .auth
         .check_client(client, &sent.name, &sent.password)
         .await;
-    match checked.map_err(fail)? {
-        Ok(principal) => {
-            let session = auth::begin(&console.store, &principal).map_err(fail)?;
-            console.events.note_event(NewEvent {
-                service: None,
-                org: &principal.org,
-                by: &principal.name,
-                kind: SIGN_IN,
-                text: &format!("signed in from {from}"),
-            });
 
-            let (target, cookies) = take_target(&headers);
-            let cookies = cookies
-                .add(new_cookie(COOKIE, session))
-                .add(expired_cookie(FORM_COOKIE));
-            Ok((cookies, Redirect::to(target)).into_response())
+    let (status, problem) = match checked.map_err(fail)? {
+        Ok(member) => return start_session(&console, &member, client.ip, &headers).map_err(fail),
+        Err(Refused::Wrong) => {
+            note_failure(&console, &sent.name, client.ip).map_err(fail)?;
+            (StatusCode::FORBIDDEN, "Incorrect name or password.".into())
         }
-        Err(refused) => {
-            let (status, text) = match refused {
-                Refused::Wrong => (
-                    StatusCode::FORBIDDEN,
-                    "Incorrect name or password.".to_string(),
-                ),
-                Refused::TooMany(seconds) => (
-                    StatusCode::TOO_MANY_REQUESTS,
-                    format!("Too many sign-in attempts. Try again in {seconds} seconds."),
-                ),
-            };
+        Err(Refused::TooMany(seconds)) => (
+            StatusCode::TOO_MANY_REQUESTS,
+            format!("Too many sign-in attempts. Try again in {seconds} seconds."),
+        ),
+    };
+    let form = form_response(&console, status, &headers, &sent.name, Some(&problem));
+    Ok(form)
+}
 
-            if refused == Refused::Wrong {
-                // Record the event in the member's organization. An unknown name is omitted,
-                // because it may be a password typed into the wrong field.
-                let member = console.store.member(&sent.name).map_err(fail)?;
-                let member = member.map(|(principal, _)| principal);
-                let text = match &member {
-                    Some(principal) => format!("failed sign-in as {} from {from}", principal.name),
-                    None => format!("failed sign-in from {from}"),
-                };
-                console.events.note_event(NewEvent {
-                    service: None,
-                    org: member.as_ref().map_or(MAIN, |principal| &principal.org),
-                    by: "",
-                    kind: SIGN_IN,
-                    text: &text,
-                });
-            }
+fn start_session(
+    console: &Console,
+    member: &Principal,
+    from: IpAddr,
+    headers: &HeaderMap,
+) -> anyhow::Result<Response> {
+    let session = auth::begin(&console.store, member)?;
+    console.events.note_event(NewEvent {
+        service: None,
+        org: &member.org,
+        by: &member.name,
+        kind: SIGN_IN,
+        text: &format!("signed in from {from}"),
+    });
 
-            Ok(form_response(
-                &console,
-                status,
-                &headers,
-                &sent.name,
-                Some(&text),
-            ))
-        }
-    }
+    let (target, cookies) = take_target(headers);
+    let cookies = cookies
+        .add(new_cookie(COOKIE, session))
+        .add(expired_cookie(FORM_COOKIE));
+    Ok((cookies, Redirect::to(target)).into_response())
+}
+
+/// Records a failed sign-in in the member's organization. An unknown name is omitted, because it
+/// may be a password typed into the wrong field.
+fn note_failure(console: &Console, name: &str, from: IpAddr) -> anyhow::Result<()> {
+    let member = console.store.member(name)?.map(|(member, _)| member);
+    let text = match &member {
+        Some(member) => format!("failed sign-in as {} from {from}", member.name),
+        None => format!("failed sign-in from {from}"),
+    };
+    console.events.note_event(NewEvent {
+        service: None,
+        org: member.as_ref().map_or(MAIN, |member| &member.org),
+        by: "",
+        kind: SIGN_IN,
+        text: &text,
+    });
+    Ok(())
 }
 
 /// Signs the user out.

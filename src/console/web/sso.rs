@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{ConnectInfo, Query, State};
+use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum_extra::extract::CookieJar;
@@ -18,13 +18,14 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_console_controller::Console;
+use pontoon_console_controller::proxy::ClientAddress;
 use pontoon_console_controller::sso::refusal::Refusal;
 use pontoon_console_controller::sso::{Callback, SingleSignOn, SsoProvider};
 
 use super::deep_link::take_target;
 use super::layout::{PageResult, capitalized, error_page, log_failure, page};
 use super::problem::{CommonErrors, Problem, status_and_code};
-use super::user::{COOKIE, Peer, TokenUser, cookie, new_cookie};
+use super::user::{COOKIE, TokenUser, cookie, cookie_token, new_cookie};
 
 /// The name of the cookie that binds a sign-in to its browser. It grants no access.
 const BROWSER_COOKIE: &str = "__Host-pontoon-sso";
@@ -32,17 +33,15 @@ const BROWSER_COOKIE: &str = "__Host-pontoon-sso";
 /// Redirects the browser to the provider.
 pub(crate) async fn start(
     State(console): State<Arc<Console>>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    Extension(client): Extension<ClientAddress>,
     headers: HeaderMap,
 ) -> PageResult {
     let sso = console.sso().ok_or_else(not_configured)?;
     // Keep an existing value, so that a sign-in in another tab stays valid.
-    let known = cookie(&headers, BROWSER_COOKIE)
-        .filter(|value| value.len() == 32 && value.bytes().all(|b| b.is_ascii_alphanumeric()));
-    let browser = known.map_or_else(pontoon_common::secret::make, String::from);
+    let browser = cookie_token(&headers, BROWSER_COOKIE);
 
     let started = sso.flow.start(&browser).await;
-    let url = started.map_err(|refusal| refuse(&console, sso, peer.ip, &refusal))?;
+    let url = started.map_err(|refusal| refuse(&console, sso, client.ip, &refusal))?;
 
     // A strict cookie would be missing when the provider sends the browser back.
     let mut binding = new_cookie(BROWSER_COOKIE, browser);
@@ -53,7 +52,7 @@ pub(crate) async fn start(
 /// Verifies the provider's response and starts a session.
 pub(crate) async fn callback(
     State(console): State<Arc<Console>>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    Extension(client): Extension<ClientAddress>,
     headers: HeaderMap,
     uri: Uri,
 ) -> PageResult {
@@ -63,8 +62,8 @@ pub(crate) async fn callback(
     let Query(sent) = Query::<Callback>::try_from_uri(&uri).unwrap_or_default();
 
     let finished = sso.flow.finish(browser, sent).await;
-    let user = finished.map_err(|refusal| refuse(&console, sso, peer.ip, &refusal))?;
-    let session = console.auth.sign_in_external(&user, peer.ip);
+    let user = finished.map_err(|refusal| refuse(&console, sso, client.ip, &refusal))?;
+    let session = console.auth.sign_in_external(&user, client.ip);
     let session = session.map_err(|error| {
         log_failure(&error);
         failure_page(status_and_code(&error).0, &error.to_string())

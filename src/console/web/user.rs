@@ -1,6 +1,5 @@
 //! Identifies the caller of a request: a browser by its session cookie, an API client by its token.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, OptionalFromRequestParts};
@@ -17,7 +16,6 @@ use pontoon_console_provisioning::names::hashed;
 use pontoon_console_provisioning::now_ms;
 use pontoon_control::model::Organization;
 
-use super::conn_limit::ConnectionPermit;
 use super::problem::Problem;
 use super::{deep_link, layout, notice};
 
@@ -25,23 +23,6 @@ use super::{deep_link, layout, notice};
 pub(crate) const COOKIE: &str = "__Host-pontoon";
 /// The name of the cookie that holds the CSRF token of the sign-in form, which has no session yet.
 pub(crate) const FORM_COOKIE: &str = "__Host-pontoon-form";
-
-/// A request's client IP address, and the permit that counts its connection toward the connection
-/// limits.
-#[derive(Debug, Clone)]
-pub(crate) struct Peer {
-    pub ip: IpAddr,
-    _permit: Arc<ConnectionPermit>,
-}
-
-impl Peer {
-    pub(crate) fn new(ip: IpAddr, permit: Arc<ConnectionPermit>) -> Peer {
-        Peer {
-            ip,
-            _permit: permit,
-        }
-    }
-}
 
 /// The value of the request's first cookie with this name.
 ///
@@ -76,9 +57,9 @@ pub(crate) fn expired_cookie(name: &'static str) -> Cookie<'static> {
     cookie
 }
 
-/// The CSRF token for the sign-in form: the one in the cookie if it is well-formed, or a new one.
-pub(crate) fn form_token(headers: &HeaderMap) -> String {
-    match cookie(headers, FORM_COOKIE) {
+/// Returns the random token in the cookie `name` if it is well-formed, and otherwise a new token.
+pub(crate) fn cookie_token(headers: &HeaderMap, name: &str) -> String {
+    match cookie(headers, name) {
         Some(known) if known.len() == 32 && known.bytes().all(|b| b.is_ascii_alphanumeric()) => {
             known.to_string()
         }

@@ -97,12 +97,16 @@ fn key_problems(logins: &ServiceLogins, rules: &[&TokenRule]) -> Markup {
 
 /// The page for one user.
 pub(super) struct Page<'a> {
-    pub caller: &'a SessionUser,
-    pub id: &'a str,
-    pub name: &'a str,
+    caller: &'a SessionUser,
+    id: &'a str,
+    name: &'a str,
 }
 
-impl Page<'_> {
+impl<'a> Page<'a> {
+    pub(super) fn new(caller: &'a SessionUser, id: &'a str, name: &'a str) -> Page<'a> {
+        Page { caller, id, name }
+    }
+
     /// Renders the page, with a certificate that has just been issued.
     pub(super) async fn render(
         &self,

@@ -85,6 +85,15 @@ pub(super) struct Address {
 }
 
 impl Address {
+    /// Returns the address of the key list of a service's database `db`.
+    pub(super) fn of_database(service: &str, db: u32) -> Address {
+        Address {
+            service: service.into(),
+            db,
+            ..Address::default()
+        }
+    }
+
     /// Parses the address from a page's query parameters.
     pub(super) fn parse(service: &str, query: &Fields) -> Result<Address, Error> {
         let name = |what: &str| {

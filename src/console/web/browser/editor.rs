@@ -11,7 +11,7 @@ use pontoon_console_service_admin::browser::keys::DataType;
 use pontoon_console_service_admin::browser::values::{Element, Excerpt};
 
 use super::address::{Address, data_type};
-use super::frame::tab;
+use super::frame::{address, tab};
 use super::text::{Format, expiry, type_label};
 use crate::forms::FormState;
 use crate::layout::{Fields, csrf_field, field};
@@ -44,8 +44,8 @@ pub(super) async fn new_key_page(
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
-    let body = caller.operations.may_browse(&id).and_then(|()| {
-        let at = Address::parse(&id, &query)?.with_key(None);
+    let body = address(&caller, &id, &query).and_then(|at| {
+        let at = at.with_key(None);
         let kind = data_type(&query, "kind")?.unwrap_or(DataType::String);
         Ok(create_form(&caller, &at, kind, &FormState::default()))
     });

@@ -19,8 +19,7 @@ use pontoon_console_controller::Console;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::exports::{Download, ExportStatus};
 
-use super::address::Address;
-use super::frame::{tab, views};
+use super::frame::{address, tab, views};
 use crate::forms::FormState;
 use crate::layout::{Fields, PageResult, bytes, csrf_field, field, stamp};
 use crate::problem::{CommonErrors, ErrorBody, Path, Problem, Query};
@@ -125,8 +124,7 @@ fn form_card(
     query: &Fields,
     form: &FormState,
 ) -> Result<Markup, Error> {
-    caller.operations.may_browse(id)?;
-    let at = Address::parse(id, query)?;
+    let at = address(caller, id, query)?;
     let shards = caller.console().services.shard_count(id)?;
     let parts = (0..shards).map(|number| (number.to_string(), number.to_string()));
     let choices = std::iter::once((String::new(), "All".to_string())).chain(parts);

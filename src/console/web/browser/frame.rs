@@ -8,7 +8,7 @@ use pontoon_console_service_admin::browser::keys::{DataType, KeySummary};
 
 use crate::browser::address::Address;
 use crate::browser::text::{expiry, preview, type_label};
-use crate::layout::{bytes, count, link, plural, table};
+use crate::layout::{Fields, bytes, count, link, plural, table};
 use crate::tabs::{Tab, tab_error, tab_page};
 use crate::user::SessionUser;
 
@@ -24,6 +24,12 @@ pub(super) fn tab(caller: &SessionUser, id: &str, body: Result<Markup, Error>) -
         tab_page(caller, id, Tab::Data, &body)
     });
     page.unwrap_or_else(|error| tab_error(caller, id, Tab::Data, &error))
+}
+
+/// Checks that the caller may browse the service's data, and parses the address in `query`.
+pub(super) fn address(caller: &SessionUser, id: &str, query: &Fields) -> Result<Address, Error> {
+    caller.operations.may_browse(id)?;
+    Address::parse(id, query)
 }
 
 /// Returns the name of the form field that `error` is about, or an empty string if unknown. `words`

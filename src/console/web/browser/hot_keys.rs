@@ -81,11 +81,7 @@ pub(super) async fn page(
         }
     };
 
-    let at = Address {
-        service: id.clone(),
-        db: number(&query, "db").unwrap_or(0),
-        ..Address::default()
-    };
+    let at = Address::of_database(&id, number(&query, "db").unwrap_or(0));
     let durations = DURATIONS.map(|seconds| (seconds, plural(seconds, "second")));
     let default = (SAMPLE_MS / 1000).to_string();
     let chosen = query.get("seconds").unwrap_or(&default);

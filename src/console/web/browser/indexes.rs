@@ -14,7 +14,7 @@ use pontoon_console_service_admin::browser::blob::Blob;
 use pontoon_console_service_admin::browser::indexes::{IndexMatches, SearchIndex};
 
 use super::address::Address;
-use super::frame::{key_table, page_links, tab, views};
+use super::frame::{address, key_table, page_links, tab, views};
 use super::text::{label, preview, type_label};
 use crate::forms::{Confirmation, FormState};
 use crate::layout::{Fields, PageResult, bytes, count, field, plural, table};
@@ -25,11 +25,6 @@ use crate::user::SessionUser;
 fn required_index(index: Option<Blob>) -> Result<Blob, Error> {
     let message = "no index was named; add the parameter index or index_hex";
     index.ok_or_else(|| Error::Invalid(message.into()))
-}
-
-fn address(caller: &SessionUser, id: &str, query: &Fields) -> Result<Address, Error> {
-    caller.operations.may_browse(id)?;
-    Address::parse(id, query)
 }
 
 async fn read_index(caller: &SessionUser, at: &Address) -> Result<SearchIndex, Error> {

@@ -14,7 +14,7 @@ use pontoon_console_service_admin::browser::values::{
 };
 
 use super::address::{Address, number};
-use super::frame::{length, page_links, tab};
+use super::frame::{address, length, page_links, tab};
 use super::text::{Format, expiry, label, preview, type_label};
 use super::{bloom, editor, json};
 use crate::forms::{Confirmation, FormState};
@@ -251,11 +251,7 @@ pub(super) async fn element_page(
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
-    let at = match caller
-        .operations
-        .may_browse(&id)
-        .and(Address::parse(&id, &query))
-    {
+    let at = match address(&caller, &id, &query) {
         // Without an element, redirect to the key's page. This happens when the user reopens the
         // `/edit` URL at which a rejected form for a whole key was shown.
         Ok(at) if at.element.is_none() => return Redirect::to(&at.url("", &[])).into_response(),
@@ -411,8 +407,7 @@ pub(super) async fn delete_page(
 }
 
 async fn confirmation(caller: &SessionUser, id: &str, query: &Fields) -> Result<Markup, Error> {
-    caller.operations.may_browse(id)?;
-    let at = Address::parse(id, query)?;
+    let at = address(caller, id, query)?;
     let name = at.key()?;
     let (key, element) = if at.element.is_some() {
         let (key, element) = read_element(caller, &at, &Fields::new()).await?;

@@ -35,10 +35,7 @@ pub(super) async fn page(
     }
 
     let cursor = field(&query, "cursor");
-    let mut at = Address {
-        service: id.clone(),
-        ..Address::default()
-    };
+    let mut at = Address::of_database(&id, 0);
     let found = match Address::parse(&id, &query) {
         Ok(parsed) => {
             at = parsed;

@@ -44,10 +44,7 @@ pub(super) async fn page(
         Err(error) => return tab(&caller, &id, Err(error)),
     };
 
-    let at = Address::parse(&id, &query).unwrap_or_else(|_| Address {
-        service: id.clone(),
-        ..Address::default()
-    });
+    let at = Address::parse(&id, &query).unwrap_or_else(|_| Address::of_database(&id, 0));
     let at = at.with_key(None);
     let limits = [("", SAMPLE_MS), ("yes", SAMPLE_MS_MAX)];
     let limits = limits.map(|(value, ms)| (value, plural(ms / 1000, "second")));

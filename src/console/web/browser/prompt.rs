@@ -21,7 +21,7 @@ use pontoon_console_service_admin::prompt::CommandInput;
 use pontoon_console_service_admin::prompt::reply::CommandReply;
 
 use super::address::{Address, number};
-use super::frame::{field_named_by, tab, views};
+use super::frame::{address, field_named_by, tab, views};
 use crate::forms::{Confirmation, FormState};
 use crate::layout::{Fields, PageResult, csrf_field, field};
 use crate::problem::{Body, BodyErrors, CommonErrors, Path, Problem, Query};
@@ -66,10 +66,7 @@ pub(super) async fn page(
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
-    let at = caller
-        .operations
-        .may_browse(&id)
-        .and_then(|()| Address::parse(&id, &query));
+    let at = address(&caller, &id, &query);
     let body = at.map(|at| prompt(&caller, &at.with_key(None), &FormState::default(), ""));
     tab(&caller, &id, body)
 }
@@ -86,10 +83,7 @@ pub(super) async fn submit(
     }
 
     let line = field(&fields, "command");
-    let mut at = Address {
-        service: id.clone(),
-        ..Address::default()
-    };
+    let mut at = Address::of_database(&id, 0);
     let result = match number(&fields, "db") {
         Ok(db) => {
             at.db = db;
