@@ -128,7 +128,8 @@ impl LoginThrottle {
         if is_known { Ok(()) } else { counted }
     }
 
-    /// Forgets the guesses at a password that has been reset, which ends a block on the name.
+    /// Clears the failed sign-ins of a member whose password has been reset, so that the member is
+    /// no longer blocked.
     pub(crate) fn unblock(&self, name: &str) {
         self.by_name
             .lock()

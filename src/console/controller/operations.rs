@@ -239,7 +239,8 @@ impl Operations {
         Ok(self.with_details(self.overview(id)?))
     }
 
-    /// Completes an overview for a reply, and records that the caller gets its password.
+    /// Adds the details that the REST API reports to an overview. If the overview contains the
+    /// password, records that the caller has read it.
     pub fn with_details(&self, overview: Overview) -> DetailedOverview {
         self.note_password_read(&overview);
         self.add_details(overview)

@@ -44,7 +44,8 @@ pub struct Options {
 pub struct ClientAddress {
     /// The client's address if it is known, or else that of a proxy.
     pub ip: IpAddr,
-    /// Whether `ip` stands for all users of a proxy, and so must be exempt from no limit.
+    /// Whether `ip` stands for all users of a proxy. Such an address never gets the exemptions of
+    /// loopback or of a known address.
     pub is_shared: bool,
     /// Whether `ip` gets the higher sign-in limit: it is a trusted proxy, or a peer on a private
     /// network, which may be a load balancer. A request's headers never raise the limit.

@@ -12,8 +12,8 @@ use crate::store::{NewEvent, SET, Store, select};
 /// The number of deliveries kept in each destination's history.
 const HISTORY_LEN_MAX: i64 = 100;
 
-/// The setting with a destination's least severity is named by this, `/` and its ID. It is no
-/// column, so that the schema version stays the same.
+/// The prefix of the setting `PREFIX/ID` that holds a destination's minimum severity. It is a
+/// setting instead of a column, so that the schema version stays the same.
 const MIN_SEVERITY: &str = "destination-severity";
 
 /// A stored destination. It does not implement `Debug`, because `url` and `secret` are secrets.

@@ -7,7 +7,7 @@ use anyhow::ensure;
 
 use crate::Store;
 
-/// The setting that is present unless the files may hold the remains of a secret.
+/// The setting that marks the files as clean. It is absent while they may contain a deleted secret.
 const ERASED: &str = "remains-erased";
 
 impl Store {

@@ -139,8 +139,8 @@ fn addresses(overview: &Overview, target: Target, gateway: Option<IpAddr>) -> Ve
         .as_ref()
         .is_some_and(|c| c.name_uri.is_some());
 
-    // The other shards have ports of their own, so only the gateway leads to them. The clients of
-    // Docker hosts may be unable to reach one that listens on a loopback address.
+    // The other shards have ports of their own, so only the gateway can reach them. If the nodes
+    // run on Docker hosts, their clients may be unable to reach a gateway on a loopback address.
     let is_local = overview.nodes.iter().all(|n| n.host.is_empty());
     let reachable = gateway.filter(|ip| is_local || !ip.is_loopback());
     if let Some(ip) = reachable.filter(|_| has_name && target == Target::AllShards) {

@@ -17,8 +17,9 @@ pub fn split(line: &str) -> Result<Vec<Vec<u8>>, Error> {
         return Err(empty_command());
     }
 
-    // A second line would become arguments of the first: `DEL a`, `GET b` would delete b. A word in
-    // place of a line break adds an argument only if the break is outside quotes.
+    // A second line would become arguments of the first: `DEL a`, `GET b` would delete b. To detect
+    // this, replace each line break with a word. That adds an argument only if the break is outside
+    // quotes.
     let marked = pontoon_resp::words(line.replace(['\r', '\n'], " x ").as_bytes());
     if marked.is_none_or(|marked| marked.len() != words.len()) {
         return Err(Error::Invalid(

@@ -1,8 +1,8 @@
 //! The logins of a service's users that need no password: client certificates and token rules.
 //!
 //! Invariants:
-//! - The service's settings alone say which certificates are valid. A restored service, a fork and
-//!   a standby region therefore list exactly the console's certificates that they accept.
+//! - Only the service's settings determine which certificates are valid. A restored service, a fork
+//!   and a standby region therefore list exactly the console's certificates that they accept.
 //! - The callers hold the service's lock in [`Settings::locks`] during a change.
 
 mod authority;

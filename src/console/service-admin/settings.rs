@@ -145,7 +145,8 @@ impl Settings {
         }
 
         let mut session = self.services.admin_session(id).await?;
-        // A node of release 0.5.0 would replace its revocations.
+        // Merge the new revocations with the current ones here, because a node of release 0.5.0
+        // would replace them.
         if let Some((_, lists)) = changes.iter_mut().find(|(name, _)| name == CLIENT_CRL) {
             let current = config_value(&mut session, CLIENT_CRL).await?;
             let added = revocation_lists::add(&current, lists);

@@ -57,7 +57,8 @@ impl Preset {
     }
 
     /// MODULE LIST is in `@dangerous`, but libraries send it to detect search, and it lists only
-    /// the built-in modules. So is ROLE, with which Sentinel clients verify an address.
+    /// the built-in modules. ROLE is in that category too, but Sentinel clients need it to verify
+    /// an address.
     fn rules(self) -> &'static [&'static str] {
         match self {
             Preset::All => &["~*", "&*", "+@all"],
@@ -76,7 +77,8 @@ impl Preset {
         }
     }
 
-    /// Whether `rules` are this preset's. Those of release 0.4.0 lack ROLE.
+    /// Whether `rules` are this preset's. The rules that release 0.4.0 wrote lack ROLE, and match
+    /// too.
     fn matches(self, rules: &[&str]) -> bool {
         let own = self.rules();
         rules == own
@@ -188,8 +190,9 @@ impl Users {
         }
     }
 
-    /// Runs an ACL SETUSER. A late shard raises an event instead of an error, because the change
-    /// applies all the same, and nobody would learn its password.
+    /// Runs an ACL SETUSER. If a shard has not received the change yet, this records an event
+    /// instead of failing. The change applies anyway, and after an error the caller would never see
+    /// the new password.
     async fn set_user<W: AsRef<[u8]>>(
         &self,
         id: &str,

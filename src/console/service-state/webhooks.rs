@@ -137,8 +137,8 @@ impl EventContext<'_> {
     }
 }
 
-/// The severity by which destinations filter an event. The end of a problem counts like its start,
-/// so that a receiver can close what it has opened.
+/// The severity by which destinations filter an event. A `resolved` event has the severity of the
+/// problem's start, so that a receiver that got the start also gets the end.
 fn severity_to_filter(event: &NewEvent<'_>, details: &Details) -> Severity {
     match event.kind {
         _ if details.event != RESOLVED => details.severity,

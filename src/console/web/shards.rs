@@ -20,7 +20,8 @@ fn primary_of(shard: &ShardStatus) -> Option<Primary<'_>> {
 }
 
 /// The primaries that the figures on a page cover: on the service's own page, those of all `shards`
-/// with slots. There are none unless each of them has one, because a sum would then mislead.
+/// that own slots. The list is empty if one of these shards has no primary, because a partial sum
+/// would mislead.
 pub(crate) fn primaries<'a>(
     console: &Console,
     overview: &'a Overview,

@@ -25,7 +25,8 @@ pub(super) struct Attempts(Mutex<HashMap<Source, Window>>);
 
 #[derive(PartialEq, Eq, Hash)]
 enum Source {
-    /// A user on this machine, whom the users of a proxy on loopback must not block.
+    /// A user on this machine. These are counted separately, so that the failures of the users
+    /// behind a proxy on loopback cannot block them.
     Local(IpAddr),
     Remote(IpAddr),
 }
@@ -75,7 +76,7 @@ impl Attempts {
         Ok(())
     }
 
-    /// Subtracts one attempt, which did not fail.
+    /// Removes one counted attempt that turned out not to be a failure.
     pub(super) fn refund(&self, client: ClientAddress, name: &str) {
         let name = hash_of(name);
         if let Some(window) = self.0.lock().get_mut(&Source::from(client))

@@ -90,8 +90,8 @@ fn highest_roles(
         .map(|org| (org.id.clone(), None))
         .collect();
     for (wanted, role) in grants {
-        // Names need not be unique. The oldest organization is first, so a later namesake cannot
-        // capture its members.
+        // Names need not be unique. The oldest organization is first, so a later organization with
+        // the same name cannot capture its members.
         let by_id = organizations
             .iter()
             .find(|org| input::same(wanted, &org.id));

@@ -82,7 +82,8 @@ impl Operations {
     ) -> Result<TokenOutcome, Error> {
         let typed = input::trim(name);
         let name = self.managed_member(typed)?.member.name;
-        // Earlier releases allowed both `ada` and `Ada`. A repeated removal must not hit the other.
+        // Earlier releases allowed both `ada` and `Ada`. A removal needs the exact name, so that
+        // repeating it cannot remove the other account.
         if role.is_none() && name != typed {
             return Err(Error::Missing(format!(
                 "member {typed:?} not found; did you mean {name:?}?"
@@ -134,7 +135,8 @@ impl Operations {
         self.may(Role::Admin)?;
         let store = &self.console.store;
         let is_shared = |name: &str| store.organizations_of(name).map(|all| all.len() > 1);
-        // Whoever can read the token file can also edit the database, and so gains nothing here.
+        // The token file may reset an account that several organizations share, because its holder
+        // could edit the database anyway.
         let is_token_file = self.credential == Credential::TokenFile;
         let name = input::trim(name);
         let name = if is_token_file && is_shared(name)? {

@@ -88,7 +88,8 @@ impl Operations {
         self.check_release_encrypts(runtime, release)
     }
 
-    /// Refuses a binary without encrypted disks. An image of such a release fails to start instead.
+    /// Refuses a release whose binary does not support encrypted disks. A container image is not
+    /// checked here; its nodes fail to start instead.
     pub(super) fn check_release_encrypts(
         &self,
         runtime: Runtime,

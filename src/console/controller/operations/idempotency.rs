@@ -54,8 +54,8 @@ struct Record {
 }
 
 impl Operations {
-    /// Like [`Operations::create_with`], but returns the service that `key` has created, if any.
-    /// Also returns whether that is the case.
+    /// Like [`Operations::create_with`], but if `key` has already created a service, returns that
+    /// service instead. The flag in the result is true in that case.
     pub async fn create_once(
         &self,
         key: &RequestKey,
@@ -141,7 +141,7 @@ impl Operations {
         Ok(None)
     }
 
-    /// Returns the name of the setting that it has stored.
+    /// Records that `key` has created the service `id`, and returns the name of that setting.
     fn store_key(&self, key: &RequestKey, id: &str, point: (u64, u64)) -> Result<String, Error> {
         let name = format!("{RECORD}/{id}");
         let record = Record {

@@ -64,7 +64,8 @@ impl Operations {
             self.change_plan_toward(id, plan, next_shards).await?;
         }
 
-        // A save in progress has compared these values already, and would overwrite them unseen.
+        // Wait for any save of the settings. It has already checked these values for conflicts, and
+        // would overwrite the new ones without noticing them.
         let _guard = self.console.admin.settings.locks.lock(id).await;
         if let Some(name) = &change.name {
             self.rename(id, name)?;

@@ -39,7 +39,7 @@ pub struct Config {
     pub groups_claim: String,
     #[serde(rename = "mapping")]
     pub mappings: Vec<GroupMapping>,
-    /// The file's directory, in which relative paths start.
+    /// The file's directory, against which relative paths are resolved.
     #[serde(skip)]
     dir: PathBuf,
 }

@@ -22,7 +22,7 @@ use crate::store::Store;
 const LAST_USE_INTERVAL_MS: i64 = 60_000;
 /// How long a request waits for other writes before it leaves its token's use unrecorded.
 const LAST_USE_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
-/// Why a request is refused whose session or token ended after it was authenticated.
+/// The error for a request whose session or token was revoked after it had been authenticated.
 pub(super) const ACCESS_ENDED: &str = "your session or API token is no longer valid";
 
 /// What a caller authenticated with.
@@ -222,7 +222,7 @@ impl Store {
         let Some(db) = self.writer.try_lock_for(LAST_USE_LOCK_TIMEOUT) else {
             return;
         };
-        // Of several concurrent requests, only the first still finds the value that it read.
+        // The condition on the old value lets only the first of several concurrent requests write.
         let sql = "UPDATE tokens SET last_used_ms = ? WHERE id = ? AND last_used_ms IS ?";
         if let Err(error) = db.execute(sql, params![now_ms, found.token.id, found.last_used_ms]) {
             // On a full disk, a warning would be repeated for every request.

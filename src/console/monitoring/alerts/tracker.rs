@@ -15,7 +15,8 @@ use crate::metrics_history::metric::Reading;
 /// How long a value must stay within its threshold before the alert resolves. This keeps a value
 /// that hovers around the threshold from raising a series of events.
 const RESOLVE_DELAY: Duration = Duration::from_secs(60);
-/// Replaces [`RESOLVE_DELAY`] while the samples lack the metric, as an idle service's hit ratio.
+/// Replaces [`RESOLVE_DELAY`] while the samples lack the metric. For example, an idle service has
+/// no hit ratio.
 const IDLE_RESOLVE_DELAY: Duration = Duration::from_secs(300);
 /// The longest time between two samples that count as consecutive. It allows for a failover.
 const GAP_MAX: Duration = Duration::from_secs(30);
@@ -78,7 +79,8 @@ impl Window {
 pub(super) struct Tracker {
     pub rule: AlertRule,
     pub firing_since_ms: Option<i64>,
-    /// Whether the latest sample crossed the threshold, and since when all samples have agreed.
+    /// Whether the latest sample crossed the threshold, and since when the samples have been on
+    /// that side of it.
     #[serde(skip)]
     pub streak: Option<(bool, Instant)>,
 }

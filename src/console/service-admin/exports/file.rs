@@ -46,7 +46,8 @@ impl ExportFile {
 
         let is_joined = primaries.len() > 1;
         if is_joined {
-            // Most transactions visit the shards in this order, so the started ones can finish.
+            // Pause the shards in the order in which most transactions visit them, so that the
+            // transactions in progress can finish.
             for (number, stream) in streams.iter_mut().enumerate() {
                 let held = timeout(HOLD_TIMEOUT, hold(stream, primaries.len())).await;
                 let held = held.with_context(|| format!("shard {number} did not respond"))?;
@@ -109,7 +110,8 @@ impl ExportFile {
     }
 }
 
-/// Makes a shard hold back transactions, and checks that it is one of `count` with settled slots.
+/// Makes a shard pause new transactions. Fails unless the shard reports `count` shards and no slots
+/// are being moved.
 async fn hold(stream: &mut Box<dyn Stream>, count: usize) -> anyhow::Result<()> {
     let requests = [
         "REPLCONF hold-transactions 1",

@@ -245,8 +245,9 @@ impl Logins {
         Ok(pair.and_then(|pair| pair.peer_service.or(pair.peer)))
     }
 
-    /// Takes the CA out of `trusted` that can issue a certificate for this service alone. Any
-    /// service that is newer than a CA may be a fork, and a former standby is independent too.
+    /// Removes from `trusted`, and returns, a CA that only this service trusts and that can issue
+    /// the certificate. A CA is not reused if a newer service exists, which may be a fork that has
+    /// inherited it, or if the service's other region has changed.
     fn take_issuer(
         &self,
         service: &Service,

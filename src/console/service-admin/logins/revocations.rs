@@ -74,7 +74,8 @@ impl Logins {
         let store = &self.services.store;
         let history = self.history(&service.id)?;
         let stored: Option<Record> = store.json(&record_name(&service.id))?;
-        // Within one history, only an administrator's explicit removal ends a revocation.
+        // The record applies only after a restore or a promotion. Otherwise, a revocation is
+        // missing because an administrator has removed it.
         let outdated = stored.as_ref().filter(|record| record.history != history);
         let was_revoked = |issued: &Issued| {
             outdated.is_some_and(|record| record.serials.contains(&issued.serial))

@@ -113,7 +113,8 @@ async fn restriction(
     command: &str,
     words: &[Vec<u8>],
 ) -> Result<Option<String>, Error> {
-    // The restricted list has exceptions, which show in what the default user may run.
+    // The restricted list has exceptions. If the default user may run the command, no setting
+    // denies it.
     if dry_run(session, "default", words).await?.is_none() {
         return Ok(None);
     }

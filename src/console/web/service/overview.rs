@@ -216,7 +216,7 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
         _ => "stopped",
     };
     let is_failed = node.lost || (!node.answers && overview.service.wanted == DesiredState::On);
-    // A tiered node reports how full it is, and not a size.
+    // A tiered node reports the share of its capacity as its memory usage, so no size is shown.
     let is_tiered = caller
         .console()
         .services

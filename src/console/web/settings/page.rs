@@ -273,7 +273,8 @@ impl SettingsForm<'_> {
         }
     }
 
-    /// Returns a setting's help. It differs from the API's where that describes a value's syntax.
+    /// Returns a setting's help. It replaces the API's description if that describes a syntax that
+    /// the controls hide.
     fn help(&self, name: &str) -> String {
         let help = match name {
             SERVICE_NAME => "Renaming does not change the URI or the service ID",

@@ -1,7 +1,8 @@
 //! Operations on organizations as a whole.
 //!
-//! Invariant: an admin of the main organization gets access to another only by creating it. Only
-//! the token file, whose holder can edit the database anyway, can take one over later.
+//! Invariant: an admin of the main organization gets access to another only by creating it. Later,
+//! only the token file can gain access to an organization, because its holder can edit the database
+//! anyway.
 
 use pontoon_common::{input, secret};
 use pontoon_console_db::accounts::tokens::Credential;

@@ -219,7 +219,8 @@ impl Operations {
             return is_unchanged.then_some(None).ok_or(refusal.into());
         }
 
-        // A caller that expects the current value has seen the CAs that it removes.
+        // A caller that sent the expected value has seen the CAs that it removes, so only other
+        // callers need this check.
         if name == "tls-client-ca" && edit.expected.is_none() {
             let server = server.as_deref().unwrap_or_default();
             let logins = &self.console.admin.logins;

@@ -1,4 +1,5 @@
-//! Builds the JSON paths with which the data browser navigates. Only the node evaluates them.
+//! Builds the JSON paths with which the data browser navigates. The console never evaluates a path;
+//! the node does.
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::limits::BROWSED_LEN;
