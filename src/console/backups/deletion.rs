@@ -1,8 +1,9 @@
-//! Deletes a service's disks by the steps of [`pontoon_control::deletion`].
+//! Deletes a service's disks by the steps of [`pontoon_reconciler::deletion`].
 //!
 //! Invariant: while a deletion is blocked, the service's status gives the reason, and the console
 //! keeps trying, also after a restart.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use pontoon_console_db::Store;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_state::{EventLog, Services};
-use pontoon_control::deletion::{self, Action, Attempt, RETRY_DELAY, Step};
-use pontoon_control::model::Service;
-use pontoon_control::shards::service_of;
+use pontoon_control::shards::id_of;
+use pontoon_reconciler::deletion::{self, Outcome, Platform, RETRY_DELAY};
+use pontoon_reconciler::{EventKind, Reporter};
 
 use crate::backups::{Backups, FINAL_ARCHIVE_TIMEOUT};
 
@@ -97,53 +98,14 @@ impl Deletions {
         }
 
         let started = Instant::now();
-        let shards = self.store.shards(id)?;
-        let mut settled = Vec::new();
-        for shard in &shards {
-            let is_stored = self
-                .store
-                .setting(&format!("{SETTLED}/{}", shard.id))?
-                .is_some();
-            settled.push(is_stored || self.services.cluster_of(&shard.id).is_none());
-        }
-
-        let mut attempt = Attempt::new((0..).zip(settled));
-        loop {
-            let step = attempt.plan(self.is_loss_accepted(id)?);
-            match step {
-                Step::Act(number, action) => {
-                    let result = self
-                        .act(backups, &shards[usize::from(number)], action)
-                        .await;
-                    attempt.record(number, result)?;
-                }
-                Step::Blocked(cause) => {
-                    return self.set_blocked(id, cause, started).map(|()| false);
-                }
-                Step::Done => return Ok(true),
-            }
-        }
-    }
-
-    async fn act(&self, backups: &Backups, shard: &Service, action: Action) -> Result<(), Error> {
-        let id = service_of(&shard.id);
-        let provider = &self.services.provider;
-        match action {
-            Action::Stop => {
-                let stop = async { Ok(provider.stop(&shard.id).await?) };
-                self.bounded(id, stop).await
-            }
-            Action::Archive => self.bounded(id, backups.archive_stopped(shard)).await,
-            Action::Settle { loss } => {
-                if let Some(text) = loss {
-                    self.events.note(Some(id), "problem", &text);
-                }
-                Ok(self.store.set(&format!("{SETTLED}/{}", shard.id), "")?)
-            }
-            Action::Destroy => {
-                self.store.unset(&format!("{BLOCK}/{id}"))?;
-                Ok(provider.delete(&shard.id).await?)
-            }
+        let mut service = DeletedService {
+            deletions: self,
+            backups,
+            id,
+        };
+        match deletion::attempt(&mut service).await? {
+            Outcome::Deleted => Ok(true),
+            Outcome::Blocked(cause) => self.set_blocked(id, cause, started).map(|()| false),
         }
     }
 
@@ -181,5 +143,63 @@ impl Deletions {
             result = work => result,
             () = deadline => Err(Error::Conflict(format!("timed out after {seconds} s"))),
         }
+    }
+}
+
+/// A service that is being deleted. Settings in the database record the progress.
+struct DeletedService<'a> {
+    deletions: &'a Deletions,
+    backups: &'a Backups,
+    id: &'a str,
+}
+
+impl Reporter for DeletedService<'_> {
+    async fn report(&mut self, _: EventKind, text: String) {
+        self.deletions.events.note(Some(self.id), "problem", &text);
+    }
+}
+
+impl Platform for DeletedService<'_> {
+    fn shards(&self) -> anyhow::Result<BTreeMap<u16, bool>> {
+        let Deletions {
+            store, services, ..
+        } = self.deletions;
+
+        let mut shards = BTreeMap::new();
+        for (number, shard) in (0..).zip(store.shards(self.id)?) {
+            let is_recorded = store.setting(&format!("{SETTLED}/{}", shard.id))?.is_some();
+            let has_no_disks = services.cluster_of(&shard.id).is_none();
+            shards.insert(number, is_recorded || has_no_disks);
+        }
+        Ok(shards)
+    }
+
+    fn is_loss_accepted(&self) -> anyhow::Result<bool> {
+        self.deletions.is_loss_accepted(self.id)
+    }
+
+    async fn stop(&mut self, shard: u16) -> anyhow::Result<()> {
+        let provider = &self.deletions.services.provider;
+        let stop = async { Ok(provider.stop(&id_of(self.id, shard)).await?) };
+        Ok(self.deletions.bounded(self.id, stop).await?)
+    }
+
+    async fn archive(&mut self, shard: u16) -> anyhow::Result<()> {
+        let shard = self.deletions.services.service(&id_of(self.id, shard))?;
+        let archive = self.backups.archive_stopped(&shard);
+        Ok(self.deletions.bounded(self.id, archive).await?)
+    }
+
+    async fn settle(&mut self, shard: u16) -> anyhow::Result<()> {
+        let setting = format!("{SETTLED}/{}", id_of(self.id, shard));
+        self.deletions.store.set(&setting, "")
+    }
+
+    async fn destroy(&mut self, shard: u16) -> anyhow::Result<()> {
+        let Deletions {
+            store, services, ..
+        } = self.deletions;
+        store.unset(&format!("{BLOCK}/{}", self.id))?;
+        services.provider.delete(&id_of(self.id, shard)).await
     }
 }

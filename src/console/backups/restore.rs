@@ -1,5 +1,5 @@
 //! Chooses the sources of a restore in place, and records its results. `pontoon backup restore`
-//! performs the steps of [`pontoon_control::restore`] in between.
+//! performs the steps of [`pontoon_reconciler::restore`] in between.
 //!
 //! Invariant: a restore that fails leaves the service with its data and its timeline.
 

@@ -14,6 +14,7 @@
 //! running and fail over without it.
 
 pub mod acme;
+mod advice;
 pub mod auth;
 mod console;
 pub mod control_loop;

@@ -7,6 +7,7 @@
 mod actions;
 mod encryption;
 mod liveness;
+mod nodes;
 pub mod observe;
 mod outages;
 mod primary_change;
@@ -39,6 +40,7 @@ use pontoon_control::planner::{self, Action, ServiceSpec, ServiceStatus};
 use pontoon_control::shards::service_of;
 use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::tls::peer::Credentials;
+use pontoon_reconciler::repair::{self, Step};
 
 use crate::control_loop::{LoopContext, wait};
 use observe::{any_node_reports, committed, node_conditions, node_of, observe, role_of};
@@ -48,9 +50,6 @@ use status::{colocation_warnings, connection_of, limits_of};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a step that failed.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The minimum time between replacements, so that a host that keeps losing disks does not cause a
-/// tight loop.
-const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
 
 /// Makes the service with this ID go on with the change of its shards that a restore has left.
 pub(crate) type Resume = Box<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
@@ -82,8 +81,7 @@ pub(crate) fn start(
             served: false,
             last_problem: String::new(),
             failures: TaskFailures::default(),
-            last_replacement: None,
-            snapshot_progress: None,
+            repair: repair::Memory::default(),
             password_checked_on: None,
             sampler: metrics_history::Sampler::default(),
             loading_responder: None,
@@ -124,9 +122,7 @@ struct Reconciler {
     last_problem: String,
     /// Failures that are retried on every pass, and logged only when they start or change.
     failures: TaskFailures,
-    last_replacement: Option<Instant>,
-    /// The progress of the snapshot that a new node was last seen receiving.
-    snapshot_progress: Option<String>,
+    repair: repair::Memory,
     /// The ID of the last primary that was verified to accept the password in the service's URI.
     password_checked_on: Option<u64>,
     sampler: metrics_history::Sampler,
@@ -263,7 +259,7 @@ impl Reconciler {
             witnesses,
             restore: !self.service.restore.is_empty(),
         };
-        let action = self.next_action(&spec, &observed);
+        let action = self.next_action(&spec, &observed)?;
 
         self.availability.expect(match action {
             _ if spec.wanted != DesiredState::On => Expectation::Off,
@@ -319,7 +315,7 @@ impl Reconciler {
         if is_deleted && !context.deletions.attempt(&context.backups, &id).await? {
             return Ok(false);
         }
-        self.execute(action, &view, deployment.as_ref())
+        self.execute(action, &observed, &view, deployment.as_ref())
             .await
             .map(|()| is_deleted)
     }
@@ -355,48 +351,51 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Returns the planner's next action, with two exceptions. A node replacement is skipped during
-    /// its cooldown. A restore becomes an alarm while it is backing off, if the console cannot stop
-    /// the service, or if the service is a standby region, which gets its data from its source.
-    fn next_action(&self, spec: &ServiceSpec, observed: &ServiceStatus) -> Option<Action> {
-        let mut action = planner::next_with_disks(spec, observed, &self.encryption.disks);
+    /// Returns the next action. The loss of a majority becomes an alarm if the console cannot, or
+    /// must not, replace the data by itself.
+    fn next_action(
+        &self,
+        spec: &ServiceSpec,
+        service: &ServiceStatus,
+    ) -> anyhow::Result<Option<Action>> {
+        let id = &self.service.id;
+        let observed = repair::Observed {
+            service,
+            disks: &self.encryption.disks,
+        };
+        let is_standby = self.context.services.pairs.is_standby(id)?;
 
-        if matches!(action, Some(Action::AddNode { lost: Some(_), .. }))
-            && self
-                .last_replacement
-                .is_some_and(|at| at.elapsed() < REPLACEMENT_COOLDOWN)
-        {
-            action = None;
-        }
-        if action == Some(Action::Restore)
-            && self
-                .context
-                .services
-                .provider
-                .kept_elsewhere(&self.service.id)
-        {
-            // Stopping the service would stop its supervisor, and this console with it.
+        let survivor = match repair::next(spec, observed, is_standby) {
+            Some(Step::Act(Action::Restore)) => None,
+            Some(Step::Recover { node, last }) => Some(RecoveryOption::disk(node, last)),
+            Some(Step::Copy) => {
+                let why = "the disks of this standby region are lost; resync it. If its source is \
+                           lost too, recover it from its archive, and then promote it by force";
+                return Ok(Some(Action::Alarm(why.into())));
+            }
+            Some(Step::Act(action)) => return Ok(Some(action)),
+            None => return Ok(None),
+        };
+
+        // Stopping the service would stop its supervisor, and this console with it.
+        if self.context.services.provider.kept_elsewhere(id) {
             let why = "the disks are lost, and the service is not supervised by this console; \
                        stop it and restore it with `pontoon backup restore --in-place`";
-            action = Some(Action::Alarm(why.into()));
-        }
-        let pairs = &self.context.services.pairs;
-        if action == Some(Action::Restore)
-            && !spec.restore
-            && pairs.is_standby(&self.service.id).unwrap_or(true)
-        {
-            let why = "the disks of this standby region are lost; resync it. If its source is lost \
-                       too, recover it from its archive, and then promote it by force";
-            action = Some(Action::Alarm(why.into()));
-        }
-        if action == Some(Action::Restore)
-            && !spec.restore
-            && let Some(why) = self.restore_backoff.pending_error(Instant::now())
-        {
-            action = Some(Action::Alarm(why));
+            return Ok(Some(Action::Alarm(why.into())));
         }
 
-        action
+        let pending_error = self.restore_backoff.pending_error(Instant::now());
+        if let Some(why) = pending_error.filter(|_| !spec.restore) {
+            return Ok(Some(Action::Alarm(why)));
+        }
+
+        // A recovery runs as if a user had requested it, so that a restarted console continues it.
+        if let Some(disk) = survivor {
+            self.context.store.set_restore(id, &disk.confirm)?;
+            self.wakeup.notify_one();
+            return Ok(None);
+        }
+        Ok(Some(Action::Restore))
     }
 
     /// The binary or image of the service's release.
@@ -571,7 +570,7 @@ impl Reconciler {
 
     fn describe(&self, action: Option<&Action>) -> String {
         let doing = action.map_or(String::new(), planner::doing);
-        match (action, &self.snapshot_progress) {
+        match (action, &self.repair.snapshot_progress) {
             (Some(Action::Delete), _) => "archiving the last writes, then deleting the data".into(),
             (Some(Action::Join(_) | Action::Replace { .. }), Some(progress)) => {
                 format!("{doing}: {progress}")

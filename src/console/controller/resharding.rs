@@ -1,14 +1,15 @@
-//! Performs the steps of [`pontoon_control::resharding`] outside Kubernetes. Each service has one
+//! Performs the steps of [`pontoon_reconciler::resharding`] outside Kubernetes. Each service has one
 //! task for that, so that its reconcilers go on repairing meanwhile.
 
 pub(crate) mod progress;
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
-use futures_util::future::join_all;
+
 use parking_lot::Mutex;
 
 use pontoon_admin_client::resp_client::AdminSession;
@@ -18,19 +19,17 @@ use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_control::model::{DesiredState, Service};
-use pontoon_control::resharding::{Change, Driver, OptionNames, Step};
 use pontoon_control::shards::{SHARDS_MAX, id_of};
+use pontoon_net::shard_status::Status;
+use pontoon_reconciler::resharding::{Change, Driver, Occasion, Platform, Step};
 use pontoon_supervisor::shards::resize;
 
+use crate::advice::WORDING;
 use crate::control_loop::LoopContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 const DAY_MS: i64 = 24 * 3600 * 1000;
-pub(crate) const OPTIONS: OptionNames = OptionNames {
-    evict: "allow the eviction of keys",
-    force: "force the conversion",
-};
 
 /// The running tasks, by service, with what each is doing.
 #[derive(Default)]
@@ -53,9 +52,9 @@ impl Tasks {
             tasks: self.clone(),
             context,
             id: id.into(),
+            record: Resharding::default(),
+            shards: Vec::new(),
             prepared: None,
-            sessions: Vec::new(),
-            driver: Driver::default(),
         };
         tokio::spawn(task.run());
     }
@@ -65,18 +64,19 @@ struct Task {
     tasks: Arc<Tasks>,
     context: Arc<LoopContext>,
     id: String,
+    /// The change and the shards, as the database had them before the current step.
+    record: Resharding,
+    shards: Vec<Service>,
     /// The change whose new shards have their directories.
     prepared: Option<Resharding>,
-    /// A session on the primary of each shard.
-    sessions: Vec<Option<AdminSession>>,
-    driver: Driver,
 }
 
 impl Task {
     async fn run(mut self) {
+        let mut driver = Driver::default();
         let mut failures = TaskFailures::default();
         while let Some(change) = self.current() {
-            let result = async { self.step(change?).await }.await;
+            let result = async { self.step(&mut driver, change?).await }.await;
             // A power-off or a deletion stops the nodes in the middle of a step.
             let result = if self.is_stopped() { Ok(()) } else { result };
             let mut delay = POLL_INTERVAL;
@@ -117,102 +117,115 @@ impl Task {
         }
     }
 
-    async fn step(&mut self, change: Resharding) -> anyhow::Result<()> {
-        let context = self.context.clone();
-        let shards = context.store.shards(&self.id)?;
-        if shards
+    async fn step(&mut self, driver: &mut Driver, record: Resharding) -> anyhow::Result<()> {
+        self.record = record;
+        self.shards = self.context.store.shards(&self.id)?;
+
+        if self
+            .shards
             .first()
             .is_none_or(|first| first.wanted != DesiredState::On)
         {
             self.report("waiting until the service is powered on".into());
             return Ok(());
         }
-
-        self.sessions.resize_with(shards.len(), || None);
-        let connect = async |(session, id): (&mut Option<AdminSession>, String)| {
-            if session.is_none() {
-                *session = context.services.admin_session(&id).await.ok();
-            }
-        };
-        let ids = Vec::from_iter(shards.iter().map(|shard| shard.id.clone()));
-        join_all(self.sessions.iter_mut().zip(ids).map(connect)).await;
-
-        let mut established = Vec::new();
-        for shard in &shards {
-            established.push(!context.store.timelines(&shard.id)?.is_empty());
-        }
-        let record = Change {
-            goal: change.goal,
-            may_evict: change.may_evict,
-            has_archive: true,
-            established,
-            has_added: self.prepared == Some(change),
-            has_moved: change.is_ending,
-            options: OPTIONS,
-        };
-        let step = self.driver.advance(&record, &mut self.sessions).await?;
-        self.perform(step, change, &shards).await
+        driver.advance(self).await.map(drop)
     }
 
-    async fn perform(
-        &mut self,
-        step: Step,
-        change: Resharding,
-        shards: &[Service],
-    ) -> anyhow::Result<()> {
-        let context = self.context.clone();
-        let root = context.backups.cluster_dir(&self.id)?;
-        let reported = self.tasks.doing(&self.id);
-        self.report(step.to_string());
+    fn root(&self) -> anyhow::Result<PathBuf> {
+        self.context.backups.cluster_dir(&self.id)
+    }
+}
 
-        match step {
-            Step::Add => {
-                let ports: Vec<u16> = shards.iter().map(|shard| shard.port).collect();
-                // A shard of an earlier goal has a row too, and must be able to start.
-                let begin = move || {
-                    let port_of = |number| ports.get(usize::from(number)).copied();
-                    resize::begin(&root, ports.len().try_into()?, true, port_of)?;
-                    resize::begin(&root, change.goal, true, port_of)
-                };
-                tokio::task::spawn_blocking(begin).await??;
-                self.prepared = Some(change);
-            }
-            Step::Stalled(reason) if reported.as_ref() != Some(&reason) => {
-                let text = format!("the change of the number of shards has {reason}");
-                context.events.note(Some(&self.id), "problem", &text);
-            }
-            Step::Shards(_) | Step::Stalled(_) => {}
-            Step::Archive(occasion, numbers) => {
-                for number in numbers {
-                    let shard = id_of(&self.id, number);
-                    let archived = context.backups.back_up(&shard, Base::No).await;
-                    archived.map_err(|error| anyhow!("cannot archive shard {number}: {error}"))?;
-                }
-                self.driver.mark_archived(occasion);
-            }
-            Step::MarkMoved => context.store.mark_slots_moved(&self.id, change)?,
-            Step::Unlist => {
-                let removed = shards.get(usize::from(change.goal)..).unwrap_or_default();
-                let _paused = context.backups.pause_backups(removed).await;
-                resize::shrink(&root, change.goal)?;
-                forget_shards(&context, shards, change.goal)?;
-            }
-            Step::Delete => {
-                delete_shards(&context, &self.id, change.goal).await?;
-                self.driver.mark_deleted();
-            }
-            Step::Finish => {
-                resize::end(&root, None)?;
-                // A plan without history can go back only to a full backup of these shards.
-                for shard in shards {
-                    context.backups.schedule_full_backup(&shard.id)?;
-                }
-                context.end_resharding(&self.id, change)?;
-                self.driver = Driver::default();
-                self.prepared = None;
-            }
+impl Platform for Task {
+    type Session = AdminSession;
+
+    fn change(&self) -> anyhow::Result<Change> {
+        let mut established = Vec::new();
+        for shard in &self.shards {
+            established.push(!self.context.store.timelines(&shard.id)?.is_empty());
         }
+
+        Ok(Change {
+            goal: self.record.goal,
+            may_evict: self.record.may_evict,
+            has_archive: true,
+            established,
+            has_added: self.prepared == Some(self.record),
+            has_moved: self.record.is_ending,
+            wording: WORDING,
+        })
+    }
+
+    async fn connect(&self, shard: u16) -> Option<AdminSession> {
+        let id = id_of(&self.id, shard);
+        self.context.services.admin_session(&id).await.ok()
+    }
+
+    fn show_progress(&mut self, step: &Step, _: Option<u8>) {
+        if let Step::Stalled(reason) = step
+            && self.tasks.doing(&self.id).as_ref() != Some(reason)
+        {
+            let text = format!("the change of the number of shards has {reason}");
+            self.context.events.note(Some(&self.id), "problem", &text);
+        }
+        self.report(step.to_string());
+    }
+
+    async fn add_shards(&mut self, _: &[Option<Status>]) -> anyhow::Result<()> {
+        let root = self.root()?;
+        let goal = self.record.goal;
+        let ports: Vec<u16> = self.shards.iter().map(|shard| shard.port).collect();
+
+        // A shard of an earlier goal has a row too, and must be able to start.
+        let begin = move || {
+            let port_of = |number| ports.get(usize::from(number)).copied();
+            resize::begin(&root, ports.len().try_into()?, true, port_of)?;
+            resize::begin(&root, goal, true, port_of)
+        };
+        tokio::task::spawn_blocking(begin).await??;
+
+        self.prepared = Some(self.record);
         Ok(())
+    }
+
+    async fn archive(&mut self, _: Occasion, shards: &[u16]) -> anyhow::Result<bool> {
+        for &number in shards {
+            let shard = id_of(&self.id, number);
+            let archived = self.context.backups.back_up(&shard, Base::No).await;
+            archived.map_err(|error| anyhow!("cannot archive shard {number}: {error}"))?;
+        }
+        Ok(true)
+    }
+
+    async fn mark_moved(&mut self) -> anyhow::Result<()> {
+        self.context.store.mark_slots_moved(&self.id, self.record)
+    }
+
+    async fn unlist_shards(&mut self) -> anyhow::Result<()> {
+        let goal = self.record.goal;
+        let removed = self.shards.get(usize::from(goal)..).unwrap_or_default();
+        let _paused = self.context.backups.pause_backups(removed).await;
+
+        resize::shrink(&self.root()?, goal)?;
+        forget_shards(&self.context, &self.shards, goal)
+    }
+
+    async fn delete_shards(&mut self) -> anyhow::Result<bool> {
+        delete_shards(&self.context, &self.id, self.record.goal).await?;
+        Ok(true)
+    }
+
+    async fn finish(&mut self) -> anyhow::Result<()> {
+        resize::end(&self.root()?, None)?;
+
+        // A plan without history can go back only to a full backup of these shards.
+        for shard in &self.shards {
+            self.context.backups.schedule_full_backup(&shard.id)?;
+        }
+
+        self.prepared = None;
+        self.context.end_resharding(&self.id, self.record)
     }
 }
 

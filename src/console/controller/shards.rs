@@ -8,9 +8,9 @@ use utoipa::ToSchema;
 use pontoon_console_monitoring::alerts::rule::AlertMetric;
 use pontoon_console_monitoring::alerts::thresholds::AlertStatus;
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
-pub use pontoon_control::resharding::STALLED;
 use pontoon_control::shards::{self, service_of};
 use pontoon_control::tiering::TieringStatus;
+pub use pontoon_reconciler::resharding::STALLED;
 use pontoon_resp::slot;
 
 use crate::console::Console;

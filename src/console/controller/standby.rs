@@ -11,17 +11,19 @@ pub(crate) mod status;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pontoon_admin_client::region::{Client, Error as Failure, is_unconfirmed};
+use pontoon_admin_client::region::{Error as Failure, is_unconfirmed};
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY, for_console};
+use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY};
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::events::PROBLEM;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_net::region_link::parse_secret;
 use pontoon_proto::RegionStatus;
+use pontoon_supervisor::region::requests;
 use pontoon_supervisor::region::{self, Invitation};
 use pontoon_supervisor::{Cluster, Spec};
 
+use crate::advice::WORDING;
 pub use status::{NO_PRIMARY, RESTORED, StandbyStatus};
 
 /// How long the primary may take to report its status. The reconciler waits for it.
@@ -29,7 +31,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Converts the failure of a request to the primary into an error for the console's users.
 pub(crate) fn conflict(failure: Failure) -> Error {
-    Error::Conflict(for_console(&failure.to_string()))
+    Error::Conflict(WORDING.explain(&failure.to_string()))
 }
 
 /// Parses the text of an invitation. The error quotes nothing from it.
@@ -69,17 +71,10 @@ impl Pairing<'_> {
             .is_ok_and(|dir| region::link_path(&dir).exists())
     }
 
-    /// Connects to the primary of `id`.
-    pub(crate) async fn connect(&self, id: &str) -> Result<Client, Failure> {
-        let access = self.services.primary_access(id);
-        let (credentials, node) = access.map_err(|e| Failure::Interrupted(e.to_string()))?;
-        Client::connect(&credentials, &[node.address.peer]).await
-    }
-
     /// Completes the detachment of `id`, if one is pending, and returns the status after that.
     async fn query(&self, id: &str) -> Result<RegionStatus, Error> {
         let pairs = &self.services.pairs;
-        let mut client = self.connect(id).await.map_err(conflict)?;
+        let mut client = requests::connect(&self.dir(id)?).await.map_err(conflict)?;
         if pairs.is_detaching(id)? {
             match client.detach().await {
                 // The status shows if the service has become a standby meanwhile.
@@ -183,7 +178,7 @@ impl Pairing<'_> {
 
         region::check_supported(&dir, &spec).map_err(|error| {
             let subject = format!("the service in {}", dir.display());
-            Error::Conflict(for_console(&format!("{error:#}").replace(&subject, name)))
+            Error::Conflict(WORDING.explain(&format!("{error:#}").replace(&subject, name)))
         })?;
         Ok(spec)
     }

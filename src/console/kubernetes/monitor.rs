@@ -33,12 +33,12 @@ use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_console_provisioning::service::unobserved;
 use pontoon_console_service_state::Report;
 use pontoon_console_service_state::status_cache::CachedStatus;
-use pontoon_control::deletion::loss_text;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::planner::ServiceStatus;
 use pontoon_control::shards::service_of;
 use pontoon_kube::names::deletion::{ACCEPT_LOSS, BLOCKED};
+use pontoon_reconciler::deletion::loss_text;
 
 use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};

@@ -5,8 +5,6 @@
 //!   reported, for the times when the service has no primary.
 //! - A record that depends on another is changed under [`Pairs::lock`].
 
-mod advice;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +18,6 @@ use pontoon_control::shards::service_of;
 use pontoon_proto::RegionStatus;
 
 use crate::changes::Changes;
-pub use advice::for_console;
 
 /// The kind of the events about a pair of regions that are not problems.
 pub const STANDBY: &str = "standby";

@@ -16,10 +16,6 @@ pub mod model;
 pub mod pair;
 pub mod plan;
 pub mod planner;
-pub mod resharding;
-pub mod restore;
 pub mod shards;
-#[cfg(test)]
-mod testing;
 pub mod tiering;
 pub mod workload;

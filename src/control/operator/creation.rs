@@ -46,10 +46,7 @@ impl Pass<'_> {
         let volume = self.volume();
         match origin {
             Origin::Bootstrap => self.state.bootstrap(self.plan, &volume),
-            Origin::Restore(_) | Origin::Standby(_) => {
-                self.state.start_cluster();
-                self.state.add_node(false, origin, &volume, None);
-            }
+            Origin::Restore(_) | Origin::Standby(_) => self.state.start_from(origin, &volume),
             _ => return Ok(false),
         }
 

@@ -1,4 +1,4 @@
-//! Deletes a cache that has backups, by the steps of [`pontoon_control::deletion`]. A task of shard
+//! Deletes a cache that has backups, by the steps of [`pontoon_reconciler::deletion`]. A task of shard
 //! 0 takes them for all shards.
 //!
 //! Invariants: a cache that is being deleted is not reconciled, so its nodes never start again. The
@@ -15,11 +15,11 @@ use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use tokio::task::JoinSet;
 
-use pontoon_control::deletion::{RETRY_DELAY, blocked_text};
 use pontoon_kube::Cache;
 use pontoon_kube::names::deletion::{ACCEPT_LOSS, BLOCKED, FINALIZER};
 use pontoon_kube::names::reason;
 use pontoon_kube::status::condition;
+use pontoon_reconciler::deletion::{Outcome, RETRY_DELAY, blocked_text};
 
 pub(crate) use self::steps::is_overdue;
 use crate::context::{Context, names};
@@ -32,7 +32,7 @@ const PHASE: &str = "Deleting";
 #[derive(Default)]
 pub(crate) struct Deletion {
     /// The attempt's result, and the time that it took.
-    attempt: JoinSet<(anyhow::Result<Option<String>>, Duration)>,
+    attempt: JoinSet<(anyhow::Result<Outcome>, Duration)>,
     accepts_loss: bool,
     retry_at: Option<Instant>,
     has_warned: bool,
@@ -86,8 +86,8 @@ impl Deletion {
                 finished.unwrap_or_else(|panic| (Err(panic.into()), Duration::ZERO));
             self.retry_at = Some(Instant::now() + RETRY_DELAY + took);
             match result {
-                Ok(None) => {}
-                Ok(Some(cause)) => self.report_block(ctx, cache, &cause).await,
+                Ok(Outcome::Deleted) => {}
+                Ok(Outcome::Blocked(cause)) => self.report_block(ctx, cache, &cause).await,
                 Err(error) if owned::is_conflict(&error) => self.retry_at = None,
                 Err(error) => {
                     let text = format!("the deletion has failed, and is retried: {error:#}");

@@ -6,6 +6,7 @@
 //! `state`) before it changes other objects.
 
 mod actions;
+mod advice;
 mod backups;
 mod certificates;
 mod clock;
@@ -31,6 +32,7 @@ mod pods;
 mod readiness;
 mod reconcile;
 mod region;
+mod replacement;
 mod resize;
 mod restore;
 mod services;

@@ -26,6 +26,7 @@ use pontoon_kube::launch::exit;
 use pontoon_kube::names::{CLIENT_PORT, CONTAINER, PEER_PORT, slice};
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::{Empty, StatusReply};
+use pontoon_reconciler::repair::Membership;
 
 use crate::context::now_s;
 use crate::state::State;
@@ -432,21 +433,16 @@ impl Observed {
                 .iter()
                 .filter_map(|node| self.node_status(node.id))
         };
-        // Without a primary, the longest log has the newest list of members.
-        let authority = self
-            .primary()
-            .or_else(|| answers().max_by_key(|s| s.last_log));
-        let members = authority.map_or(&[][..], |status| &status.members);
-        let committed = self.primary().map_or(0, |status| status.committed);
+        let membership = Membership::new(self.primary(), answers());
 
         let nodes = state.nodes.iter().map(|node| {
             let id = node.id;
             let objects = &self.objects[&node.id];
-            let member = members.iter().find(|member| member.id == id);
-            let voter = member.is_some_and(|member| member.voter);
-
             let node_status = self.node_status(id).filter(|_| !objects.is_terminating());
-            let is_reached = self.primary().is_some() && member.is_some_and(|m| m.reachable);
+            let listed = membership.describe(id, node.witness, node_status);
+            let voter = listed.voter;
+
+            let is_reached = self.primary().is_some() && membership.reaches(id);
             // The timers must not run for a locked node, whose next pod has no exit code at first.
             let is_unreachable = node_status.is_none() && !is_reached && !self.is_locked(id);
             // A container that runs on a healthy machine does not count as down. Either it is
@@ -461,12 +457,7 @@ impl Observed {
                 && (objects.machine_is_down
                     || objects.is_bound() && objects.unschedulable().is_some());
 
-            let position = |s: &StatusReply| if node.witness { s.last_log } else { s.applied };
             NodeStatus {
-                id,
-                member: member.is_some(),
-                voter,
-                witness: node.witness,
                 running: objects.is_running(),
                 // A voter counts as responsive only once its pod is ready, to match the
                 // PodDisruptionBudget.
@@ -478,9 +469,7 @@ impl Observed {
                 lost: objects.loss.is_some(),
                 damaged: objects.loss == Some(Loss::Corrupt),
                 outdated: objects.needs_restart,
-                lag: node_status.map_or(0, |status| committed.saturating_sub(position(status))),
-                last: node_status.map(|status| status.last_log),
-                ..NodeStatus::default()
+                ..listed
             }
         });
 

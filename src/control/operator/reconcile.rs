@@ -155,7 +155,13 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
         // A conflict only means that a watched copy was outdated, so it is not reported.
         Err(error) if owned::is_conflict(error) => Ok(()),
         Ok(()) if pass.has_outdated_layout() => Ok(()),
-        result => run_isolated("writing the status", pass.report(result.as_ref().err())).await,
+        result => {
+            run_isolated(
+                "writing the status",
+                pass.write_status(result.as_ref().err()),
+            )
+            .await
+        }
     };
 
     let interval = pass.interval();
@@ -271,7 +277,7 @@ impl Pass<'_> {
         self.observe_region().await?;
         self.check_restored_slots().await?;
         self.note_loss().await?;
-        if self.undo_failed_restore().await? {
+        if self.roll_back_if_due().await? {
             self.observed = Observed::default();
             return Ok(());
         }
@@ -477,14 +483,7 @@ impl Pass<'_> {
             let Some(id) = self.endpoints.primary else {
                 return Ok(());
             };
-            let (reason, text) = if self.state.is_restoring() {
-                (reason::RESTORED, self.finish_restore())
-            } else if self.state.is_copying() {
-                (reason::COPIED, self.finish_copy())
-            } else {
-                (reason::SERVING, format!("node {id} is the primary"))
-            };
-
+            let (reason, text) = self.complete_cluster(id);
             self.state.has_served = true;
             self.state.primary = Some(id);
             self.ignore_earlier_losses();

@@ -6,12 +6,11 @@
 //! - `resync` does that for a standby that has no primary.
 //! - `requests` passes on promotions, resyncs and detachments.
 //! - `rules` keeps the operator from changing a standby's replicated users and settings.
-//! - `report` describes the pair, and `advice` rewords the nodes' messages for Kubernetes.
+//! - `report` describes the pair.
 //!
 //! Invariant: the nodes decide the role. The operator records it only for the times when no primary
 //! answers, and never promotes a cache unless a user asks for that.
 
-mod advice;
 mod copy;
 mod link;
 mod plaintext;

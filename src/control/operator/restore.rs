@@ -3,9 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - A restore starts a new cluster with one node. The planner then adds the other nodes.
-//! - The previous cluster's volumes are kept until the new node serves clients. If a restore that
-//!   the user requested fails, the cache rolls back to those volumes.
+//! - If a restore that the user requested fails, the cache rolls back; see `replacement`.
 //! - If part of the previous cluster's log is not archived, the volume with the longest log is kept
 //!   for `backups::GRACE_MS`.
 //! - The operator restores from the archive automatically only if no surviving volume has newer log
@@ -14,13 +12,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
-use k8s_openapi::api::core::v1::ContainerStateTerminated;
+
 use kube::runtime::reflector::ObjectRef;
 
 use pontoon_backup::now_ms;
 use pontoon_backup::shards::coverage::SINGLE_SHARD_WARNING;
 use pontoon_common::time::stamp;
-use pontoon_kube::launch::{Origin, Restore, Target, exit};
+use pontoon_kube::launch::{Origin, Restore, Target};
 use pontoon_kube::names::reason;
 use pontoon_kube::spec::{Point, RestoreFrom, RestoreInPlace};
 use pontoon_kube::status::RestoreReport;
@@ -65,10 +63,8 @@ impl Pass<'_> {
         let text = describe(&restore);
         self.report_restore(None);
         self.state.slot_check = (!is_derived(self.cache)).then_some(SlotCheck::Due);
-        self.state.start_cluster();
-        let volume = self.volume();
         self.state
-            .add_node(false, Origin::Restore(restore), &volume, None);
+            .start_from(Origin::Restore(restore), &self.volume());
         self.commit(reason::RESTORING, text).await?;
         Ok(true)
     }
@@ -150,12 +146,12 @@ impl Pass<'_> {
         };
 
         self.state.slot_check = None;
-        self.replace_cluster(origin, survivor, request.is_some())
+        self.begin_restore(origin, survivor, request.is_some())
             .await
     }
 
     /// Starts a new cluster from `origin`, and keeps the volumes of the current one.
-    pub(crate) async fn replace_cluster(
+    pub(crate) async fn begin_restore(
         &mut self,
         origin: Origin,
         survivor: Option<u64>,
@@ -168,22 +164,7 @@ impl Pass<'_> {
         let is_archived_later =
             !self.state.unarchived_nodes.is_empty() && self.observed.primary().is_some();
 
-        let is_intact = |node: &&NodeRecord| {
-            let loss = &self.observed.objects[&node.id].loss;
-            is_requested || loss.is_none()
-        };
-        let mut previous = Previous {
-            cluster: self.state.cluster.clone(),
-            nodes: self.state.nodes.iter().filter(is_intact).cloned().collect(),
-            namespace: self.state.namespace.clone(),
-            is_requested,
-        };
         let losses = self.losses();
-        // If an earlier restore is still unfinished, keep the volumes of the original cluster,
-        // which that restore was replacing.
-        if let Some(earlier) = self.state.previous.take() {
-            previous = earlier;
-        }
 
         let continues_cluster = survivor.is_some_and(|id| self.state.node(id).is_some());
         let kept_node = |id| self.state.kept_volume(id).map(|kept| &kept.node);
@@ -196,9 +177,7 @@ impl Pass<'_> {
             self.keep_unarchived_volume()
         };
 
-        self.state.namespace = names(self.cache).namespace.into();
-        self.state.previous = Some(previous);
-        self.state.start_cluster();
+        self.set_cluster_aside(is_requested);
 
         let mut text = match (&origin, survivor) {
             (Origin::Restore(restore), _) => {
@@ -207,8 +186,7 @@ impl Pass<'_> {
                     pair: self.last_role(),
                     ..restore.clone()
                 });
-                let volume = self.volume();
-                self.state.add_node(false, origin, &volume, None);
+                self.state.start_from(origin, &self.volume());
                 text
             }
             (Origin::Bootstrap, _) => {
@@ -219,6 +197,7 @@ impl Pass<'_> {
                 let survivor =
                     survivor.ok_or_else(|| anyhow!("the node to recover from is unknown"))?;
                 let text = format!("recovering from the volume of node {}", survivor.id);
+                self.state.start_cluster();
                 self.state.nodes.push(NodeRecord { origin, ..survivor });
                 text
             }
@@ -296,21 +275,6 @@ impl Pass<'_> {
         kept.drain(..kept.len().saturating_sub(KEPT_VOLUMES_MAX));
     }
 
-    /// Returns the surviving node if a two-voter cluster has lost the other, as can happen while a
-    /// single node is being replaced. Every commit needed both voters, so the survivor has all
-    /// committed writes.
-    pub(crate) fn complete_survivor(&self) -> Option<u64> {
-        let voters = self.observed.service.nodes.iter().filter(|node| node.voter);
-        let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|node| node.lost);
-        let ([_], [survivor]) = (&lost[..], &left[..]) else {
-            return None;
-        };
-        // With a third node, the survivor's list of voters could be outdated.
-        let is_complete =
-            self.state.nodes.len() == 2 && !survivor.witness && survivor.last.is_some();
-        is_complete.then_some(survivor.id)
-    }
-
     pub(crate) async fn warn_of_failure(&self, text: String) {
         // Emit the event under both reasons: alerts written for earlier releases match only
         // `Problem`.
@@ -365,7 +329,6 @@ impl Pass<'_> {
 
     /// Records that a restore has completed, and returns the message for the `Restored` event.
     pub(crate) fn finish_restore(&mut self) -> String {
-        self.state.release_previous();
         let restored = self.endpoints.restored.as_ref();
         let time = restored.filter(|r| r.time_ms > 0).map(|r| stamp(r.time_ms));
         let report = self.state.restore.get_or_insert_default();
@@ -394,62 +357,18 @@ impl Pass<'_> {
         format!("restored{index}{time}; later writes are not included{expired}{damage}")
     }
 
-    /// Rolls back to the previous cluster if a restore that the user requested has failed, or was
-    /// removed from the spec while its pod could not start. Returns whether it rolled back.
-    ///
-    /// Other restores have no cluster to roll back to, so Kubernetes keeps retrying their pod.
-    pub(crate) async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
-        if self.state.is_copying() {
-            return self.undo_copy().await;
-        }
-        if !self.state.is_restoring() || !self.state.unarchived_nodes.is_empty() {
+    /// Rolls back a restore that the user requested, if it has a `failure`, or was removed from the
+    /// spec while its pod could not start. Returns whether it has rolled back.
+    pub(crate) async fn undo_restore(&mut self, failure: Option<String>) -> anyhow::Result<bool> {
+        let withdrawal = || {
+            self.is_withdrawn()
+                .then(|| "spec.restoreInPlace was removed".into())
+        };
+        let Some(why) = failure.or_else(withdrawal) else {
             return Ok(false);
-        }
-
-        let request = self.cache.spec.restore_in_place.clone();
-        let is_named =
-            |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
-        let is_withdrawn = request.is_none()
-            && self.state.restore_part.is_none()
-            && self.state.previous.iter().any(|p| p.is_requested);
-        let is_recovery = self.state.nodes.iter().any(NodeRecord::has_data);
-        // Removing `spec.restoreInPlace` cancels a restore only if it uses none of the previous
-        // cluster's volumes, because a recovery may already have modified the volume that it runs
-        // on.
-        let is_separate = !is_recovery
-            || self
-                .state
-                .nodes
-                .iter()
-                .all(|n| self.state.kept_volume(n.id).is_some());
-        let is_waiting = is_separate
-            && self
-                .observed
-                .objects
-                .values()
-                .any(|p| self.is_blocked(p) || p.obstacle().is_some());
-
-        let mut exits = self
-            .observed
-            .objects
-            .values()
-            .filter_map(|objects| objects.exit());
-        let is_too_large =
-            |exit: &ContainerStateTerminated| exit.reason.as_deref() == Some("OOMKilled");
-        let why = match exits
-            .find(|e| e.exit_code == exit::RESTORE_FAILED || is_too_large(e) && !is_recovery)
-        {
-            Some(exit) if is_too_large(exit) => "the backup does not fit; raise spec.memory".into(),
-            Some(exit) => exit
-                .message
-                .as_deref()
-                .unwrap_or("see the pod's log")
-                .trim()
-                .to_string(),
-            None if is_withdrawn && is_waiting => "spec.restoreInPlace was removed".into(),
-            None => return Ok(false),
         };
         self.state.restore.get_or_insert_default().error = Some(why.clone());
+
         if let Some(part) = &mut self.state.restore_part {
             // All shards go back together. An earlier restore's pod may be failing too.
             if part.is_held() {
@@ -458,21 +377,36 @@ impl Pass<'_> {
             return Ok(false);
         }
 
-        let Some(previous) = self
-            .state
-            .previous
-            .take_if(|p| p.is_requested || is_named(p))
-        else {
+        let request = self.cache.spec.restore_in_place.clone();
+        let is_named =
+            |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
+        if !self.state.roll_back_if(|p| p.is_requested || is_named(p)) {
             self.report_failed_attempt(&why).await?;
             return Ok(false);
-        };
-        self.state.return_to(previous);
+        }
+
         self.state.failed_request = request;
         self.save().await?;
-
         let text = format!("the restore failed, so the cache returns to its previous data: {why}");
         self.warn_of_failure(text).await;
         Ok(true)
+    }
+
+    /// Whether the user has removed the request for a restore whose pod cannot start.
+    fn is_withdrawn(&self) -> bool {
+        let state = &self.state;
+        let is_removed = self.cache.spec.restore_in_place.is_none()
+            && state.restore_part.is_none()
+            && state.previous.iter().any(|previous| previous.is_requested);
+
+        // A recovery may already have modified the previous cluster's volume that it runs on.
+        let is_separate =
+            |node: &NodeRecord| !node.has_data() || state.kept_volume(node.id).is_some();
+
+        let mut objects = self.observed.objects.values();
+        let is_waiting =
+            objects.any(|objects| self.is_blocked(objects) || objects.obstacle().is_some());
+        is_removed && is_waiting && state.nodes.iter().all(is_separate)
     }
 
     /// Reports a failed restore that cannot be rolled back. The archive may be damaged, so a volume

@@ -186,14 +186,26 @@ impl State {
         self.previous.take_if(|_| self.restore_part.is_none());
     }
 
-    /// Goes back to the cluster that a failed restore was to replace.
-    pub(crate) fn return_to(&mut self, previous: Previous) {
+    /// Goes back to the previous cluster, if there is one and `is_due` holds for it. Returns whether
+    /// it has.
+    pub(crate) fn roll_back_if(&mut self, is_due: impl FnOnce(&Previous) -> bool) -> bool {
+        let Some(previous) = self.previous.take_if(|previous| is_due(previous)) else {
+            return false;
+        };
+
         self.cluster = previous.cluster;
         self.nodes = previous.nodes;
         self.namespace = previous.namespace;
         self.memory_mib = self.memory_mib.max(self.needed_mib);
         self.has_served = true;
         self.primary = None;
+        true
+    }
+
+    /// Starts a new cluster whose only node loads its data from `origin`.
+    pub(crate) fn start_from(&mut self, origin: Origin, volume: &Volume) {
+        self.start_cluster();
+        self.add_node(false, origin, volume, None);
     }
 
     /// Starts a new cluster without nodes.

@@ -56,7 +56,10 @@ fn without_lag(status: &CacheStatus) -> CacheStatus {
 impl Pass<'_> {
     /// Starts the backup tasks that are due, then writes the status. `error` is why the pass
     /// failed.
-    pub(crate) async fn report(&mut self, error: Option<&anyhow::Error>) -> anyhow::Result<()> {
+    pub(crate) async fn write_status(
+        &mut self,
+        error: Option<&anyhow::Error>,
+    ) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
         let written = self.memory.status.as_ref().map(|(status, _)| status);

@@ -5,6 +5,7 @@
 //! complete. A standby that has no copy yet never starts as an empty service.
 
 pub mod last_role;
+pub mod requests;
 pub mod resync;
 
 use std::fs::File;

@@ -474,13 +474,19 @@ fn link_shared_files(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps the stopped service in `root` from starting until [`end_restore`] is called, because
-/// only some of its shards may have the restored data.
+/// Keeps the stopped service in `root` from starting until [`end_restore`] is called, because only
+/// some of its shards may have the restored data. `record` has what another process needs to finish
+/// the restore, or is empty if the restore would have to be repeated.
 ///
 /// # Errors
 /// Fails if a file cannot be written.
-pub fn begin_restore(root: &Path) -> anyhow::Result<()> {
-    replace(&root.join(RESTORING), b"", true)
+pub fn begin_restore(root: &Path, record: &[u8]) -> anyhow::Result<()> {
+    replace(&root.join(RESTORING), record, true)
+}
+
+/// The record of [`begin_restore`], if a restore of the service in `root` has not ended.
+pub fn unfinished_restore(root: &Path) -> Option<Vec<u8>> {
+    std::fs::read(root.join(RESTORING)).ok()
 }
 
 /// Lets the service start again after [`begin_restore`].
@@ -544,7 +550,7 @@ mod tests {
         assert!(error_of(&root, Some(2), &flags(2)).contains("which has --shards 3"));
         assert!(error_of(&dir_of(&root, 1), None, &flags(2)).contains("is one shard"));
 
-        begin_restore(&root).unwrap();
+        begin_restore(&root, b"").unwrap();
         assert!(error_of(&root, None, &flags(2)).contains("was interrupted"));
         end_restore(&root).unwrap();
 

@@ -69,7 +69,7 @@ pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
 }
 
 fn not_paired() -> Error {
-    Error::refused("the service is not a standby; create one with `pontoon dev --standby-of DIR`")
+    Error::refused("the service is not a standby; create a standby first")
 }
 
 impl Region {
@@ -147,8 +147,8 @@ impl Region {
             if Instant::now() >= deadline {
                 return Err(Error::refused(
                     "the source has not confirmed the promotion in time, but may have stopped its \
-                     writes; the promotion then completes when the link is up again. Check \
-                     `pontoon dev status` on both, or repeat this command",
+                     writes; the promotion then completes when the link is up again. Check the \
+                     status of both services, or repeat the request",
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -161,9 +161,7 @@ impl Region {
         let _changing = self.changing.lock().await;
         let primary = self.primary()?;
         let is_source = || {
-            Error::refused(
-                "the service is the source; run this on its standby, or promote that first",
-            )
+            Error::refused("the service is the source; resync its standby, or promote that first")
         };
         if primary.with(|core| region::role(core)).await? == Role::Source {
             return Err(is_source());
@@ -172,8 +170,8 @@ impl Region {
         let (_, _, theirs) = driver::call(self, primary).await?;
         if matches!(theirs.role(), RegionRole::Standby | RegionRole::HandedOver) {
             return Err(Error::refused(
-                "the other service is a standby too; run `pontoon dev promote --force` on the one \
-                 whose data you want to keep",
+                "the other service is a standby too; force the promotion of the one whose \
+                 data you want to keep",
             ));
         }
 
@@ -201,8 +199,8 @@ impl Region {
         let detached = primary.commit(|core| {
             if region::is_standby(core) {
                 return Err(Error::refused(
-                    "the service is a standby; to make it independent, first run `pontoon dev \
-                     detach` on its source, and `pontoon dev promote --force` here",
+                    "the service is a standby; to make it independent, first detach its source, \
+                     then force the promotion of this service, and detach it too",
                 ));
             }
 
@@ -246,7 +244,7 @@ async fn await_short_lag(
         if !status.link_up && now >= link_deadline {
             return Err(Error::refused(format!(
                 "nothing was changed, because the link to the source is down: {}. If the source is \
-                 lost, add --force",
+                 lost, force the promotion",
                 status.problem
             )));
         }
@@ -258,7 +256,7 @@ async fn await_short_lag(
         if now >= deadline {
             return Err(Error::refused(format!(
                 "nothing was changed, because the standby is still {} ms behind; reduce the \
-                 source's writes, or raise --timeout",
+                 source's writes, or wait longer",
                 status.lag_ms
             )));
         }

@@ -8,7 +8,7 @@ use pontoon_proto::{RegionHello, RegionRole};
 
 use crate::wire::{self, DIVERGED, Error};
 
-pub(crate) const RESYNC: &str = "run `pontoon dev resync` on the standby to take a new copy";
+pub(crate) const RESYNC: &str = "resync the standby to take a new copy";
 
 /// A standby's next step.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,7 +41,8 @@ pub(crate) fn for_standby(
         RegionRole::HandedOver if is_same_log && theirs.generation == own.generation => {
             Err(Error::refused(
                 "the source has handed over to another standby, which was created from the same \
-                 invitation or directory; delete this one, and set the source's `peer` to the other",
+                 invitation or directory; delete this one, and change the peer endpoint of the source \
+                 to the other",
             ))
         }
         RegionRole::Source | RegionRole::HandedOver if is_same_log => {
@@ -52,8 +53,8 @@ pub(crate) fn for_standby(
             "the other region has yet to complete its promotion",
         )),
         RegionRole::Standby | RegionRole::HandedOver => Err(Error::refused(
-            "neither service is the source, as after a copy of a directory was started; run \
-             `pontoon dev promote --force` on the one with the latest data",
+            "neither service is the source, as after a copy of a directory was started; force \
+             the promotion of the one with the latest data",
         )),
     }
 }
@@ -63,8 +64,8 @@ pub(crate) fn for_source(own: &RegionHello, theirs: &RegionHello) -> Error {
     match theirs.role() {
         RegionRole::Standby if own.is_diverged || theirs.is_diverged => outdated_source(),
         RegionRole::Unpaired => Error::Diverged(format!(
-            "the standby was restored, and accepts writes of its own; {RESYNC}, or `pontoon dev \
-             detach` here"
+            "the standby was restored, and accepts writes of its own; {RESYNC}, or detach this \
+             service"
         )),
         RegionRole::Source => Error::interrupted("the former source has yet to stop its writes"),
         RegionRole::Standby | RegionRole::HandedOver => {
@@ -76,15 +77,15 @@ pub(crate) fn for_source(own: &RegionHello, theirs: &RegionHello) -> Error {
 fn replaced_source() -> Error {
     Error::Diverged(format!(
         "the source was restored, recovered or detached, so its log does not continue the \
-         standby's data; {RESYNC}. To keep that data instead, run `pontoon dev promote --force` \
-         there, and `pontoon dev resync` on the old source"
+         standby's data; {RESYNC}. To keep that data instead, force the promotion of the standby, \
+         and resync the old source"
     ))
 }
 
 pub(crate) fn outdated_source() -> Error {
     Error::Diverged(format!(
-        "{DIVERGED}, as if it ran from an old copy of its directory; run `pontoon dev promote \
-         --force` on the standby to keep them, or {RESYNC}"
+        "{DIVERGED}, as if it ran from an old copy of its directory; force the promotion of the \
+         standby to keep them, or {RESYNC}"
     ))
 }
 

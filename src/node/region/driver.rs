@@ -66,8 +66,8 @@ pub(crate) async fn find_peer(region: &Region, primary: Primary<'_>) -> Result<P
     let peer = peer.map_err(|error| Error::refused(format!("{error:#}")))?;
     let peer = peer.ok_or_else(|| {
         Error::refused(
-            "the link file is missing; put it back, or make this service independent with \
-             `pontoon dev detach`, which a standby must precede with `pontoon dev promote --force`",
+            "the link file is missing; put it back, or detach this service to make it \
+             independent. If it is a standby, first force the promotion",
         )
     })?;
 

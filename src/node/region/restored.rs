@@ -72,8 +72,8 @@ pub(crate) async fn settle(region: &Region, primary: Primary<'_>) -> Result<Dura
     if !is_settled.await? {
         return Err(unconfirmed(match theirs.role() {
             RegionRole::Unpaired => {
-                "that region was restored too, and accepts writes; to follow it, run `pontoon dev \
-                 resync` on this service"
+                "that region was restored too, and accepts writes; to follow it, resync this \
+                 service"
             }
             _ => "that region does not accept writes either, and may have later data",
         }));
@@ -86,6 +86,6 @@ pub(crate) async fn settle(region: &Region, primary: Primary<'_>) -> Result<Dura
 fn unconfirmed(cause: &str) -> Error {
     Error::refused(format!(
         "this service was restored, and refuses writes because the other region may be the source. \
-         If it is not, run `pontoon dev promote --force` on this service. Cause: {cause}"
+         If it is not, force the promotion of this service. Cause: {cause}"
     ))
 }

@@ -345,7 +345,7 @@ fn check_capacity(
 ) -> Result<(), Error> {
     if primary.group.log.space() != Space::Ok {
         return Err(Error::refused(
-            "the standby's disk is nearly full; free some space, and it follows again",
+            "the standby's disk is nearly full; free disk space, and it follows again",
         ));
     }
 
@@ -364,7 +364,7 @@ fn check_capacity(
 
 pub(crate) fn full() -> Error {
     Error::refused(
-        "the standby's memory is full; restart it with at least the source's --memory, and it \
+        "the standby's memory is full; add memory until it has as much as the source, and it \
          follows again",
     )
 }
@@ -372,8 +372,8 @@ pub(crate) fn full() -> Error {
 pub(crate) fn explain(error: mirror::Error) -> Error {
     match error {
         mirror::Error::Diverged(_) => Error::Diverged(format!(
-            "{error}, as if the source ran from an old copy of its directory; run `pontoon dev \
-             promote --force` on the standby to keep its data, or {RESYNC}"
+            "{error}, as if the source ran from an old copy of its directory; force the \
+             promotion of the standby to keep its data, or {RESYNC}"
         )),
         _ => Error::Refused(format!(
             "the standby cannot apply the source's log: {error}"

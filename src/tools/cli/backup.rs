@@ -4,7 +4,7 @@ pub(super) mod delete;
 pub(super) mod destination;
 mod prune;
 mod replaced;
-mod restore;
+pub(crate) mod restore;
 pub(super) mod rules;
 mod shards;
 mod stopped;

@@ -1,6 +1,7 @@
 //! `pontoon cluster`: the command line of the supervisor library. This file only parses arguments
 //! and prints results.
 
+mod advice;
 mod encryption;
 pub(crate) mod region;
 mod reshard;
@@ -17,7 +18,7 @@ use pontoon_console_controller::Integrations;
 use pontoon_supervisor::region::announce_endpoint;
 use pontoon_supervisor::{
     Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile,
-    Stopped, default_dir, parse_host, parse_setting, shards,
+    Stopped, default_dir, managed, parse_host, parse_setting, shards,
 };
 use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime, shutdown_signal};
@@ -427,6 +428,7 @@ impl Start {
             return Ok(ExitStatus::Yes);
         }
 
+        runtime.block_on(crate::backup::restore::service::resume(&dir))?;
         let clusters = self.open(&dir, &overrides)?;
         // Start logging only after the cluster directory exists. Otherwise, opening a log file
         // inside it would create the directory with world-readable permissions.
@@ -496,7 +498,11 @@ impl Start {
             if standby::lacks_copy(&clusters[0])? {
                 clusters.truncate(1);
                 tokio::select! {
-                    copied = standby::take_copy(clusters.remove(0)) => copied?,
+                    copied = standby::take_copy(clusters.remove(0)) => match copied {
+                        // A console shows the error with its own advice.
+                        Err(error) if managed::refuse(&dir, "").is_ok() => return Err(advice::explain(error)),
+                        copied => copied?,
+                    },
                     received = &mut signal => return received,
                 }
                 clusters = self.reopen(&dir, overrides)?;

@@ -145,7 +145,7 @@ def wait_problem(service, text):
 
 def wait_diverged(service):
     """Waits until the service reports that only a new copy or a forced promotion can help."""
-    wait_problem(service, "`pontoon dev resync` on the standby")
+    wait_problem(service, "resync the standby to take a new copy")
 
 
 def applied(service):

@@ -11,14 +11,13 @@ use utoipa::ToSchema;
 
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_state::pairs::for_console;
 use pontoon_control::model::{DesiredState, Service};
-use pontoon_control::resharding::{Request, SURVEY_TIME, admit};
 use pontoon_control::shards::checked_count;
 use pontoon_net::shard_status::Survey;
+use pontoon_reconciler::resharding::{Request, SURVEY_TIME, admit};
 
 use super::Operations;
-use crate::resharding::OPTIONS;
+use crate::advice::WORDING;
 
 /// The longest time for which a request waits while a service is observed.
 const SURVEY_SECONDS_MAX: u64 = 600;
@@ -58,7 +57,7 @@ pub struct ReshardResult {
 }
 
 fn conflict(error: impl ToString) -> Error {
-    Error::Conflict(for_console(&error.to_string()))
+    Error::Conflict(WORDING.explain(&error.to_string()))
 }
 
 impl Operations {
@@ -106,7 +105,7 @@ impl Operations {
                 survey_time: Duration::from_secs(seconds),
                 is_changing: unfinished.is_some(),
                 supports_standby: false,
-                options: OPTIONS,
+                wording: WORDING,
             };
             let admitted = admit(request, sessions).await;
             survey = admitted.map_err(conflict)?.unwrap_or_default();

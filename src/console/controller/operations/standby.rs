@@ -5,19 +5,19 @@
 //! - A source is deleted only after it has been detached, or has been outranked by its standby.
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use pontoon_admin_client::region::{Client, Error as Failure};
 use pontoon_common::time::stamp;
 use pontoon_console_db::NewEvent;
 use pontoon_console_provisioning::catalog::{Plan, Runtime};
 use pontoon_console_provisioning::{Error, now_ms};
-use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY, for_console};
+use pontoon_console_service_state::pairs::{Pair, PairRole, STANDBY};
 use pontoon_control::events::{Details, Severity};
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_control::shards::service_of;
 use pontoon_proto::RegionStatus;
-use pontoon_supervisor::region::{self, last_role, resync};
+use pontoon_supervisor::region::requests;
+use pontoon_supervisor::region::{self};
 
 use super::Operations;
 use crate::standby::status::RESTORED;
@@ -25,10 +25,6 @@ use crate::standby::{Pairing, StandbyStatus, conflict, parse_invitation};
 
 /// How long a promotion waits for a primary, and for the standby to catch up.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a resync waits for an election, before the nodes are stopped for the copy.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay before a request is repeated after an interruption.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The service that a new standby follows.
 #[derive(Clone)]
@@ -215,21 +211,12 @@ impl Operations {
             return Err(Error::Conflict(RESTORED.into()));
         }
 
-        let deadline = Instant::now() + PROMOTION_TIMEOUT;
-        let before = loop {
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            let is_on = self.service(id)?.wanted == DesiredState::On;
-            match self.try_promotion(id, force, timeout).await {
-                Err(Failure::NoPrimary | Failure::Interrupted(_))
-                    if is_on && !timeout.is_zero() => {}
-                result => break result.map_err(conflict)?,
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        };
+        let dir = self.pairing().dir(id)?;
+        let is_on = || self.service(id).is_ok_and(|s| s.wanted == DesiredState::On);
+        let promotion = requests::promote(&dir, force, PROMOTION_TIMEOUT, is_on);
+        let before = promotion.await.map_err(conflict)?;
         if before.role == "standby" {
             self.note_promotion(id, force, &before);
-            // If this fails, the supervisor repeats it.
-            let _ = last_role::record_promotion(&self.pairing().dir(id)?, &before);
         }
 
         // The reply should show the new roles. If these steps fail, the reconcilers repeat them.
@@ -240,26 +227,6 @@ impl Operations {
             let _ = self.pairing().refresh(&peer).await;
         }
         Ok(())
-    }
-
-    async fn try_promotion(
-        &self,
-        id: &str,
-        force: bool,
-        timeout: Duration,
-    ) -> Result<RegionStatus, Failure> {
-        let mut client = self.pairing().connect(id).await?;
-        if !force {
-            return client.promote(false, timeout).await;
-        }
-
-        // The supervisor must not replace the data that a forced promotion makes the source's.
-        let lock = self.pairing().dir(id);
-        let lock = lock.and_then(|dir| Ok(region::try_lock(&dir)?));
-        let lock = lock.map_err(|error| Failure::Refused(error.to_string()))?;
-        let busy = || Failure::Interrupted("the service is switching to a new copy".into());
-        let _lock = lock.ok_or_else(busy)?;
-        client.promote(true, timeout).await
     }
 
     fn note_promotion(&self, id: &str, force: bool, before: &RegionStatus) {
@@ -301,30 +268,16 @@ impl Operations {
             return Err(Error::Conflict(text));
         }
 
-        if let Some(mut client) = self.await_primary(id).await {
-            client.resync().await.map_err(conflict)?;
-        } else {
-            let dir = self.pairing().dir(id)?;
-            let requested = resync::request(&dir, &pair.peer.unwrap_or_default()).await;
-            requested.map_err(|error| Error::Conflict(for_console(&format!("{error:#}"))))?;
-        }
+        let dir = self.pairing().dir(id)?;
+        let requested = requests::resync(&dir, &pair.peer.unwrap_or_default()).await;
+        requested.map_err(conflict)?;
+
         let text = "resync requested: the data will be replaced with a new copy";
         self.note(Some(id), STANDBY, text);
 
         // If this fails, the reconciler repeats it.
         let _ = self.pairing().refresh(id).await;
         Ok(())
-    }
-
-    /// Connects to the primary, unless the service has none even after an election.
-    async fn await_primary(&self, id: &str) -> Option<Client> {
-        let deadline = Instant::now() + ELECTION_TIMEOUT;
-        loop {
-            match self.pairing().connect(id).await {
-                Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
-                connected => return connected.ok(),
-            }
-        }
     }
 
     /// Ends the pair at its source, or revokes an invitation. The source need not be running.

@@ -13,6 +13,7 @@ use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_control::model::{DesiredState, Node, Service};
 use pontoon_control::planner::{NodeStatus, ServiceStatus};
 use pontoon_proto::StatusReply;
+use pontoon_reconciler::repair::Membership;
 
 /// How long a host may be unreachable before its unresponsive nodes count as failed.
 const HOST_TIMEOUT_MS: u64 = 30_000;
@@ -32,48 +33,33 @@ pub fn observe(
         .primary
         .map(|(id, _)| id)
         .filter(|_| deployment.supervised);
-    // Without a primary, take the membership from the node with the longest log.
-    let replies = view.nodes.values().filter_map(|o| o.status.as_ref());
-    let members = match primary {
-        Some(primary) => view.nodes.get(&primary).and_then(|o| o.status.as_ref()),
-        None => replies.max_by_key(|s| s.last_log),
-    };
-    let members = members.map_or(&[][..], |s| &s.members);
-
     let now = Instant::now();
     let status = |id: u64| view.nodes.get(&id)?.status.as_ref();
-    let committed = primary.and_then(status).map_or(0, |s| s.committed);
-    let nodes = deployment.nodes.iter().map(|n| {
-        let member = members.iter().find(|m| m.id == n.id);
-        NodeStatus {
-            id: n.id,
-            member: member.is_some(),
-            voter: member.is_some_and(|m| m.voter),
-            witness: n.witness,
-            silent: false,
-            hangs: false,
-            running: n.running,
-            answers: view.nodes.get(&n.id).is_some_and(|o| o.answers(now)),
-            lost: n.lost || n.damaged,
-            damaged: n.damaged,
-            crowded: false,
-            away: n.away_since_ms.is_some_and(|since| {
-                let silent = view.nodes.get(&n.id).is_none_or(|o| !o.answers(now));
-                silent && u64::try_from(now_ms()).is_ok_and(|now| now >= since + HOST_TIMEOUT_MS)
-            }),
-            outdated: n.program != program
-                || !n.witness && n.memory_mib != u64::from(service.memory_mib),
-            lag: status(n.id).map_or(0, |s| lag_of(committed, s)),
-            last: last_of(view, n.id),
-        }
+    let replies = view.nodes.values().filter_map(|o| o.status.as_ref());
+    let membership = Membership::new(primary.and_then(status), replies);
+
+    let nodes = deployment.nodes.iter().map(|n| NodeStatus {
+        running: n.running,
+        answers: view.nodes.get(&n.id).is_some_and(|o| o.answers(now)),
+        lost: n.lost || n.damaged,
+        damaged: n.damaged,
+
+        away: n.away_since_ms.is_some_and(|since| {
+            let silent = view.nodes.get(&n.id).is_none_or(|o| !o.answers(now));
+            silent && u64::try_from(now_ms()).is_ok_and(|now| now >= since + HOST_TIMEOUT_MS)
+        }),
+        outdated: n.program != program
+            || !n.witness && n.memory_mib != u64::from(service.memory_mib),
+        last: last_of(view, n.id),
+        ..membership.describe(n.id, n.witness, status(n.id))
     });
     let mut nodes: Vec<NodeStatus> = nodes.collect();
 
     // Disregard a primary that has lost its majority. The node itself would notice the loss only at
     // its next write.
-    let is_reached = |id: u64| members.iter().any(|m| m.id == id && m.reachable);
+
     let voters = || nodes.iter().filter(|n| n.voter);
-    let gone = voters().filter(|n| (n.lost || n.away) && !is_reached(n.id));
+    let gone = voters().filter(|n| (n.lost || n.away) && !membership.reaches(n.id));
     let primary = primary.filter(|_| gone.count() * 2 < voters().count());
     if let Some(id) = voter_to_move(&nodes, deployment, primary) {
         nodes.iter_mut().for_each(|n| n.crowded = n.id == id);
@@ -92,7 +78,7 @@ pub fn observe(
         quiet: false,
         archived_to: None,
         witness_full: any_node_reports(view, |s| s.log_at_cap),
-        primary: primary.filter(|_| !members.is_empty()),
+        primary: primary.filter(|_| membership.is_known()),
         nodes,
     }
 }

@@ -13,7 +13,7 @@ use pontoon_console_backups::{GRACE_DAYS, GRACE_MS};
 use pontoon_console_monitoring::availability::Expectation;
 use pontoon_console_provisioning::provider::{Deployment, NodeTemplate};
 use pontoon_console_provisioning::{Error, now_ms};
-use pontoon_console_service_state::pairs::{PairRole, STANDBY, Unreplicated, for_console};
+use pontoon_console_service_state::pairs::{PairRole, STANDBY, Unreplicated};
 use pontoon_control::events::PROBLEM;
 use pontoon_control::model::DesiredState;
 use pontoon_control::planner::Action;
@@ -23,6 +23,7 @@ use pontoon_supervisor::{Cluster, read_spec, region};
 
 use super::observe::observe;
 use super::{POLL_INTERVAL, Reconciler};
+use crate::advice::WORDING;
 use crate::standby::{Pairing, parse_invitation};
 
 /// The shortest time between two requests for the status of a pair.
@@ -100,7 +101,7 @@ impl Reconciler {
             started = starting => started,
             () = cancelled => return Ok(false),
         };
-        let error = started.err().map(|e| for_console(&format!("{e:#}")));
+        let error = started.err().map(|e| WORDING.explain(&format!("{e:#}")));
         let shown = error.clone();
         services.pairs.observe(id, |o| o.start_error = shown);
         error.map_or(Ok(true), |text| Err(anyhow!(text)))

@@ -15,8 +15,8 @@ use utoipa::ToSchema;
 use pontoon_admin_client::reshard;
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_console_db::resharding::Resharding;
-use pontoon_control::resharding::{newest_map, percent_done};
 use pontoon_net::shard_status::Status;
+use pontoon_reconciler::resharding::{newest_map, percent_done};
 use pontoon_resp::slot::{self, misplaced};
 
 use crate::control_loop::LoopContext;

@@ -10,11 +10,13 @@ use utoipa::ToSchema;
 use pontoon_common::time::stamp;
 use pontoon_console_monitoring::alerts::{self, Kind};
 use pontoon_console_provisioning::now_ms;
-use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated, for_console};
+use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated};
 use pontoon_control::model::DesiredState;
+use pontoon_reconciler::needs_user;
 use pontoon_supervisor::region::{PROGRESS_FILE, resync};
 
 use super::Pairing;
+use crate::advice::WORDING;
 
 /// The tolerated lag of a standby region. A failover on either side causes less.
 const LAG_MAX_MS: u64 = 10_000;
@@ -69,13 +71,11 @@ fn lasting_problem(pair: &Pair, observed: &Observed, progress: Option<&str>) -> 
         return Some(RESTORED.into());
     }
     if let Some(failure) = progress.filter(|text| text.starts_with(COPY_FAILED)) {
-        return Some(for_console(failure));
+        return Some(WORDING.explain(failure));
     }
 
-    // The nodes name a command or a full resource exactly when they cannot continue on their own.
     let problem = &observed.status.as_ref().filter(|s| !s.link_up)?.problem;
-    let needs_user = problem.contains("`pontoon ") || problem.contains(" full;");
-    needs_user.then(|| for_console(problem))
+    needs_user(problem).then(|| WORDING.explain(problem))
 }
 
 /// A source gets a new password instead.
@@ -119,13 +119,15 @@ impl Pairing<'_> {
             _ if !is_on => Some("the service is not powered on".into()),
             _ if is_new => observed.start_error.clone(),
             None => Some(match dir.as_deref().and_then(resync::failure) {
-                Some(failure) => format!("{NO_PRIMARY}; last resync: {}", for_console(&failure)),
+                Some(failure) => {
+                    format!("{NO_PRIMARY}; last resync: {}", WORDING.explain(&failure))
+                }
                 None if is_rebuilding || pair.role == PairRole::Source => NO_PRIMARY.into(),
                 None => format!("{NO_PRIMARY}; if its disks or their key are lost, resync it"),
             }),
             Some(_) if link_up => password_problem(&pair, &observed),
             Some(status) => lasting_problem(&pair, &observed, progress.as_deref())
-                .or_else(|| Some(for_console(&status.problem)))
+                .or_else(|| Some(WORDING.explain(&status.problem)))
                 .filter(|text| !text.is_empty()),
         };
         let copy = match progress {
@@ -174,7 +176,7 @@ impl Pairing<'_> {
             let cause = if status.link_up {
                 "reduce the source's writes, or check the standby's load and the network".into()
             } else {
-                format!("the link is down: {}", for_console(&status.problem))
+                format!("the link is down: {}", WORDING.explain(&status.problem))
             };
             format!("the standby region is over {seconds} s behind; {cause}")
         });

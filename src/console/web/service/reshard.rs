@@ -7,8 +7,8 @@ use maud::{Markup, html};
 use pontoon_common::input;
 use pontoon_console_controller::operations::{ReshardRequest, ReshardResult};
 use pontoon_console_provisioning::Error;
-use pontoon_control::resharding::describe_crossing;
 use pontoon_control::shards::SHARDS_MAX;
+use pontoon_reconciler::resharding::describe_crossing;
 
 use super::confirm::changeable;
 use crate::forms::{AtField, FieldError, FormState};

@@ -14,11 +14,12 @@ use kube::api::{ListParams, ObjectMeta};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use pontoon_control::deletion::{Action, Attempt, Step};
 use pontoon_control::shards::split;
 use pontoon_kube::Cache;
 use pontoon_kube::names::deletion::{FINALIZER, SETTLED};
 use pontoon_kube::names::{OPERATOR, label, reason};
+use pontoon_reconciler::deletion::{self, Outcome, Platform};
+use pontoon_reconciler::{EventKind, Reporter};
 
 use super::{Deletion, POLL_INTERVAL, guard, has_finalizer, is_shard_of};
 use crate::backups::{Backups, volumes};
@@ -32,28 +33,90 @@ const STOP_MARGIN_S: i64 = 30;
 /// The time limit for stopping a shard, and for archiving it once the loss is accepted.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// Returns the cause if the deletion is blocked.
 pub(super) async fn attempt(
     ctx: Arc<Context>,
     cache: Arc<Cache>,
     accepts_loss: bool,
-) -> anyhow::Result<Option<String>> {
+) -> anyhow::Result<Outcome> {
     let own = Shard { ctx, cache };
     if own.is_orphaned().await? {
-        return own.release().await.map(|()| None);
+        return own.release().await.map(|()| Outcome::Deleted);
     }
 
-    let shards = own.with_other_shards();
-    let mut attempt = Attempt::new(shards.iter().map(|(number, s)| (*number, s.is_settled())));
-    loop {
-        match attempt.plan(accepts_loss) {
-            Step::Act(number, action) => {
-                let result = shards[&number].act(action, &own.cache, accepts_loss).await;
-                attempt.record(number, result)?;
-            }
-            Step::Blocked(cause) => return Ok(Some(cause)),
-            Step::Done => return Ok(None),
+    let mut service = DeletedService {
+        shards: own.with_other_shards(),
+        leader: own.cache,
+        accepts_loss,
+    };
+    deletion::attempt(&mut service).await
+}
+
+/// The caches that are deleted together. An annotation on each records its progress.
+struct DeletedService {
+    shards: BTreeMap<u16, Shard>,
+    /// The cache whose deletion was requested, which counts as shard 0.
+    leader: Arc<Cache>,
+    accepts_loss: bool,
+}
+
+impl Reporter for DeletedService {
+    async fn report(&mut self, _: EventKind, text: String) {
+        let ctx = &self.shards[&0].ctx;
+        ctx.warn(&self.leader, reason::PROBLEM, text).await;
+    }
+}
+
+// Each step does nothing for a `Cache` that has lost its finalizer.
+impl Platform for DeletedService {
+    fn shards(&self) -> anyhow::Result<BTreeMap<u16, bool>> {
+        let shards = self.shards.iter();
+        Ok(shards
+            .map(|(number, s)| (*number, s.is_settled()))
+            .collect())
+    }
+
+    fn is_loss_accepted(&self) -> anyhow::Result<bool> {
+        Ok(self.accepts_loss)
+    }
+
+    async fn stop(&mut self, shard: u16) -> anyhow::Result<()> {
+        let stop = self.shards[&shard].stop(&self.leader);
+        timeout(STEP_TIMEOUT, stop)
+            .await
+            .context("cannot stop the nodes")?
+    }
+
+    async fn archive(&mut self, shard: u16) -> anyhow::Result<()> {
+        let archive = self.shards[&shard].archive(&self.leader);
+        if self.accepts_loss {
+            return timeout(STEP_TIMEOUT, archive).await?;
         }
+        archive.await
+    }
+
+    async fn settle(&mut self, shard: u16) -> anyhow::Result<()> {
+        let shard @ Shard { ctx, cache } = &self.shards[&shard];
+        if shard.guarded().await?.is_none() {
+            return Ok(());
+        }
+
+        let patch = json!({ "metadata": { "annotations": { SETTLED: cache.uid() } } });
+        ctx.patch(cache, Kind::Cache, names(cache).cache, patch)
+            .await
+    }
+
+    async fn destroy(&mut self, shard: u16) -> anyhow::Result<()> {
+        let shard @ Shard { ctx, cache } = &self.shards[&shard];
+        let Some(meta) = shard.guarded().await? else {
+            return Ok(());
+        };
+
+        shard.delete_pods().await?;
+        for claim in shard.claims().await? {
+            ctx.delete(cache, Kind::PersistentVolumeClaim, &claim.metadata, false)
+                .await?;
+        }
+        guard::set_finalizer(ctx, cache, &meta, false).await
     }
 }
 
@@ -122,46 +185,16 @@ impl Shard {
         guard::set_finalizer(&self.ctx, &self.cache, &meta, false).await
     }
 
-    /// `leader` is the cache whose deletion this is a part of.
-    async fn act(&self, action: Action, leader: &Cache, accepts_loss: bool) -> anyhow::Result<()> {
+    /// A pod on an unreachable machine may be left. Its volume then counts as unreadable, and the
+    /// others can still be archived.
+    async fn stop(&self, leader: &Cache) -> anyhow::Result<()> {
         let Shard { ctx, cache } = self;
         let Some(meta) = self.guarded().await? else {
             return Ok(());
         };
 
-        match action {
-            Action::Stop => {
-                let stopped = timeout(STEP_TIMEOUT, self.stop(&meta, leader)).await;
-                stopped.context("cannot stop the nodes")?
-            }
-            Action::Archive if accepts_loss => timeout(STEP_TIMEOUT, self.archive(leader)).await?,
-            Action::Archive => self.archive(leader).await,
-            Action::Settle { loss } => {
-                if let Some(text) = loss {
-                    ctx.warn(leader, reason::PROBLEM, text).await;
-                }
-                let patch = json!({ "metadata": { "annotations": { SETTLED: cache.uid() } } });
-                ctx.patch(cache, Kind::Cache, names(cache).cache, patch)
-                    .await
-            }
-            Action::Destroy => {
-                self.delete_pods().await?;
-                for claim in self.claims().await? {
-                    ctx.delete(cache, Kind::PersistentVolumeClaim, &claim.metadata, false)
-                        .await?;
-                }
-                guard::set_finalizer(ctx, cache, &meta, false).await
-            }
-        }
-    }
-
-    /// A pod on an unreachable machine may be left. Its volume then counts as unreadable, and the
-    /// others can still be archived.
-    async fn stop(&self, meta: &ObjectMeta, leader: &Cache) -> anyhow::Result<()> {
-        let Shard { ctx, cache } = self;
-
         // First end the passes and tasks that could create pods or write to the archive.
-        ctx.delete(cache, Kind::Cache, meta, false).await?;
+        ctx.delete(cache, Kind::Cache, &meta, false).await?;
         while self.is_reconciled() {
             sleep(POLL_INTERVAL).await;
         }
@@ -193,6 +226,10 @@ impl Shard {
 
     async fn archive(&self, leader: &Cache) -> anyhow::Result<()> {
         let Shard { ctx, cache } = self;
+        if self.guarded().await?.is_none() {
+            return Ok(());
+        }
+
         let claims = self.claims().await?;
         if let Some(why) = &cache.spec.unreadable {
             ensure!(claims.is_empty(), "{why}");

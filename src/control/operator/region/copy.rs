@@ -1,10 +1,8 @@
-//! Gives a standby its data. As in a restore, one node of a new cluster takes the copy, and the
-//! planner then adds the others.
+//! Gives a standby its data, as a `replacement` whose first node copies the other region.
 //!
 //! Invariants:
 //!
-//! - The previous volumes are kept until the new node serves. The cache returns to them if the copy
-//!   fails, or if a forced promotion needs their data.
+//! - The cache returns to its previous data if the copy fails, or if a forced promotion needs it.
 //! - Data that may hold writes of its own is replaced only once it is archived. Without a backup
 //!   store, the user must confirm that, and a volume is kept instead.
 
@@ -16,17 +14,18 @@ use serde::{Deserialize, Serialize};
 use pontoon_backup::now_ms;
 use pontoon_common::backoff::doubling;
 use pontoon_common::time::stamp;
-use pontoon_control::planner::Action;
-use pontoon_kube::launch::{Origin, RegionCopy, exit};
+use pontoon_proto::RegionStatus;
+use pontoon_reconciler::pair;
+
+use pontoon_kube::launch::{Origin, RegionCopy};
 use pontoon_kube::names::{reason, request};
 use pontoon_kube::region::Unreplicated;
 
 use super::Role;
-use super::advice::reword;
+
 use crate::backups::GRACE_MS;
 use crate::context::names;
 use crate::reconcile::Pass;
-use crate::state::{NodeRecord, Previous};
 
 /// The first and the longest delay after a failed copy. Each attempt takes the standby offline.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(60);
@@ -63,10 +62,8 @@ impl Pass<'_> {
             generation: self.state.region.generation,
             peer: self.state.region.peer.clone(),
         });
-        let volume = self.volume();
         self.state.region.role = Role::Standby;
-        self.state.start_cluster();
-        self.state.add_node(false, origin, &volume, None);
+        self.state.start_from(origin, &self.volume());
     }
 
     /// Starts a new copy if the nodes ask for one, and nothing would be lost. Returns whether it
@@ -77,10 +74,9 @@ impl Pass<'_> {
             return Ok(true);
         }
 
-        let Some(status) = self.region.status.as_ref().filter(|s| s.needs_copy) else {
+        let Some(status) = self.region.status.clone().filter(|s| s.needs_copy) else {
             return Ok(false);
         };
-        let is_superseded = status.superseded;
         // Each of these may make the current data the one to keep.
         let is_overruled = self.pending_request().is_some()
             || self.restore_request().is_some()
@@ -100,11 +96,11 @@ impl Pass<'_> {
             ));
             return Ok(false);
         }
-        if is_superseded && !self.may_replace_own_writes() {
+        if pair::prepare_copy(self, &status).await?.is_none() {
             return Ok(false);
         }
 
-        let warning = is_superseded.then(|| self.keep_own_writes());
+        let warning = status.superseded.then(|| self.keep_own_writes());
         self.start_copy(true, String::new()).await?;
         if let Some(text) = warning {
             self.ctx.warn(self.cache, reason::UNREPLICATED, text).await;
@@ -176,17 +172,13 @@ impl Pass<'_> {
         format!("the writes that the new source lacks {place}")
     }
 
-    /// Whether `action` is the planner's response to a standby that has lost its data. A restore
-    /// would make the cache accept writes beside its source, so it takes a new copy instead.
-    pub(crate) fn is_lost_standby(&self, action: &Action) -> bool {
-        matches!(action, Action::Restore | Action::Alarm(_))
-            && self.is_standby()
+    /// Whether the cache is a standby whose source has all of its data, and can provide a new copy.
+    pub(crate) fn follows_source(&self) -> bool {
+        self.is_standby()
             && !self.state.region.is_superseded
             && self.region.link_file.is_some()
             && self.state.has_served
-            && self.observed.service.has_lost_majority()
             && self.restore_request().is_none()
-            && self.complete_survivor().is_none()
     }
 
     pub(crate) async fn replace_lost_standby(&mut self) -> anyhow::Result<()> {
@@ -202,15 +194,7 @@ impl Pass<'_> {
         can_return: bool,
         cause: String,
     ) -> anyhow::Result<()> {
-        let is_kept =
-            |node: &&NodeRecord| can_return || self.observed.objects[&node.id].loss.is_none();
-        self.state.previous = Some(Previous {
-            cluster: self.state.cluster.clone(),
-            nodes: self.state.nodes.iter().filter(is_kept).cloned().collect(),
-            namespace: self.state.namespace.clone(),
-            is_requested: can_return,
-        });
-
+        self.set_cluster_aside(can_return);
         self.memory.region.archive_goal = None;
         self.is_busy = true;
         self.add_copying_node();
@@ -220,26 +204,23 @@ impl Pass<'_> {
 
     /// Records that a copy has a primary, and returns the message for the `Copied` event.
     pub(crate) fn finish_copy(&mut self) -> String {
-        self.state.release_previous();
         self.state.region.is_superseded = false;
         self.state.region.is_discard_confirmed = false;
         self.is_busy = true;
         "the copy is complete, and the cache is a standby".into()
     }
 
-    /// Returns to the previous nodes if the copy has failed, or if a forced promotion needs them.
-    /// Returns whether it has. Kubernetes keeps retrying a copy that has nothing to return to.
-    pub(crate) async fn undo_copy(&mut self) -> anyhow::Result<bool> {
-        let failure = self.copy_error();
+    /// Returns to the previous nodes if the copy has a `failure`, or if a forced promotion needs them.
+    /// Returns whether it has.
+    pub(crate) async fn undo_copy(&mut self, failure: Option<String>) -> anyhow::Result<bool> {
         let is_forced = self.is_forced_promotion_pending();
         let is_over = failure.is_some() || is_forced;
-        let Some(previous) = self.state.previous.take_if(|p| is_over && p.is_requested) else {
+        if !self.state.roll_back_if(|p| is_over && p.is_requested) {
             let retried = failure.map(|why| format!("the copy failed and is being retried: {why}"));
             self.problems.extend(retried);
             return Ok(false);
-        };
+        }
 
-        self.state.return_to(previous);
         let record = &mut self.state.region;
         if record.is_superseded {
             record.unreplicated = None;
@@ -263,16 +244,22 @@ impl Pass<'_> {
         self.ctx.warn(self.cache, reason::PROBLEM, text).await;
         Ok(true)
     }
+}
 
-    /// Why the pod that takes the copy has exited, if it has.
-    fn copy_error(&self) -> Option<String> {
-        let mut objects = self.observed.objects.values();
-        let exit = objects.find_map(|objects| objects.exit())?;
-        if exit.reason.as_deref() == Some("OOMKilled") {
-            return Some("the source's data does not fit; raise spec.memory".into());
-        }
+impl pair::Platform for Pass<'_> {
+    /// A `Cache` runs one cluster at a time, so the copy is loaded only after the switch. The pass
+    /// that switches is also the one that would promote.
+    type Copy = ();
 
-        let message = exit.message.as_deref().unwrap_or("see the pod's log");
-        (exit.exit_code == exit::RESTORE_FAILED).then(|| reword(message.trim()))
+    async fn save_own_writes(&mut self) -> anyhow::Result<bool> {
+        Ok(self.may_replace_own_writes())
+    }
+
+    async fn load_copy(&mut self, _: &RegionStatus) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    async fn status(&mut self) -> anyhow::Result<RegionStatus> {
+        Ok(self.region_client().await?.status().await?)
     }
 }

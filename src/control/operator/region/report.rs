@@ -10,7 +10,7 @@ use pontoon_kube::names::request;
 use pontoon_kube::region::RegionReport;
 
 use super::Role;
-use super::advice::reword;
+use crate::advice::WORDING;
 use crate::context::names;
 use crate::reconcile::Pass;
 use crate::status::Verdict;
@@ -77,7 +77,7 @@ impl Pass<'_> {
         } else if status.problem.is_empty() {
             off(LINK_DOWN, "the regions are connecting")
         } else {
-            off(LINK_DOWN, &reword(&status.problem))
+            off(LINK_DOWN, &WORDING.explain(&status.problem))
         }
     }
 

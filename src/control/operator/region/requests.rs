@@ -17,8 +17,8 @@ use pontoon_kube::names::{reason, request};
 use pontoon_kube::region::RegionRequestReport;
 use pontoon_proto::RegionStatus;
 
-use super::advice::reword;
 use super::{Role, link};
+use crate::advice::WORDING;
 use crate::owned::OwnSecret;
 use crate::reconcile::Pass;
 
@@ -188,7 +188,7 @@ impl Pass<'_> {
             Step::Send => match self.send_request(request.kind).await {
                 Ok(before) => Some(before),
                 Err(Error::Refused(why)) => {
-                    return self.refuse_request(&request, reword(&why)).await;
+                    return self.refuse_request(&request, WORDING.explain(&why)).await;
                 }
                 Err(error) => {
                     self.doing = Some(format!("{annotation} is being repeated: {error}"));

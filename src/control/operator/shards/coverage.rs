@@ -3,11 +3,11 @@
 //! Invariant: a restore of all shards is reported as finished only after this check. If it fails
 //! for a new cache, that is not ready, and no slot moves, until it is restored again.
 
-use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use pontoon_backup::shards::coverage::{self, RestoredShard, Tear};
-use pontoon_kube::names::reason;
+use pontoon_backup::shards::coverage::RestoredShard;
+use pontoon_reconciler::restore::check_slots;
+
 use pontoon_kube::status::RestoreReport;
 
 use crate::reconcile::Pass;
@@ -32,9 +32,11 @@ impl Pass<'_> {
         };
         self.state.slot_check = None;
 
-        match self.check_slots(&reports).await {
-            Ok(None) => {}
-            Ok(Some(_)) => self.state.layout.expect_slot_map(),
+        let Some(restored) = decode(&reports) else {
+            return self.save().await;
+        };
+        match check_slots(self, &restored).await {
+            Ok(_) => self.state.layout.expect_slot_map(),
             Err(error) => {
                 let text = format!("{error:#}");
                 self.state.slot_check = Some(SlotCheck::Failed(text.clone()));
@@ -42,28 +44,6 @@ impl Pass<'_> {
             }
         }
         self.save().await
-    }
-
-    /// Returns the number of shards that the restored slot maps need, or why keys are missing.
-    pub(super) async fn check_slots(
-        &self,
-        reports: &[RestoreReport],
-    ) -> anyhow::Result<Option<u16>> {
-        let Some(restored) = decode(reports) else {
-            return Ok(None);
-        };
-
-        let layout =
-            coverage::check(&restored).context("the restored shards do not cover all slots")?;
-        if let Some(text) = coverage::stale_copy_warning(&restored) {
-            self.ctx.warn(self.cache, reason::PROBLEM, text).await;
-        }
-        if let Some(tear) = Tear::find(&restored) {
-            self.ctx
-                .warn(self.cache, reason::PROBLEM, tear.warning())
-                .await;
-        }
-        Ok(Some(layout.count))
     }
 
     /// The reports of all shards by number; `None` while one is being restored.

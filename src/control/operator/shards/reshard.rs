@@ -1,10 +1,11 @@
-//! Performs the steps of [`pontoon_control::resharding`], one in each pass of shard 0.
+//! Performs the steps of [`pontoon_reconciler::resharding`], one in each pass of shard 0.
 //!
 //! Invariant: the recorded [`Layout`], and not `spec.shards`, decides which shards exist.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use futures_util::future::join_all;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
@@ -14,17 +15,20 @@ use tokio::task::JoinHandle;
 
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::now_ms;
-use pontoon_control::resharding::{
-    self, Driver, Occasion, OptionNames, Refusal, Request, SURVEY_TIME, Step,
-};
 use pontoon_control::shards::{SHARDS_MAX, id_of};
 use pontoon_kube::Cache;
 use pontoon_kube::names::deletion::ACCEPT_LOSS;
 use pontoon_kube::names::{label, reason, request};
+use pontoon_net::shard_status::Status;
 use pontoon_net::tls::peer::Credentials;
+use pontoon_reconciler::Wording;
+use pontoon_reconciler::resharding::{
+    self, Driver, Occasion, Platform, Refusal, Request, SURVEY_TIME, Step,
+};
 use pontoon_resp::slot;
 
 use super::{SlotCheck, is_derived};
+use crate::advice::WORDING;
 use crate::context::names;
 use crate::owned::Kind;
 use crate::reconcile::Pass;
@@ -35,13 +39,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long the result of a check of the shards counts. Each check measures all keys.
 const CHECK_LIFETIME: Duration = Duration::from_secs(30);
-const OPTIONS: OptionNames = OptionNames {
-    evict: "set spec.resharding.evict",
-    force: "set spec.resharding.force",
-};
-const OPTIONS_AFTER_RESTORE: OptionNames = OptionNames {
+/// A restore has made the option stale; see [`Layout::has_stale_evict`].
+const WORDING_AFTER_RESTORE: Wording = Wording {
     evict: "remove spec.resharding.evict and set it again",
-    ..OPTIONS
+    ..WORDING
 };
 
 /// The shards that a cache has.
@@ -242,10 +243,8 @@ impl Pass<'_> {
         if goal != self.wanted_shards && !is_ending {
             self.begin().await?;
         }
-        if let Some(change) = self.state.layout.change
-            && !self.has_outdated_layout()
-        {
-            self.advance_change(change).await?;
+        if self.state.layout.change.is_some() && !self.has_outdated_layout() {
+            self.advance_change().await?;
         }
 
         self.is_busy |= self.state.layout != layout || self.state.layout.change.is_some();
@@ -269,25 +268,6 @@ impl Pass<'_> {
             }
             Err(_) => primaries.remove(&uid),
         };
-    }
-
-    /// Opens a session on the primary of each shard that has one.
-    async fn sessions(&self) -> Vec<Option<AdminSession>> {
-        let mut shards = self.ctx.shards_of(self.cache);
-        shards.splice(..shards.len().min(1), [Some(self.cache.clone())]);
-
-        let open = async |shard: Option<Arc<Cache>>| {
-            let primary = self.ctx.shard_primaries.lock().get(&shard?.uid()?).cloned();
-            let Primary {
-                credentials,
-                id,
-                address,
-            } = primary?;
-            AdminSession::open(&credentials, &address, id, CONNECT_TIMEOUT)
-                .await
-                .ok()
-        };
-        join_all(shards.into_iter().map(open)).await
     }
 
     /// Records the new goal, unless it is refused or must be checked further.
@@ -354,8 +334,8 @@ impl Pass<'_> {
 
     /// Starts the check, once all shards that may have slots have a primary.
     async fn start_admission(&mut self, goal: u16) {
-        let sessions = self.sessions().await;
         let layout = &self.state.layout;
+        let sessions = join_all((0..layout.count()).map(|shard| self.connect(shard))).await;
         let mut shards = (0..).zip(&sessions);
         if shards.any(|(number, session)| session.is_none() && !layout.is_added(number)) {
             return;
@@ -374,7 +354,7 @@ impl Pass<'_> {
             },
             is_changing: layout.change.is_some(),
             supports_standby: false,
-            options: OPTIONS,
+            wording: WORDING,
         };
         let generation = self.cache.metadata.generation;
         self.memory.resharding.checking = Some(tokio::spawn(async move {
@@ -392,91 +372,28 @@ impl Pass<'_> {
         options.is_some_and(|options| options.evict == Some(true))
     }
 
-    /// Asks the planner for the next step, and performs and reports it.
-    async fn advance_change(&mut self, change: Change) -> anyhow::Result<()> {
-        let goal = change.goal;
-        let numbers = 0..self.state.layout.count();
-        let record = resharding::Change {
-            goal,
-            // An option that comes with another number of shards is not meant for this change.
-            may_evict: self.may_evict()
-                && goal == self.wanted_shards
-                && !self.state.layout.has_stale_evict,
-            has_archive: self.cache.spec.backup.is_some(),
-            established: numbers.map(|number| number < change.established).collect(),
-            has_added: change.established >= goal,
-            has_moved: change.moved_ms.is_some(),
-            options: if self.state.layout.has_stale_evict {
-                OPTIONS_AFTER_RESTORE
-            } else {
-                OPTIONS
-            },
-        };
-        let mut sessions = self.sessions().await;
-        let memory = &mut self.memory.resharding;
-        let step = memory.driver.advance(&record, &mut sessions).await?;
+    /// Takes the next step of the recorded change.
+    async fn advance_change(&mut self) -> anyhow::Result<()> {
+        let mut driver = std::mem::take(&mut self.memory.resharding.driver);
+        let advanced = driver.advance(self).await;
+        driver.disconnect();
 
-        if let Some(Some(first)) = memory.driver.statuses.first() {
+        let memory = &mut self.memory.resharding;
+        if let Some(Some(first)) = driver.statuses.first() {
             let before = || slot::layout(self.state.layout.serving()).to_vec();
             let reported = first.map.as_ref().map(|map| map.owners());
             memory.owners = Some(reported.or(memory.owners.take()).unwrap_or_else(before));
         }
-        if step != Step::Finish {
-            let percent = memory.driver.percent_done();
-            let done = percent.map_or(String::new(), |percent| format!("{percent}% done; "));
-            self.doing.get_or_insert(format!(
-                "changing the number of shards to {goal}: {done}{step}"
-            ));
-        }
-        self.perform_resharding_step(step, change).await
+        memory.driver = driver;
+
+        advanced.map(drop)
     }
 
-    async fn perform_resharding_step(
-        &mut self,
-        step: Step,
-        mut change: Change,
-    ) -> anyhow::Result<()> {
-        match step {
-            // The pass creates the shards. This is saved before any slot moves there.
-            Step::Add if self.have_shards_started(change) => change.established = change.goal,
-            Step::Add | Step::Shards(_) => {}
-            Step::Stalled(reason) => self
-                .problems
-                .push(format!("the change of the number of shards has {reason}")),
-            Step::Archive(occasion, _) => {
-                // The request goes to all shards, and one that never had slots may not start.
-                let is_needless =
-                    occasion == Occasion::Removal && change.established <= change.goal;
-                if is_needless || self.is_archived(occasion).await? {
-                    self.memory.resharding.driver.mark_archived(occasion);
-                }
-            }
-            Step::MarkMoved => change.moved_ms = Some(now_ms()),
-            Step::Unlist => self.state.layout.others = change.goal - 1,
-            Step::Delete => {
-                if !self.delete_caches_from(change.goal).await? {
-                    self.memory.resharding.driver.mark_deleted();
-                }
-            }
-            Step::Finish => {
-                self.state.layout.change = None;
-                self.state.layout.changed_ms = Some(now_ms());
-                self.memory.resharding = Memory::default();
-                let text = format!("the number of shards is now {}", change.goal);
-                self.ctx.note(self.cache, reason::RESHARDING, text).await;
-                return Ok(());
-            }
-        }
-        self.state.layout.change = Some(change);
-        Ok(())
-    }
-
-    fn have_shards_started(&self, change: Change) -> bool {
-        // A node that has not restarted since the conversion began cannot read the list of shards.
-        let mut nodes = self.observed.objects.values();
-        let is_restarting = change.established == 1 && nodes.any(|node| node.needs_restart);
-        let statuses = self.memory.resharding.driver.statuses.iter();
-        !is_restarting && statuses.take(change.goal.into()).all(Option::is_some)
+    fn recorded_change(&self) -> anyhow::Result<Change> {
+        self.state
+            .layout
+            .change
+            .context("no change of the shards is recorded")
     }
 
     /// Requests that all shards archive their logs, and returns whether they have done so since the
@@ -560,5 +477,127 @@ impl Pass<'_> {
             }
         }
         Ok(remains)
+    }
+}
+
+// The steps only change the state. The pass saves it, and later passes create the shards' caches.
+impl Platform for Pass<'_> {
+    type Session = AdminSession;
+
+    fn change(&self) -> anyhow::Result<resharding::Change> {
+        let change = self.recorded_change()?;
+        let layout = &self.state.layout;
+
+        // An option that comes with another number of shards is not meant for this change.
+        let is_current = change.goal == self.wanted_shards && !layout.has_stale_evict;
+        Ok(resharding::Change {
+            goal: change.goal,
+            may_evict: self.may_evict() && is_current,
+            has_archive: self.cache.spec.backup.is_some(),
+            established: (0..layout.count())
+                .map(|number| number < change.established)
+                .collect(),
+            has_added: change.established >= change.goal,
+            has_moved: change.moved_ms.is_some(),
+            wording: if layout.has_stale_evict {
+                WORDING_AFTER_RESTORE
+            } else {
+                WORDING
+            },
+        })
+    }
+
+    async fn connect(&self, shard: u16) -> Option<AdminSession> {
+        let uid = match shard {
+            0 => self.cache.uid()?,
+            _ => self
+                .ctx
+                .shards_of(self.cache)
+                .get(usize::from(shard))?
+                .as_ref()?
+                .uid()?,
+        };
+        let Primary {
+            credentials,
+            id,
+            address,
+        } = self.ctx.shard_primaries.lock().get(&uid).cloned()?;
+
+        AdminSession::open(&credentials, &address, id, CONNECT_TIMEOUT)
+            .await
+            .ok()
+    }
+
+    fn show_progress(&mut self, step: &Step, percent: Option<u8>) {
+        if let Step::Stalled(reason) = step {
+            self.problems
+                .push(format!("the change of the number of shards has {reason}"));
+        }
+
+        if let Some(goal) = self.state.layout.goal().filter(|_| *step != Step::Finish) {
+            let done = percent.map_or(String::new(), |percent| format!("{percent}% done; "));
+            let text = format!("changing the number of shards to {goal}: {done}{step}");
+            self.doing.get_or_insert(text);
+        }
+    }
+
+    async fn add_shards(&mut self, statuses: &[Option<Status>]) -> anyhow::Result<()> {
+        let change = self.recorded_change()?;
+
+        // A node that has not restarted since the conversion began cannot read the list of shards.
+        let mut nodes = self.observed.objects.values();
+        let is_restarting = change.established == 1 && nodes.any(|node| node.needs_restart);
+        let have_started = statuses
+            .iter()
+            .take(change.goal.into())
+            .all(Option::is_some);
+
+        if have_started && !is_restarting {
+            self.state.layout.change = Some(Change {
+                established: change.goal,
+                ..change
+            });
+        }
+        Ok(())
+    }
+
+    async fn archive(&mut self, occasion: Occasion, _: &[u16]) -> anyhow::Result<bool> {
+        // The request goes to all shards, and one that never had slots may not start.
+        let change = self.recorded_change()?;
+        let is_needless = occasion == Occasion::Removal && change.established <= change.goal;
+        Ok(is_needless || self.is_archived(occasion).await?)
+    }
+
+    async fn mark_moved(&mut self) -> anyhow::Result<()> {
+        self.state.layout.change = Some(Change {
+            moved_ms: Some(now_ms()),
+            ..self.recorded_change()?
+        });
+        Ok(())
+    }
+
+    async fn unlist_shards(&mut self) -> anyhow::Result<()> {
+        self.state.layout.others = self.recorded_change()?.goal - 1;
+        Ok(())
+    }
+
+    async fn delete_shards(&mut self) -> anyhow::Result<bool> {
+        let remains = self
+            .delete_caches_from(self.recorded_change()?.goal)
+            .await?;
+        Ok(!remains)
+    }
+
+    async fn finish(&mut self) -> anyhow::Result<()> {
+        let text = format!(
+            "the number of shards is now {}",
+            self.recorded_change()?.goal
+        );
+        self.state.layout.change = None;
+        self.state.layout.changed_ms = Some(now_ms());
+        self.memory.resharding = Memory::default();
+
+        self.ctx.note(self.cache, reason::RESHARDING, text).await;
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Performs the steps of [`pontoon_control::restore`] for a cache that has or has had shards. Each
+//! Performs the steps of [`pontoon_reconciler::restore`] for a cache that has or has had shards. Each
 //! shard reads the states of all, and performs its own tasks. Shard 0 performs the other steps.
 //!
 //! Invariants: each step is one write to one shard's state. Stages and verdicts are never taken
@@ -7,17 +7,17 @@
 
 use std::sync::Arc;
 
-use anyhow::anyhow;
 use kube::runtime::reflector::ObjectRef;
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::now_ms;
-use pontoon_backup::shards::coverage::Tear;
+use pontoon_backup::shards::coverage::{Layout, RestoredShard};
 use pontoon_common::time::millis;
-use pontoon_control::restore::{self, Stage, Step, Task, Verdict};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{Origin, Restore, Target};
-use pontoon_kube::names::reason;
+use pontoon_reconciler::restore::{self, Platform, Stage, Task, Verdict};
+use pontoon_reconciler::{EventKind, Reporter};
+
 use pontoon_kube::spec::RestoreInPlace;
 
 use super::{Memory, coverage, is_derived};
@@ -251,89 +251,10 @@ impl Pass<'_> {
         let volume = self.volume();
         load_again_if_due(&mut self.state, &view.joint, &volume);
 
-        match restore::next(&view.observed) {
-            Step::Tasks(tasks) => {
-                let shards = self.all_shards();
-                for (number, task) in tasks {
-                    if number == self.own_number() {
-                        self.perform_restore_task(task, &view.joint).await?;
-                    } else if !is_derived(self.cache)
-                        && let Some(shard) = &shards[usize::from(number)]
-                    {
-                        self.ctx.wake(shard);
-                    }
-                }
-            }
-            _ if is_derived(self.cache) => {}
-            Step::AddShards => self.state.layout.include(view.joint.sources),
-            Step::Check => self.check_loaded_shards(view).await,
-            Step::Reject => {
-                self.record_verdict(Err(anyhow!(view.failure.clone().unwrap_or_default())))
-            }
-            Step::Finish | Step::Abort if view.is_mixed => {}
-            Step::Finish if view.is_starting() => {}
-            Step::Finish => {
-                self.state.joint_restore = None;
-                self.state.slot_check = None;
-                self.state.layout.redistribute(self.wanted_shards);
-            }
-            Step::Abort => self.abort_joint_restore().await?,
-        }
+        restore::advance(&mut Participant { pass: self, view }).await?;
 
         self.save().await?;
         Ok(self.state.cluster != cluster || self.has_outdated_layout())
-    }
-
-    /// Records a verdict, or the earlier time to which the shards must load again.
-    async fn check_loaded_shards(&mut self, view: &View) {
-        let restored = view.states.iter().flatten().take(view.joint.sources.into());
-        let reports = Vec::from_iter(restored.filter_map(|state| state.restore.clone()));
-
-        // A full backup may have no log before it.
-        let source = self
-            .state
-            .restore_part
-            .as_ref()
-            .and_then(|part| part.source.as_ref());
-        let has_log = source.is_some_and(|source| !matches!(source.target, Target::Index(_)));
-        if has_log
-            && view.joint.until_ms.is_none()
-            && let Some(tear) = coverage::decode(&reports).and_then(|shards| Tear::find(&shards))
-            && let Some(joint) = &mut self.state.joint_restore
-        {
-            joint.until_ms = Some(tear.consistent_ms);
-            self.ctx
-                .warn(self.cache, reason::PROBLEM, tear.notice())
-                .await;
-            return;
-        }
-
-        let checked = self.check_slots(&reports).await;
-        self.record_verdict(checked.map(|count| count.unwrap_or(view.joint.sources)));
-    }
-
-    /// Records the number of shards that the restored cache needs, or why the restore has failed.
-    fn record_verdict(&mut self, result: anyhow::Result<u16>) {
-        if let Some(joint) = &mut self.state.joint_restore {
-            let accepted = |&count: &u16| Verdict::Accepted { count };
-            joint.verdict = Some(result.as_ref().map_or(Verdict::Rejected, accepted));
-        }
-        self.state.shard_failure = result.err().map(|error| format!("{error:#}"));
-    }
-
-    /// Ends a failed restore. Resharding removes the added shards, which are beyond its goal.
-    async fn abort_joint_restore(&mut self) -> anyhow::Result<()> {
-        let why = self.state.shard_failure.take().unwrap_or_default();
-        let text = format!("the restore failed, so all shards keep their previous data: {why}");
-        let report = self.state.restore.get_or_insert_default();
-        report.index = None;
-        report.time = None;
-        report.error = Some(why);
-
-        self.state.failed_request = self.state.joint_restore.take().map(|joint| joint.request);
-        self.save().await?;
-        self.warn_of_failure(text).await;
-        Ok(())
     }
 
     async fn perform_restore_task(
@@ -363,7 +284,7 @@ impl Pass<'_> {
                 part.stage = Stage::Loading;
                 self.state.restore_part = Some(part);
                 self.state.stopped = false;
-                return self.replace_cluster(origin, None, true).await;
+                return self.begin_restore(origin, None, true).await;
             }
             Task::Switch | Task::Retire => {
                 // Resharding gives slots to the empty shard, or removes it.
@@ -376,8 +297,7 @@ impl Pass<'_> {
                 part.stage = Stage::Ended;
             }
             Task::Discard => {
-                if let Some(previous) = self.state.previous.take_if(|_| part.is_held()) {
-                    self.state.return_to(previous);
+                if self.state.roll_back_if(|_| part.is_held()) {
                     // A shard that was added for the restore may never have started.
                     self.state.has_served = self.state.nodes.iter().any(NodeRecord::has_data);
                 }
@@ -406,6 +326,124 @@ impl Pass<'_> {
     }
 }
 
+/// One shard's pass, as a participant in a joint restore. The pass saves the state afterwards.
+struct Participant<'a, 'b> {
+    pass: &'a mut Pass<'b>,
+    view: &'a View,
+}
+
+impl Participant<'_, '_> {
+    fn record_verdict(&mut self, verdict: Verdict, failure: Option<String>) {
+        let state = &mut self.pass.state;
+        state.shard_failure = failure;
+        if let Some(joint) = &mut state.joint_restore {
+            joint.verdict = Some(verdict);
+        }
+    }
+}
+
+impl Reporter for Participant<'_, '_> {
+    async fn report(&mut self, kind: EventKind, text: String) {
+        self.pass.report(kind, text).await;
+    }
+}
+
+impl Platform for Participant<'_, '_> {
+    fn observe(&self) -> restore::Observed {
+        self.view.observed.clone()
+    }
+
+    fn is_leader(&self) -> bool {
+        !is_derived(self.pass.cache)
+    }
+
+    async fn add_shards(&mut self, count: u16) -> anyhow::Result<()> {
+        self.pass.state.layout.include(count);
+        Ok(())
+    }
+
+    async fn perform(&mut self, shard: u16, task: Task) -> anyhow::Result<()> {
+        if shard == self.pass.own_number() {
+            return self.pass.perform_restore_task(task, &self.view.joint).await;
+        }
+
+        if self.is_leader()
+            && let Some(Some(other)) = self.pass.all_shards().get(usize::from(shard))
+        {
+            self.pass.ctx.wake(other);
+        }
+        Ok(())
+    }
+
+    fn loaded_shards(&self) -> Option<Vec<RestoredShard>> {
+        let states = self.view.states.iter().flatten();
+        let restored = states.take(self.view.joint.sources.into());
+        coverage::decode(&Vec::from_iter(
+            restored.filter_map(|state| state.restore.clone()),
+        ))
+    }
+
+    async fn load_again(&mut self, until_ms: u64) -> anyhow::Result<bool> {
+        let state = &mut self.pass.state;
+
+        // A full backup may have no log before it.
+        let source = state
+            .restore_part
+            .iter()
+            .find_map(|part| part.source.as_ref());
+        let has_log = source.is_some_and(|source| !matches!(source.target, Target::Index(_)));
+
+        let joint = state.joint_restore.as_mut();
+        let Some(joint) = joint.filter(|joint| has_log && joint.until_ms.is_none()) else {
+            return Ok(false);
+        };
+        joint.until_ms = Some(until_ms);
+        Ok(true)
+    }
+
+    async fn accept(&mut self, Layout { count, .. }: Layout) -> anyhow::Result<()> {
+        self.record_verdict(Verdict::Accepted { count }, None);
+        Ok(())
+    }
+
+    async fn reject(&mut self, cause: Option<anyhow::Error>) -> anyhow::Result<()> {
+        let cause = cause.map(|error| format!("{error:#}"));
+        self.record_verdict(Verdict::Rejected, cause.or(self.view.failure.clone()));
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> anyhow::Result<()> {
+        if !self.view.is_mixed && !self.view.is_starting() {
+            let state = &mut self.pass.state;
+            state.joint_restore = None;
+            state.slot_check = None;
+            state.layout.redistribute(self.pass.wanted_shards);
+        }
+        Ok(())
+    }
+
+    /// Resharding removes the added shards, which are beyond its goal.
+    async fn abort(&mut self) -> anyhow::Result<()> {
+        if self.view.is_mixed {
+            return Ok(());
+        }
+
+        let state = &mut self.pass.state;
+        let why = state.shard_failure.take().unwrap_or_default();
+        let text = format!("the restore failed, so all shards keep their previous data: {why}");
+
+        let report = state.restore.get_or_insert_default();
+        report.index = None;
+        report.time = None;
+        report.error = Some(why);
+        state.failed_request = state.joint_restore.take().map(|joint| joint.request);
+
+        self.pass.save().await?;
+        self.pass.warn_of_failure(text).await;
+        Ok(())
+    }
+}
+
 /// Replaces this shard's loaded cluster, which has never served, with one of an earlier time.
 fn load_again_if_due(state: &mut State, joint: &JointRestore, volume: &Volume) {
     let Some(part) = &mut state.restore_part else {
@@ -420,8 +458,7 @@ fn load_again_if_due(state: &mut State, joint: &JointRestore, volume: &Volume) {
         part.stage = Stage::Loading;
         source.target = Target::Time(until_ms);
 
-        state.start_cluster();
-        state.add_node(false, Origin::Restore(source), volume, None);
+        state.start_from(Origin::Restore(source), volume);
     }
 }
 

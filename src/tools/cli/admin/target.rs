@@ -9,7 +9,6 @@ use anyhow::{Context, anyhow, bail};
 use futures_util::future::join_all;
 
 use pontoon_admin_client::grpc::{self, Client};
-use pontoon_admin_client::region;
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_common::input;
 use pontoon_config as config;
@@ -261,12 +260,6 @@ impl Cluster {
             None => Err(anyhow!("{}", statuses.summary()))
                 .context("this command needs a primary, and none was found"),
         }
-    }
-
-    /// Connects to the primary for requests about a pair of regions.
-    pub(crate) async fn region_client(&self) -> anyhow::Result<region::Client> {
-        let connected = region::Client::connect(&self.credentials, &self.addrs).await;
-        connected.map_err(|error| anyhow!("{error}; see `pontoon dev status`"))
     }
 
     /// Opens an admin session on a node.

@@ -1,7 +1,8 @@
-//! `pontoon cluster delete`: deletes a service by the steps of [`pontoon_control::deletion`].
+//! `pontoon cluster delete`: deletes a service by the steps of [`pontoon_reconciler::deletion`].
 //!
 //! Invariant: a mistake in the flags is found while the service still runs.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -9,7 +10,8 @@ use serde_json::json;
 
 use pontoon_backup::Repository;
 use pontoon_backup::stall::stalled;
-use pontoon_control::deletion::{Action, Attempt, Step, blocked_text};
+use pontoon_reconciler::deletion::{Outcome, Platform, attempt, blocked_text};
+use pontoon_reconciler::{EventKind, Reporter};
 use pontoon_supervisor::shards::{self, SHARDS_MAX, dir_of};
 use pontoon_supervisor::{Cluster, default_dir, deletion, managed, read_spec, replaced};
 use pontoon_term::progress::waited;
@@ -65,25 +67,21 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
 
     let remaining = remaining_shards(&root)?;
     let place = args.place(&root)?;
-    if !args.accept_loss && remaining.iter().any(|(_, is_settled)| !is_settled) {
+    if !args.accept_loss && remaining.values().any(|is_settled| !is_settled) {
         shards::check_not_restoring(&root)?;
         let checked = args.check_store(place.as_ref(), &root).await;
         let advice = "to delete the cluster without its last writes, pass --accept-loss";
         checked.map_err(|error| anyhow!("nothing was deleted: {error:#}; {advice}"))?;
     }
 
-    let mut attempt = Attempt::new(remaining);
-    loop {
-        match attempt.plan(args.accept_loss) {
-            Step::Act(number, action) => {
-                let dir = dir_of(&root, number);
-                let result =
-                    waited("deleting the cluster", act(&dir, action, place.as_ref())).await;
-                attempt.record(number, result)?;
-            }
-            Step::Blocked(cause) => bail!(blocked_text(&cause, "pass --accept-loss")),
-            Step::Done => break,
-        }
+    let mut directories = Directories {
+        root: &root,
+        place: place.as_ref(),
+        accepts_loss: args.accept_loss,
+    };
+    let outcome = waited("deleting the cluster", attempt(&mut directories)).await?;
+    if let Outcome::Blocked(cause) = outcome {
+        bail!(blocked_text(&cause, "pass --accept-loss"));
     }
 
     let mut text = format!("deleted {}", root.display());
@@ -102,13 +100,13 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// The number of each shard that has a directory, and whether it is settled.
-fn remaining_shards(root: &Path) -> anyhow::Result<Vec<(u16, bool)>> {
-    let mut remaining = Vec::new();
+fn remaining_shards(root: &Path) -> anyhow::Result<BTreeMap<u16, bool>> {
+    let mut remaining = BTreeMap::new();
     for number in 0..SHARDS_MAX {
         let dir = dir_of(root, number);
         if Cluster::at(&dir).exists() || deletion::has_started(&dir) {
             deletion::refuse_foreign(&dir)?;
-            remaining.push((number, deletion::is_settled(&dir)));
+            remaining.insert(number, deletion::is_settled(&dir));
         }
     }
     Ok(remaining)
@@ -180,23 +178,47 @@ fn source(place: &ArchiveArgs, dir: &Path) -> SourceArgs {
     }
 }
 
-async fn act(dir: &Path, action: Action, place: Option<&ArchiveArgs>) -> anyhow::Result<()> {
-    match action {
-        Action::Stop => deletion::stop(dir).await,
-        Action::Archive => {
-            let source = source(place.context("no backup store is known")?, dir);
-            tokio::select! {
-                archived = archive(&source, dir) => archived,
-                why = stalled(std::process::id()) => bail!("the archiving {why}"),
-            }
+/// The directories of the service's shards, in which marker files record the progress.
+struct Directories<'a> {
+    root: &'a Path,
+    place: Option<&'a ArchiveArgs>,
+    accepts_loss: bool,
+}
+
+impl Reporter for Directories<'_> {
+    async fn report(&mut self, _: EventKind, text: String) {
+        eprintln!("warning: {text}");
+    }
+}
+
+impl Platform for Directories<'_> {
+    fn shards(&self) -> anyhow::Result<BTreeMap<u16, bool>> {
+        remaining_shards(self.root)
+    }
+
+    fn is_loss_accepted(&self) -> anyhow::Result<bool> {
+        Ok(self.accepts_loss)
+    }
+
+    async fn stop(&mut self, shard: u16) -> anyhow::Result<()> {
+        deletion::stop(&dir_of(self.root, shard)).await
+    }
+
+    async fn archive(&mut self, shard: u16) -> anyhow::Result<()> {
+        let dir = dir_of(self.root, shard);
+        let source = source(self.place.context("no backup store is known")?, &dir);
+        tokio::select! {
+            archived = archive(&source, &dir) => archived,
+            why = stalled(std::process::id()) => bail!("the archiving {why}"),
         }
-        Action::Settle { loss } => {
-            if let Some(text) = loss {
-                eprintln!("warning: {text}");
-            }
-            deletion::settle(dir)
-        }
-        Action::Destroy => deletion::destroy(dir).await,
+    }
+
+    async fn settle(&mut self, shard: u16) -> anyhow::Result<()> {
+        deletion::settle(&dir_of(self.root, shard))
+    }
+
+    async fn destroy(&mut self, shard: u16) -> anyhow::Result<()> {
+        deletion::destroy(&dir_of(self.root, shard)).await
     }
 }
 

@@ -5,7 +5,7 @@
 //! unchanged.
 
 mod pair;
-mod service;
+pub(crate) mod service;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -511,12 +511,14 @@ impl Job {
 
         let unlocked = pontoon_disk_key::unlock(&staging, disk_key.as_ref());
         let _unlocked = unlocked.inspect_err(|_| discard(&staging))?;
-        let result = self.restore(&staging, &node).await.and_then(|restored| {
+        let restore = async {
+            let restored = self.restore(&staging, &node).await?;
             if self.archive.shard.is_none() {
-                service::check_slots([&restored])?;
+                service::check_slots(&restored).await?;
             }
-            Ok(restored)
-        });
+            anyhow::Ok(restored)
+        };
+        let result = restore.await;
         let ((restored, installed, inventory), _) = result.inspect_err(|_| discard(&staging))?;
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {

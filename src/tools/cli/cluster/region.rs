@@ -20,13 +20,13 @@ use pontoon_admin_client::region::{Client, Error as RequestError};
 use pontoon_common::input;
 use pontoon_common::time::stamp;
 use pontoon_proto::RegionStatus;
-use pontoon_supervisor::region::{self, Invitation, last_role};
-use pontoon_supervisor::shards::{self, resize};
+use pontoon_supervisor::region::{self, Invitation, last_role, requests};
+use pontoon_supervisor::shards;
 use pontoon_supervisor::{Cluster, archive_key, managed};
 use pontoon_term::progress::{grouped, waited};
 
 use super::Target;
-use crate::admin::TargetArgs;
+use super::advice::{self, WORDING};
 
 /// How long `status` waits for a primary that may hang.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -125,7 +125,8 @@ fn parse_endpoint(text: &str) -> anyhow::Result<String> {
 async fn connect(dir: &Path) -> anyhow::Result<Client> {
     Cluster::at(dir).spec()?;
     shards::refuse_shard(dir, "--dir")?;
-    TargetArgs::of_dir(dir).open()?.region_client().await
+    let connected = requests::connect(dir).await;
+    connected.map_err(|error| anyhow!("{error}; see `pontoon dev status`"))
 }
 
 /// Adds advice to an error after which the request may have taken effect.
@@ -147,21 +148,18 @@ async fn query(dir: &Path) -> anyhow::Result<RegionStatus> {
     Ok(status)
 }
 
-/// Repeats a request until `deadline`, while the running cluster in `dir` elects a primary.
-async fn through_elections(
-    dir: &Path,
-    deadline: Instant,
-    request: impl AsyncFn() -> anyhow::Result<RegionStatus>,
-) -> anyhow::Result<RegionStatus> {
-    let is_running = || {
-        Cluster::at(dir)
-            .status()
-            .is_ok_and(|s| s.supervisor.is_some())
-    };
+fn is_running(dir: &Path) -> bool {
+    let status = Cluster::at(dir).status();
+    status.is_ok_and(|status| status.supervisor.is_some())
+}
+
+/// Like [`query`], but waits up to `timeout` while the running cluster elects a primary.
+async fn await_status(dir: &Path, timeout: Duration) -> anyhow::Result<RegionStatus> {
+    let deadline = Instant::now() + timeout;
     loop {
-        match request().await {
+        match query(dir).await {
             Err(error)
-                if !error.is::<RequestError>() && Instant::now() < deadline && is_running() => {}
+                if !error.is::<RequestError>() && Instant::now() < deadline && is_running(dir) => {}
             result => return result,
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -236,7 +234,7 @@ pub(crate) async fn check_can_delete(dir: &Path) -> anyhow::Result<()> {
 
 impl Action {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        match self {
+        let result = match self {
             Action::Invite {
                 target,
                 standby,
@@ -245,7 +243,8 @@ impl Action {
             Action::Promote(args) => args.run().await,
             Action::Resync { target, yes } => resync::run(&target, yes).await,
             Action::Detach { target, yes } => detach(&target, yes).await,
-        }
+        };
+        result.map_err(advice::explain)
     }
 }
 
@@ -274,42 +273,20 @@ impl Promote {
         let dir = self.target.dir()?;
         shards::refuse_shard(&dir, "--dir")?;
         let timeout = Duration::from_secs(self.timeout);
-        let querying =
-            through_elections(&dir, Instant::now() + timeout, async || query(&dir).await);
-        let status = waited("waiting for a primary", querying).await?;
+        let status = waited("waiting for a primary", await_status(&dir, timeout)).await?;
         if self.check {
             self.target.print(describe(&status), document(&status));
             return Ok(());
         }
 
-        let mut lock = None;
         if self.force && status.role == "standby" {
             self.confirm(&status)?;
-            let busy =
-                "the service is switching to a new copy or other shards; repeat this shortly";
-            lock = Some(region::try_lock(&dir)?.context(busy)?);
         }
 
-        let deadline = Instant::now() + timeout;
-        let promotion = through_elections(&dir, deadline, async || {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let promoted = connect(&dir).await?.promote(self.force, left).await;
-            promoted.map_err(explain)
-        });
-        let found = waited("waiting for the source to hand over", promotion).await?;
-        drop(lock);
-        end_resharding(&dir, &found)?;
-
-        // An attempt whose reply was lost may have succeeded.
-        let before = if found.role == "standby" {
-            found
-        } else {
-            status
-        };
+        let promotion = requests::promote(&dir, self.force, timeout, || is_running(&dir));
+        let promoted = waited("waiting for the source to hand over", promotion).await;
+        let before = promoted.map_err(explain)?;
         let is_changed = before.role == "standby";
-        if is_changed && let Err(error) = last_role::record_promotion(&dir, &before) {
-            eprintln!("warning: cannot record the new role: {error:#}");
-        }
 
         let text = match (is_changed, self.force) {
             (false, _) => "the service already is the source".into(),
@@ -366,17 +343,6 @@ impl Promote {
     }
 }
 
-/// Records that a change of the shards has ended, if the standby's supervisor has not yet.
-fn end_resharding(dir: &Path, before: &RegionStatus) -> anyhow::Result<()> {
-    let count = shards::count(dir)?;
-    let is_settled = before.role == "standby" && before.settled_shards == u32::from(count);
-    let has_surplus = Cluster::at(shards::dir_of(dir, count)).exists();
-    if is_settled && !has_surplus && resize::goal(dir) == Some(count) {
-        resize::end(dir, None)?;
-    }
-    Ok(())
-}
-
 async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
     let dir = target.dir()?;
     let mut client = connect(&dir).await?;
@@ -416,7 +382,7 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
     if result["standby_unencrypted"] == true {
         text += &format!("\n  warning: {}", plaintext::STATUS_WARNING);
     }
-    let progress = standby::progress(dir);
+    let progress = WORDING.explain(&standby::progress(dir));
     if !progress.is_empty() && result["role"] != "source" {
         text += &format!("\n  copy: {progress}");
         result["copy"] = json!(progress);
@@ -510,8 +476,8 @@ fn describe(status: &RegionStatus) -> String {
     }
 
     let problem = match status.problem.as_str() {
-        "" => "connecting",
-        problem => problem,
+        "" => "connecting".into(),
+        problem => WORDING.explain(problem),
     };
     text += &format!("\n  link down: {problem}");
     if !status.needs_copy && status.current_ms != 0 {
@@ -531,7 +497,7 @@ fn document(status: &RegionStatus) -> Value {
         "generation": status.generation,
         "peer": status.peer,
         "link_up": status.link_up,
-        "problem": status.problem,
+        "problem": WORDING.explain(&status.problem),
         "lag_ms": measured.map(|status| status.lag_ms),
         "lag_bytes": measured.map(|status| status.lag_bytes),
         "current_time_ms": status.current_ms,

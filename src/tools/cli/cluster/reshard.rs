@@ -1,4 +1,4 @@
-//! `pontoon cluster reshard`: performs the steps of [`pontoon_control::resharding`] for a service
+//! `pontoon cluster reshard`: performs the steps of [`pontoon_reconciler::resharding`] for a service
 //! in a directory.
 //!
 //! Invariant: repeating an interrupted command finishes its change.
@@ -13,22 +13,21 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_control::resharding::{self, Change, Driver, OptionNames, Request, SURVEY_TIME, Step};
-use pontoon_net::shard_status::Survey;
+use pontoon_net::shard_status::{Status, Survey};
+use pontoon_reconciler::resharding::{
+    self, Change, Driver, Occasion, Platform, Refusal, Request, SURVEY_TIME, Step,
+};
 use pontoon_supervisor::shards::{self, SHARDS_MAX, resize};
 use pontoon_supervisor::{Cluster, managed};
 use pontoon_term::progress::{bar, reported};
 
 use super::Target;
+use super::advice::WORDING;
 use crate::admin::TargetArgs;
 use crate::backup::destination::Destination;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SURVEY_TIME_MAX: Duration = Duration::from_secs(3600);
-const OPTIONS: OptionNames = OptionNames {
-    evict: "pass --evict",
-    force: "pass --force to convert the service anyway",
-};
 
 /// Change the number of shards of a running service
 ///
@@ -149,25 +148,6 @@ async fn open_session(dir: &Path) -> anyhow::Result<AdminSession> {
     cluster.open_session(&cluster.leader().await?).await
 }
 
-/// Opens a session on the primary of each shard that has none. Returns the shards' directories.
-async fn connect(
-    root: &Path,
-    sessions: &mut Vec<Option<AdminSession>>,
-) -> anyhow::Result<Vec<PathBuf>> {
-    let dirs = shards::dirs(root)?;
-    sessions.resize_with(dirs.len(), || None);
-    let attempts = sessions
-        .iter_mut()
-        .zip(&dirs)
-        .map(|(session, dir)| async move {
-            if session.is_none() {
-                *session = open_session(dir).await.ok();
-            }
-        });
-    join_all(attempts).await;
-    Ok(dirs)
-}
-
 /// Refuses a change that would fail. Before a conversion, returns the survey of the requests.
 async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
     let mut sessions = vec![Some(open_session(root).await.context("shard 0")?)];
@@ -183,9 +163,13 @@ async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
         survey_time: Duration::from_secs(args.observe),
         is_changing: unfinished.is_some(),
         supports_standby: true,
-        options: OPTIONS,
+        wording: WORDING,
     };
-    let doing = match connect(root, &mut sessions).await?.len() {
+    let others = shards::dirs(root)?.split_off(1);
+    let attempts = join_all(others.iter().map(|dir| open_session(dir))).await;
+    sessions.extend(attempts.into_iter().map(Result::ok));
+
+    let doing = match sessions.len() {
         1 => format!("observing the requests for {} s", args.observe),
         _ => "measuring the slots".into(),
     };
@@ -234,15 +218,14 @@ async fn perform_steps(
     let started = Instant::now();
     let mut outcome = Outcome::default();
     let mut driver = Driver::default();
-    let mut sessions = Vec::new();
-    let mut change = Change {
-        goal: args.count,
-        may_evict: args.evict,
-        has_archive: destination.is_some(),
-        established: Vec::new(),
+    let mut service = Service {
+        args,
+        root,
+        destination,
+        doing,
         has_added: false,
         has_moved: false,
-        options: OPTIONS,
+        removed: Vec::new(),
     };
 
     loop {
@@ -251,43 +234,96 @@ async fn perform_steps(
             "the service has stopped, because {}; start it, and repeat this command",
             shards::why_stopped(root)
         );
-        let dirs = connect(root, &mut sessions).await?;
-        let has_formed = |dir: &PathBuf| Cluster::at(dir).spec().is_ok_and(|spec| spec.formed);
-        change.established = dirs.iter().map(has_formed).collect();
 
-        let step = driver.advance(&change, &mut sessions).await;
-        let step =
-            step.map_err(|reason| anyhow!("{reason}; `reshard 1` removes the new shards"))?;
-        let bar = driver.percent_done().map(|percent| bar(percent) + " ");
-        *doing.borrow_mut() = format!("{}{step}", bar.unwrap_or_default());
-
-        match step {
-            Step::Add => {
-                // An interrupted command may have left the directories of removed shards.
-                outcome.removed = resize::retire(root).await?;
-                resize::begin(root, change.goal, false, |_| None)?;
-                change.has_added = true;
-            }
-            Step::Shards(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            Step::Stalled(reason) => bail!(reason),
-            Step::Archive(occasion, numbers) => {
-                let destination = destination.context("the service has no backups")?;
-                destination.archive_shards(root, &numbers).await?;
-                driver.mark_archived(occasion);
-            }
-            Step::MarkMoved => {
+        match driver.advance(&mut service).await {
+            Ok(Step::Shards(_)) => tokio::time::sleep(POLL_INTERVAL).await,
+            Ok(Step::Stalled(reason)) => bail!(reason),
+            Ok(Step::MarkMoved) => {
                 let statuses = driver.statuses.iter().flatten();
                 let pauses = statuses.map(|status| status.longest_freeze_ms);
                 outcome.longest_pause_ms = pauses.max().unwrap_or(0);
                 outcome.moving_time = started.elapsed();
-                change.has_moved = true;
             }
-            Step::Unlist => resize::shrink(root, change.goal)?,
-            Step::Delete => {
-                outcome.removed.extend(resize::retire(root).await?);
-                driver.mark_deleted();
+            Ok(Step::Finish) => break,
+            Ok(_) => {}
+            Err(error) if error.is::<Refusal>() => {
+                bail!("{error}; `reshard 1` removes the new shards")
             }
-            Step::Finish => return resize::end(root, None).map(|()| outcome),
+            Err(error) => return Err(error),
         }
+    }
+
+    outcome.removed = service.removed;
+    Ok(outcome)
+}
+
+/// The service whose shards change. Its `shards.json` records only the goal and the shards, so a
+/// repeated command starts with the first step.
+struct Service<'a> {
+    args: &'a Args,
+    root: &'a Path,
+    destination: Option<&'a Destination>,
+    doing: &'a RefCell<String>,
+    has_added: bool,
+    has_moved: bool,
+    /// The cluster IDs of the removed shards.
+    removed: Vec<String>,
+}
+
+impl Platform for Service<'_> {
+    type Session = AdminSession;
+
+    fn change(&self) -> anyhow::Result<Change> {
+        let has_formed = |dir: &PathBuf| Cluster::at(dir).spec().is_ok_and(|spec| spec.formed);
+        Ok(Change {
+            goal: self.args.count,
+            may_evict: self.args.evict,
+            has_archive: self.destination.is_some(),
+            established: shards::dirs(self.root)?.iter().map(has_formed).collect(),
+            has_added: self.has_added,
+            has_moved: self.has_moved,
+            wording: WORDING,
+        })
+    }
+
+    async fn connect(&self, shard: u16) -> Option<AdminSession> {
+        open_session(&shards::dir_of(self.root, shard)).await.ok()
+    }
+
+    fn show_progress(&mut self, step: &Step, percent: Option<u8>) {
+        let bar = percent.map(|percent| bar(percent) + " ");
+        *self.doing.borrow_mut() = format!("{}{step}", bar.unwrap_or_default());
+    }
+
+    async fn add_shards(&mut self, _: &[Option<Status>]) -> anyhow::Result<()> {
+        // An interrupted command may have left the directories of removed shards.
+        self.delete_shards().await?;
+        resize::begin(self.root, self.args.count, false, |_| None)?;
+        self.has_added = true;
+        Ok(())
+    }
+
+    async fn archive(&mut self, _: Occasion, shards: &[u16]) -> anyhow::Result<bool> {
+        let destination = self.destination.context("the service has no backups")?;
+        destination.archive_shards(self.root, shards).await?;
+        Ok(true)
+    }
+
+    async fn mark_moved(&mut self) -> anyhow::Result<()> {
+        self.has_moved = true;
+        Ok(())
+    }
+
+    async fn unlist_shards(&mut self) -> anyhow::Result<()> {
+        resize::shrink(self.root, self.args.count)
+    }
+
+    async fn delete_shards(&mut self) -> anyhow::Result<bool> {
+        self.removed.extend(resize::retire(self.root).await?);
+        Ok(true)
+    }
+
+    async fn finish(&mut self) -> anyhow::Result<()> {
+        resize::end(self.root, None)
     }
 }

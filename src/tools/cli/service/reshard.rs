@@ -3,8 +3,8 @@
 use reqwest::Method;
 use serde_json::json;
 
-use pontoon_control::resharding::describe_crossing;
 use pontoon_control::shards::SHARDS_MAX;
+use pontoon_reconciler::resharding::describe_crossing;
 
 use super::lookup::ServiceSelector;
 use super::wait::{Goal, Wait};

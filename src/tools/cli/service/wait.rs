@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 use pontoon_control::events::{Details, PROBLEM, Reason};
-use pontoon_control::resharding::STALLED;
+use pontoon_reconciler::resharding::STALLED;
 use pontoon_term::progress::NOTICE_DELAY;
 
 use super::client::{UNREACHABLE, url_encode};

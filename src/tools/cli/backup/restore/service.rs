@@ -1,24 +1,28 @@
-//! Performs the steps of [`pontoon_control::restore`] in cluster directories: those of a new
-//! service, or of a stopped one. There is one job for each shard that has a backup.
+//! Lets [`pontoon_reconciler::restore`] restore into cluster directories: those of a new service,
+//! or of a stopped one. There is one job for each shard that has a backup.
 //!
-//! Invariant: an interrupted restore is repeated from its start. If it has replaced only some
-//! shards, the service does not start until then.
+//! Invariant: a restore that is interrupted before its verdict leaves the service's data as it was.
+//! After the verdict, the next start finishes the restore before any node runs.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
 
 use pontoon_backup::chain;
 use pontoon_backup::rules::{Report, SavedRules};
-use pontoon_backup::shards::coverage::{self, Layout, RestoredShard, Tear};
+use pontoon_backup::shards::coverage::{self, Layout, RestoredShard};
 use pontoon_backup::target::Target;
 use pontoon_common::time::stamp;
-use pontoon_control::restore::{self, Observed, Stage, Step, Task, Verdict};
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_node::stopped::StoppedNode;
+use pontoon_reconciler::restore::{self, Observed, Platform, Stage, Task, Verdict};
+use pontoon_reconciler::{EventKind, Reporter};
 use pontoon_supervisor::encryption;
 use pontoon_supervisor::shards::{self, resize};
-use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
+use pontoon_supervisor::{
+    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, managed, replaced,
+};
 
 use super::super::shards::Printout;
 use super::super::{discard, rules};
@@ -37,16 +41,31 @@ struct Shard {
     /// Holds the directory's lock until the shard has ended.
     cluster: Option<ClusterDir>,
     stage: Stage,
+    switch: Option<Switch>,
     loaded: Option<Loaded>,
 }
 
 /// A restored node that is ready to replace the nodes of its cluster.
-struct Loaded {
+#[derive(Clone, Serialize, Deserialize)]
+struct Switch {
     node: NodeSpec,
     cluster_id: String,
+}
+
+/// What this process has found while it loaded a shard.
+struct Loaded {
     restored: NodeRestored,
     /// See [`Outcome::is_unchanged`].
     is_unchanged: Option<bool>,
+}
+
+/// An accepted restore, as the service's directory records it until all shards have switched.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    count: u16,
+    goal: Option<u16>,
+    /// The restored node of each shard that has a backup, by number.
+    switches: Vec<Switch>,
 }
 
 struct Restore<'a> {
@@ -56,6 +75,11 @@ struct Restore<'a> {
     /// The ports that a console has assigned to the shards.
     ports: &'a [u16],
     shards: Vec<Shard>,
+    /// The service's shards before the restore or, once that is accepted, after it.
+    layout: Layout,
+    verdict: Option<Verdict>,
+    failure: Option<anyhow::Error>,
+    has_loaded_again: bool,
     outcomes: Vec<Outcome>,
 }
 
@@ -65,6 +89,7 @@ impl Shard {
             dir,
             cluster: Some(cluster),
             stage: Stage::Pending,
+            switch: None,
             loaded: None,
         }
     }
@@ -98,17 +123,11 @@ pub(super) async fn create(
 
     let clusters = shards::open(root, Some(count), overrides)?;
     if count > 1 {
-        shards::begin_restore(root)?;
+        shards::begin_restore(root, b"")?;
     }
     let held = shards::dirs(root)?.into_iter().zip(clusters);
-    let restore = Restore {
-        jobs,
-        root,
-        scope: Scope::NewService,
-        ports: &[],
-        shards: held.map(Shard::new).collect(),
-        outcomes: Vec::new(),
-    };
+    let held = held.map(Shard::new).collect();
+    let restore = Restore::new(jobs, root, Scope::NewService, &[], held)?;
     restore.run().await.inspect_err(|_| discard(root))
 }
 
@@ -144,15 +163,41 @@ pub(super) async fn replace(
     let pair = pair::of_service(root, keeps_first_shard).await?;
     jobs.iter_mut().for_each(|job| job.pair.clone_from(&pair));
 
-    let restore = Restore {
-        jobs,
-        root,
-        scope,
-        ports,
-        shards: held,
-        outcomes: Vec::new(),
+    // This restore deletes what an interrupted one has loaded, which then cannot be finished.
+    if shards::unfinished_restore(root).is_some() {
+        shards::begin_restore(root, b"")?;
+    }
+    Restore::new(jobs, root, scope, ports, held)?.run().await
+}
+
+/// Finishes a restore of the stopped service in `root` that was interrupted after its verdict. A
+/// console repeats such a restore instead, because it must record the result.
+pub(crate) async fn resume(root: &Path) -> anyhow::Result<()> {
+    let read = || serde_json::from_slice::<Record>(&shards::unfinished_restore(root)?).ok();
+    if read().is_none() || managed::refuse(root, "").is_err() {
+        return Ok(());
+    }
+
+    // The restore may still be running, so its record counts only once the directories are held.
+    let held = shards::dirs(root)?.into_iter().map(|dir| Shard::hold(&dir));
+    let mut held = held.collect::<anyhow::Result<Vec<_>>>()?;
+    let Some(Record {
+        count,
+        goal,
+        switches,
+    }) = read()
+    else {
+        return Ok(());
     };
-    restore.run().await
+    for (shard, switch) in held.iter_mut().zip(switches) {
+        shard.switch = Some(switch);
+    }
+
+    eprintln!("backup: finishing the restore that was interrupted");
+    let mut restore = Restore::new(&mut [], root, Scope::AllShards, &[], held)?;
+    restore.layout = Layout { count, goal };
+    restore.verdict = Some(Verdict::Accepted { count });
+    restore.run().await.map(drop)
 }
 
 /// Restores in place again, after the archives have grown since the `first` restore.
@@ -176,83 +221,41 @@ pub(super) async fn repeat(
     Ok(outcomes)
 }
 
-impl Restore<'_> {
-    async fn run(mut self) -> anyhow::Result<Vec<Outcome>> {
-        let mut layout = Layout {
-            count: shards::count(self.root)?,
-            goal: resize::goal(self.root),
-        };
-        let mut verdict = None;
-        let mut result: anyhow::Result<()> = Ok(());
+impl<'a> Restore<'a> {
+    fn new(
+        jobs: &'a mut [Job],
+        root: &'a Path,
+        scope: Scope,
+        ports: &'a [u16],
+        shards: Vec<Shard>,
+    ) -> anyhow::Result<Restore<'a>> {
+        Ok(Restore {
+            jobs,
+            root,
+            scope,
+            ports,
+            shards,
+            layout: Layout {
+                count: shards::count(root)?,
+                goal: resize::goal(root),
+            },
+            verdict: None,
+            failure: None,
+            has_loaded_again: false,
+            outcomes: Vec::new(),
+        })
+    }
 
+    async fn run(mut self) -> anyhow::Result<Vec<Outcome>> {
         loop {
-            let observed = Observed {
-                sources: self.jobs.len().try_into()?,
-                stages: self.shards.iter().map(|shard| shard.stage).collect(),
-                has_failed: result.is_err(),
-                verdict,
-            };
-            match restore::next(&observed) {
-                Step::AddShards => result = self.add_shards(observed.sources).await,
-                Step::Tasks(tasks) if verdict.is_some() => self.perform(&tasks).await?,
-                Step::Tasks(tasks) => result = self.perform(&tasks).await,
-                Step::Check => {
-                    let reloaded = self.avoid_torn_transactions().await;
-                    result = reloaded.and_then(|()| self.check()).map(|restored| {
-                        layout = restored;
-                        verdict = Some(Verdict::Accepted {
-                            count: layout.count,
-                        });
-                    });
-                }
-                Step::Reject => verdict = Some(Verdict::Rejected),
-                Step::Finish => return self.finish(&layout).await.map(|()| self.outcomes),
-                Step::Abort => {
-                    let removed = self.remove_added_shards(&layout).await;
-                    return result.and(removed).map(|()| Vec::new());
-                }
+            match restore::advance(&mut self).await {
+                Ok(None) => {}
+                Ok(Some(_)) => return self.failure.map_or(Ok(self.outcomes), Err),
+                // Before the verdict, any error rolls the restore back.
+                Err(error) if self.verdict.is_none() => self.failure = Some(error),
+                Err(error) => return Err(self.failure.unwrap_or(error)),
             }
         }
-    }
-
-    async fn add_shards(&mut self, count: u16) -> anyhow::Result<()> {
-        // An interrupted restore may have left the directories of removed shards.
-        resize::retire(self.root).await?;
-        let port_of = |number: u16| self.ports.get(usize::from(number)).copied();
-        resize::begin(self.root, count, !self.ports.is_empty(), port_of)?;
-
-        for dir in shards::dirs(self.root)?.split_off(self.shards.len()) {
-            self.shards.push(Shard::hold(&dir)?);
-        }
-        Ok(())
-    }
-
-    async fn remove_added_shards(&self, before: &Layout) -> anyhow::Result<()> {
-        if self.jobs.len() <= usize::from(before.count) {
-            return Ok(());
-        }
-
-        resize::shrink(self.root, before.count)?;
-        resize::retire(self.root).await?;
-        match before.goal {
-            Some(goal) => resize::begin(self.root, goal, false, |_| None),
-            None => resize::end(self.root, None),
-        }
-    }
-
-    async fn perform(&mut self, tasks: &[(u16, Task)]) -> anyhow::Result<()> {
-        for &(number, task) in tasks {
-            let at = usize::from(number);
-            let stage = match task {
-                Task::Prepare => self.prepare(at).await.map(|()| Stage::Prepared),
-                Task::Load => self.load(at).await.map(|()| Stage::Loaded),
-                Task::Switch | Task::Retire | Task::Discard => {
-                    self.end(at, task).map(|()| Stage::Ended)
-                }
-            };
-            self.shards[at].stage = stage?;
-        }
-        Ok(())
     }
 
     async fn prepare(&mut self, at: usize) -> anyhow::Result<()> {
@@ -271,98 +274,57 @@ impl Restore<'_> {
     async fn load(&mut self, at: usize) -> anyhow::Result<()> {
         let shard = &mut self.shards[at];
         if let Some((job, cluster)) = self.jobs.get_mut(at).zip(shard.cluster.as_mut()) {
-            shard.loaded = Some(match self.scope {
+            let (switch, loaded) = match self.scope {
                 Scope::NewService => load_first_node(job, cluster).await?,
                 Scope::AllShards | Scope::OneShard => load_further_node(job, cluster).await?,
-            });
+            };
+            shard.switch = Some(switch);
+            shard.loaded = Some(loaded);
         }
         Ok(())
     }
 
-    /// Loads the shards again, up to an earlier time, if they have only a part of a transaction.
-    async fn avoid_torn_transactions(&mut self) -> anyhow::Result<()> {
+    fn restored(&self) -> impl Iterator<Item = &NodeRestored> {
         let loaded = self.shards.iter().filter_map(|shard| shard.loaded.as_ref());
-        let loaded = Vec::from_iter(loaded.map(|loaded| &loaded.restored));
-        let summaries = Vec::from_iter(loaded.iter().copied().map(summary));
-        let Some(tear) = Tear::find(&summaries).filter(|_| self.scope != Scope::OneShard) else {
-            return Ok(());
-        };
-
-        let target = Target::Time(tear.consistent_ms);
-        let later = (0..loaded.len()).filter(|at| summaries[*at].time_ms > tear.consistent_ms);
-        let later = Vec::from_iter(later);
-        let can_go_back = later.iter().all(|at| {
-            let ((_, _, inventory), _) = loaded[*at];
-            chain::choose(inventory, target).is_ok()
-        });
-        if !can_go_back {
-            return Ok(());
-        }
-
-        eprintln!("warning: {}", tear.notice());
-        for at in later {
-            let shard = &mut self.shards[at];
-            if let Some((cluster, loaded)) = shard.cluster.as_ref().zip(shard.loaded.take()) {
-                let dir = cluster.node_dir(loaded.node.id);
-                match self.scope {
-                    Scope::NewService => remove_leftovers(&dir.join("data"))?,
-                    Scope::AllShards | Scope::OneShard => discard(&dir),
-                }
-            }
-
-            // A repeated restore may find longer archives, so the job keeps its target.
-            let requested = std::mem::replace(&mut self.jobs[at].request.target, target);
-            self.load(at).await?;
-            self.jobs[at].request.target = requested;
-        }
-        Ok(())
+        loaded.map(|loaded| &loaded.restored)
     }
 
     /// Whether the restore decides which shards the service has.
     fn sets_layout(&self) -> bool {
         match self.scope {
             Scope::NewService => true,
-            Scope::AllShards => self.shards.len() > 1 || shards::has_had_shards(self.root),
+            Scope::AllShards => {
+                self.shards.len() > 1
+                    || shards::has_had_shards(self.root)
+                    || shards::unfinished_restore(self.root).is_some()
+            }
             Scope::OneShard => false,
         }
     }
 
-    fn check(&self) -> anyhow::Result<Layout> {
-        let loaded = Vec::from_iter(self.shards.iter().filter_map(|s| s.loaded.as_ref()));
-        let layout = if self.scope == Scope::OneShard {
-            let count = shards::count(self.root)?;
-            warn_if_outdated(&loaded[0].restored, count);
-            eprintln!("warning: {}", coverage::SINGLE_SHARD_WARNING);
-            Layout { count, goal: None }
-        } else {
-            check_slots(loaded.iter().map(|shard| &shard.restored))?
-        };
-
-        if self.sets_layout() {
-            shards::begin_restore(self.root)?;
-        }
-        Ok(layout)
-    }
-
+    /// Makes a shard follow the verdict, and releases its directory.
     fn end(&mut self, at: usize, task: Task) -> anyhow::Result<()> {
         let shard = &mut self.shards[at];
-        let Some((cluster, loaded)) = shard.cluster.take().zip(shard.loaded.take()) else {
+        let Some((cluster, switch)) = shard.cluster.take().zip(shard.switch.take()) else {
             return Ok(());
         };
         if task != Task::Switch {
-            discard(&cluster.node_dir(loaded.node.id));
+            discard(&cluster.node_dir(switch.node.id));
             return Ok(());
         }
 
-        let mut replaced = None;
-        if self.scope != Scope::NewService {
-            replaced = Some(cluster.spec.cluster_id.clone());
-            cluster.become_restored(loaded.node, &loaded.cluster_id)?;
+        // A new service has loaded its own node, and a resumed restore may have switched already.
+        let replaced = Some(cluster.spec.cluster_id.clone()).filter(|id| *id != switch.cluster_id);
+        if replaced.is_some() {
+            cluster.become_restored(switch.node, &switch.cluster_id)?;
         }
+        let Some(loaded) = shard.loaded.take() else {
+            return Ok(());
+        };
 
         let ((restored, installed, inventory), _) = loaded.restored;
         let saved = SavedRules::installed(
-            &loaded.cluster_id,
+            &switch.cluster_id,
             restored.term,
             restored.index,
             &installed,
@@ -381,16 +343,142 @@ impl Restore<'_> {
         });
         Ok(())
     }
+}
 
-    async fn finish(&self, layout: &Layout) -> anyhow::Result<()> {
+/// Prints the warnings of a restore.
+struct Warnings;
+
+impl Reporter for Warnings {
+    async fn report(&mut self, _: EventKind, text: String) {
+        eprintln!("warning: {text}");
+    }
+}
+
+impl Reporter for Restore<'_> {
+    async fn report(&mut self, kind: EventKind, text: String) {
+        Warnings.report(kind, text).await;
+    }
+}
+
+impl Platform for Restore<'_> {
+    fn observe(&self) -> Observed {
+        Observed {
+            sources: self.jobs.len().try_into().unwrap_or(u16::MAX),
+            stages: self.shards.iter().map(|shard| shard.stage).collect(),
+            has_failed: self.failure.is_some(),
+            verdict: self.verdict,
+        }
+    }
+
+    async fn add_shards(&mut self, count: u16) -> anyhow::Result<()> {
+        // An interrupted restore may have left the directories of removed shards.
+        resize::retire(self.root).await?;
+        let port_of = |number: u16| self.ports.get(usize::from(number)).copied();
+        resize::begin(self.root, count, !self.ports.is_empty(), port_of)?;
+
+        for dir in shards::dirs(self.root)?.split_off(self.shards.len()) {
+            self.shards.push(Shard::hold(&dir)?);
+        }
+        Ok(())
+    }
+
+    async fn perform(&mut self, shard: u16, task: Task) -> anyhow::Result<()> {
+        let at = usize::from(shard);
+        self.shards[at].stage = match task {
+            Task::Prepare => self.prepare(at).await.map(|()| Stage::Prepared)?,
+            Task::Load => self.load(at).await.map(|()| Stage::Loaded)?,
+            Task::Switch | Task::Retire | Task::Discard => {
+                self.end(at, task).map(|()| Stage::Ended)?
+            }
+        };
+        Ok(())
+    }
+
+    fn loaded_shards(&self) -> Option<Vec<RestoredShard>> {
+        (self.scope != Scope::OneShard).then(|| self.restored().map(summary).collect())
+    }
+
+    async fn load_again(&mut self, until_ms: u64) -> anyhow::Result<bool> {
+        let target = Target::Time(until_ms);
+        let mut later = Vec::new();
+        for (at, ((point, _, inventory), _)) in self.restored().enumerate() {
+            if point.time_ms <= until_ms {
+                continue;
+            }
+            if chain::choose(inventory, target).is_err() {
+                return Ok(false);
+            }
+            later.push(at);
+        }
+        if std::mem::replace(&mut self.has_loaded_again, true) {
+            return Ok(false);
+        }
+
+        for at in later {
+            let shard = &mut self.shards[at];
+            if let Some((cluster, switch)) = shard.cluster.as_ref().zip(shard.switch.take()) {
+                let dir = cluster.node_dir(switch.node.id);
+                match self.scope {
+                    Scope::NewService => remove_leftovers(&dir.join("data"))?,
+                    Scope::AllShards | Scope::OneShard => discard(&dir),
+                }
+            }
+
+            // A repeated restore may find longer archives, so the job keeps its target.
+            let requested = std::mem::replace(&mut self.jobs[at].request.target, target);
+            self.load(at).await?;
+            self.jobs[at].request.target = requested;
+        }
+        Ok(true)
+    }
+
+    async fn accept(&mut self, layout: Layout) -> anyhow::Result<()> {
+        if let Some(only) = self
+            .restored()
+            .next()
+            .filter(|_| self.scope == Scope::OneShard)
+        {
+            warn_if_outdated(only, self.layout.count);
+            eprintln!("warning: {}", coverage::SINGLE_SHARD_WARNING);
+        }
+
+        if self.sets_layout() {
+            let switches = self.shards.iter().filter_map(|shard| shard.switch.clone());
+            let record = Record {
+                count: layout.count,
+                goal: layout.goal,
+                switches: switches.collect(),
+            };
+            shards::begin_restore(self.root, &serde_json::to_vec(&record)?)?;
+        }
+
+        self.verdict = Some(Verdict::Accepted {
+            count: layout.count,
+        });
+        self.layout = layout;
+        Ok(())
+    }
+
+    async fn reject(&mut self, cause: Option<anyhow::Error>) -> anyhow::Result<()> {
+        self.failure = self.failure.take().or(cause);
+        self.verdict = Some(Verdict::Rejected);
+
+        // A write of the record may have failed after it took effect, and the data is deleted next.
+        if shards::unfinished_restore(self.root).is_some_and(|record| !record.is_empty()) {
+            shards::begin_restore(self.root, b"")?;
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> anyhow::Result<()> {
         if !self.sets_layout() {
             return Ok(());
         }
 
-        resize::shrink(self.root, layout.count)?;
+        resize::shrink(self.root, self.layout.count)?;
         resize::retire(self.root).await?;
-        resize::end(self.root, layout.goal)?;
-        if let Some(goal) = layout.goal {
+        resize::end(self.root, self.layout.goal)?;
+        if let Some(goal) = self.layout.goal {
             eprintln!(
                 "warning: the service was being changed to {goal} shards at that time; start it, and \
                  finish with `pontoon cluster reshard {goal} --dir {}`",
@@ -399,22 +487,26 @@ impl Restore<'_> {
         }
         shards::end_restore(self.root)
     }
+
+    async fn abort(&mut self) -> anyhow::Result<()> {
+        if self.jobs.len() <= usize::from(self.layout.count) {
+            return Ok(());
+        }
+
+        resize::shrink(self.root, self.layout.count)?;
+        resize::retire(self.root).await?;
+        match self.layout.goal {
+            Some(goal) => resize::begin(self.root, goal, false, |_| None),
+            None => resize::end(self.root, None),
+        }
+    }
 }
 
-/// Returns the layout of a service whose shards, by number, are the `restored` ones.
-pub(super) fn check_slots<'a>(
-    restored: impl IntoIterator<Item = &'a NodeRestored>,
-) -> anyhow::Result<Layout> {
-    let shards = Vec::from_iter(restored.into_iter().map(summary));
-    let layout = coverage::check(&shards)?;
-
-    if let Some(warning) = coverage::stale_copy_warning(&shards) {
-        eprintln!("warning: {warning}");
-    }
-    if let Some(tear) = Tear::find(&shards) {
-        eprintln!("warning: {}", tear.warning());
-    }
-    Ok(layout)
+/// Fails unless the `restored` node has all slots, and so can run as a service without shards.
+pub(super) async fn check_slots(restored: &NodeRestored) -> anyhow::Result<()> {
+    restore::check_slots(&mut Warnings, &[summary(restored)])
+        .await
+        .map(drop)
 }
 
 fn summary(((point, ..), slots): &NodeRestored) -> RestoredShard {
@@ -470,7 +562,7 @@ async fn current_rules(
     Ok(found.into_iter().max_by_key(SavedRules::position))
 }
 
-async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<Loaded> {
+async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<(Switch, Loaded)> {
     let node = cluster.spec.nodes.first().cloned();
     let node = node.context("the cluster directory lists no node")?;
     // After an interrupted restore, the node then counts as having lost its disk, instead of
@@ -479,15 +571,17 @@ async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<
 
     let cluster_id = cluster.spec.cluster_id.clone();
     let restored = job.restore_supervised(cluster, &node, &cluster_id).await?;
-    Ok(Loaded {
-        node,
-        cluster_id,
+    let loaded = Loaded {
         restored,
         is_unchanged: None,
-    })
+    };
+    Ok((Switch { node, cluster_id }, loaded))
 }
 
-async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::Result<Loaded> {
+async fn load_further_node(
+    job: &mut Job,
+    cluster: &mut ClusterDir,
+) -> anyhow::Result<(Switch, Loaded)> {
     let is_newest = job.request.target == Target::Newest;
     let is_own = job.archive.repository.service() == cluster.spec.cluster_id;
     if is_newest && is_own {
@@ -505,12 +599,11 @@ async fn load_further_node(job: &mut Job, cluster: &mut ClusterDir) -> anyhow::R
     let is_same = is_newest
         .then(|| tokio::task::block_in_place(has_same_data))
         .flatten();
-    Ok(Loaded {
-        is_unchanged: is_same,
-        node,
-        cluster_id,
+    let loaded = Loaded {
         restored,
-    })
+        is_unchanged: is_same,
+    };
+    Ok((Switch { node, cluster_id }, loaded))
 }
 
 /// Whether a restored node has the same data as the nodes that it replaces, judging by the disks on

@@ -186,8 +186,8 @@ fn check_memory(source: &RegionCopyHeader, memory_mib: u64) -> anyhow::Result<()
     let data_mib = source.data_bytes >> 20;
     if data_mib > memory_mib * MAXMEMORY_PERCENT / 100 {
         bail!(
-            "the source's {data_mib} MiB of data do not fit in --memory {memory_mib}; start the \
-             standby with --memory {source_mib}"
+            "the source's {data_mib} MiB of data do not fit in the standby's {memory_mib} MiB; add \
+             memory until the standby has {source_mib} MiB"
         );
     }
     tracing::warn!(

@@ -46,7 +46,7 @@ impl Rebuild {
         .flatten();
         let peer = peers.find(|peer| !peer.is_empty()).with_context(|| {
             format!(
-                "the other region's endpoint is unknown; set `peer` in {}",
+                "the other region's endpoint is unknown; change the peer endpoint in {}",
                 region::link_path(root).display()
             )
         })?;
@@ -148,7 +148,7 @@ fn check_roles(last: Option<&LastRole>, theirs: &RegionHello) -> anyhow::Result<
     if matches!(theirs.role(), RegionRole::Standby | RegionRole::HandedOver) {
         bail!(
             "the other region is a standby, so it gives no copy; repair or restore this service. To \
-             keep that region's data instead, first run `pontoon dev promote --force` on that region"
+             keep that region's data instead, first force the promotion of that region"
         );
     }
     if last.is_some_and(|last| last.is_writable && last.generation >= theirs.generation) {

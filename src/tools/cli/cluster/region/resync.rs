@@ -2,23 +2,19 @@
 //! A stopped service is copied by this process.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
 use pontoon_admin_client::region::REQUEST_TIMEOUT;
 use pontoon_proto::RegionStatus;
+use pontoon_supervisor::region::requests;
 use pontoon_supervisor::region::{self, resync};
 use pontoon_supervisor::{Cluster, hold, read_spec, replaced, shards};
 use pontoon_term::progress::{reported, waited};
 
 use super::rebuild::{Rebuild, describe_kept};
-use super::{POLL_INTERVAL, Target, connect, describe, document, explain, query, standby};
-use crate::admin::TargetArgs;
-
-/// How long an election may take, before the nodes are stopped for the copy.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+use super::{POLL_INTERVAL, Target, describe, document, explain, query, standby};
 
 pub(super) async fn run(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
     let dir = target.dir()?;
@@ -38,11 +34,9 @@ pub(super) async fn run(target: &Target, is_confirmed: bool) -> anyhow::Result<(
 
     resync::clear_failure(&dir)?;
     if cluster.is_locked() {
-        if waited("waiting for a primary", has_primaries(&dir)).await? {
-            connect(&dir).await?.resync().await.map_err(explain)?;
-        } else {
-            resync::request(&dir, "").await?;
-        }
+        let requested = waited("waiting for a primary", requests::resync(&dir, "")).await;
+        requested.map_err(explain)?;
+
         let following = follows_again(&dir, &old_id);
         let status = reported("resync", || standby::progress(&dir), following).await?;
         target.print(describe(&status), document(&status));
@@ -61,21 +55,6 @@ pub(super) async fn run(target: &Target, is_confirmed: bool) -> anyhow::Result<(
         eprintln!("warning: {}", describe_kept(&old_nodes));
     }
     Ok(())
-}
-
-/// Whether every shard of the service in `root` has a primary, or soon gets one.
-async fn has_primaries(root: &Path) -> anyhow::Result<bool> {
-    let deadline = Instant::now() + ELECTION_TIMEOUT;
-    for dir in shards::dirs(root)? {
-        let connect = async || TargetArgs::of_dir(&dir).open()?.region_client().await;
-        while connect().await.is_err() {
-            if Instant::now() >= deadline {
-                return Ok(false);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-    Ok(true)
 }
 
 /// Waits until the service in `dir` has replaced the cluster `old_id`, and follows its source.

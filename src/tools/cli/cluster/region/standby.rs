@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 
 use pontoon_common::transfer::Meter;
 use pontoon_proto::{RegionRole, RegionStatus};
+use pontoon_reconciler::pair;
 use pontoon_region::connector::LinkFile;
 use pontoon_region::restored::ask;
 use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE, last_role, resync};
@@ -119,7 +120,7 @@ pub(crate) async fn take_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     let copying = ServiceCopy::build(&cluster.dir, &status, &meter);
     let copying = with_progress(&cluster.dir, &meter, copying);
     let built = reported("standby", || meter.describe(), copying).await;
-    let context = "cannot copy the source's data; repeat this command to try again";
+    let context = "cannot copy the source's data";
     built.context(context)?.install(cluster).await
 }
 
@@ -217,28 +218,40 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
         return follow_shards(dir, &status).await.map(|()| None);
     }
 
-    if status.superseded {
-        set_progress(dir, "archiving the data that will be replaced");
-        let archived = archive_unreplicated(dir).await;
+    pair::prepare_copy(&mut Standby { root: dir }, &status).await
+}
+
+/// The running service whose nodes have asked for a new copy.
+struct Standby<'a> {
+    root: &'a Path,
+}
+
+impl pair::Platform for Standby<'_> {
+    type Copy = ReadyCopy;
+
+    async fn save_own_writes(&mut self) -> anyhow::Result<bool> {
+        set_progress(self.root, "archiving the data that will be replaced");
+        let archived = archive_unreplicated(self.root).await;
         archived.context("cannot archive the data that would be replaced")?;
+        Ok(true)
     }
 
-    tracing::info!("taking a new copy from the other region");
-    let meter = Meter::default();
-    let copying = ServiceCopy::build(dir, &status, &meter);
-    let copy = with_progress(dir, &meter, copying).await?;
+    async fn load_copy(&mut self, status: &RegionStatus) -> anyhow::Result<ReadyCopy> {
+        tracing::info!("taking a new copy from the other region");
+        let meter = Meter::default();
+        let copying = ServiceCopy::build(self.root, status, &meter);
+        let copy = with_progress(self.root, &meter, copying).await?;
 
-    // A forced promotion during the copy has made the old data the one to keep.
-    let lock = region::try_lock(dir)?.context("the service is being promoted")?;
-    let now = query(dir).await?;
-    let is_unchanged = now.needs_copy
-        && now.generation == status.generation
-        && now.superseded == status.superseded;
-    let built = Stage::Built {
-        copy: Box::new(copy),
-        _lock: lock,
-    };
-    Ok(is_unchanged.then_some(ReadyCopy(built)))
+        let lock = region::try_lock(self.root)?.context("the service is being promoted")?;
+        Ok(ReadyCopy(Stage::Built {
+            copy: Box::new(copy),
+            _lock: lock,
+        }))
+    }
+
+    async fn status(&mut self) -> anyhow::Result<RegionStatus> {
+        query(self.root).await
+    }
 }
 
 /// Stops the writes of a service that has lost its record of the pair, if the other region is the

@@ -1,8 +1,6 @@
 //! The resharding planner: a pure function from a controller's record of a change, and the reports
 //! of the shards, to the next step. The shards move the slots themselves.
 //!
-//! A controller asks [`admit`], records the change, and performs the steps from a [`Driver`].
-//!
 //! Invariants:
 //!
 //! - Every step can be repeated, so a controller that has lost its memory continues.
@@ -12,8 +10,6 @@
 //! - Slots move to a shard only once a standby region follows it, and a shard is removed only once
 //!   that standby has applied the last map.
 
-mod admission;
-mod driver;
 #[cfg(test)]
 mod tests;
 
@@ -22,10 +18,8 @@ use std::fmt;
 use pontoon_net::shard_status::{MapSummary, Stage, Standby, Status};
 use pontoon_resp::slot;
 
-pub use self::admission::{
-    OptionNames, Refusal, Request, SURVEY_TIME, admit, describe_crossing, describe_survey,
-};
-pub use self::driver::Driver;
+use super::admission;
+use crate::Wording;
 
 /// How the description of a stalled change starts.
 pub const STALLED: &str = "stopped: the data does not fit";
@@ -43,7 +37,7 @@ pub struct Change {
     pub has_added: bool,
     /// [`Step::MarkMoved`] is complete.
     pub has_moved: bool,
-    pub options: OptionNames,
+    pub wording: Wording,
 }
 
 /// The steps of a change, in their usual order.
@@ -51,7 +45,7 @@ pub struct Change {
 pub enum Step {
     /// Create the shards that the goal needs, and list them in the directory of all nodes.
     Add,
-    /// The [`Driver`] performs this step.
+    /// A step that needs only the admin ports of the shards.
     Shards(ShardStep),
     /// Archive the logs of these shards in this order, after a full backup if one has none.
     Archive(Occasion, Vec<u16>),
@@ -90,14 +84,14 @@ pub enum Occasion {
 
 /// The completed steps that no record shows. They are repeated after a crash.
 #[derive(Debug, Default)]
-struct Completed {
-    has_sent_goal: bool,
+pub(super) struct Completed {
+    pub has_sent_goal: bool,
     /// Shard 0 has accepted a goal of 1 without creating a map. A restored shard reports no map
     /// either, but accepts no goal until it has one.
-    needs_no_map: bool,
-    archived: Option<Occasion>,
-    has_drained: bool,
-    has_deleted: bool,
+    pub needs_no_map: bool,
+    pub archived: Option<Occasion>,
+    pub has_drained: bool,
+    pub has_deleted: bool,
 }
 
 impl fmt::Display for Step {
@@ -120,11 +114,11 @@ impl fmt::Display for Step {
 }
 
 /// All that the planner knows.
-struct Observed<'a> {
-    change: &'a Change,
-    completed: &'a Completed,
+pub(super) struct Observed<'a> {
+    pub change: &'a Change,
+    pub completed: &'a Completed,
     /// The report of each shard that has a primary.
-    statuses: &'a [Option<Status>],
+    pub statuses: &'a [Option<Status>],
 }
 
 fn wait(text: String) -> Step {
@@ -132,7 +126,7 @@ fn wait(text: String) -> Step {
 }
 
 impl Observed<'_> {
-    fn next_step(&self) -> Step {
+    pub(super) fn next_step(&self) -> Step {
         if self.change.has_moved {
             return self.end();
         }
@@ -197,7 +191,7 @@ impl Observed<'_> {
             return Step::Stalled(format!(
                 "{STALLED}, because {stall}; to continue, {}; to go back, choose the previous \
                  number of shards",
-                self.change.options.advice(status)
+                admission::advise_on_room(self.change.wording, status)
             ));
         }
 
@@ -294,9 +288,9 @@ impl Observed<'_> {
     /// Waits until the standby region is ready, if there is one.
     fn wait_for_standby(&self, is_ready: impl Fn(Standby) -> bool) -> Option<Step> {
         let standby = self.status(0)?.standby?;
-        (!standby.awaits_copy && !is_ready(standby)).then(|| {
-            wait("waiting for the standby region; if it is gone, run `pontoon dev detach`".into())
-        })
+        let text = "waiting for the standby region; if it is gone, detach it";
+        (!standby.awaits_copy && !is_ready(standby))
+            .then(|| wait(self.change.wording.explain(text)))
     }
 
     fn wait_for(&self, number: u16) -> Step {

@@ -1,7 +1,5 @@
 //! Single decisions of the resharding planner.
 
-mod crashes;
-
 use super::*;
 
 fn change(count: usize, goal: u16) -> Change {
@@ -12,9 +10,9 @@ fn change(count: usize, goal: u16) -> Change {
         established: vec![true; count],
         has_added: true,
         has_moved: false,
-        options: OptionNames {
+        wording: Wording {
             evict: "pass --evict",
-            force: "pass --force",
+            ..Wording::default()
         },
     }
 }

@@ -12,18 +12,12 @@ use pontoon_net::shard_status::{FILL_PERCENT_MAX, Size, Status, Survey};
 use pontoon_resp::slot;
 
 use super::newest_map;
+use crate::Wording;
 
 /// How long requests are observed before a conversion, by default.
 pub const SURVEY_TIME: Duration = Duration::from_secs(10);
 /// The share of its limit from which a cache counts as evicting, in percent.
 const FULL_PERCENT: u64 = 98;
-
-/// How a controller's messages advise its options, such as "pass --evict".
-#[derive(Debug, Clone, Copy, Default)]
-pub struct OptionNames {
-    pub evict: &'static str,
-    pub force: &'static str,
-}
 
 /// A change that a user has asked for.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +31,7 @@ pub struct Request {
     pub is_changing: bool,
     /// The controller can give shards to a service that has a standby region.
     pub supports_standby: bool,
-    pub options: OptionNames,
+    pub wording: Wording,
 }
 
 /// Why a service cannot have the requested number of shards.
@@ -89,7 +83,7 @@ pub async fn admit(
     Err(Refusal::Requests(format!(
         "{}; change those requests, or {}",
         describe_survey(&survey, request.survey_time),
-        request.options.force
+        request.wording.force_conversion
     )))
 }
 
@@ -135,8 +129,8 @@ async fn check_data(
     }
     if is_change && statuses[0].standby.is_some() && !request.supports_standby {
         return Err(Refusal::State(
-            "the service is paired with another region, which cannot follow shards; run `pontoon \
-             dev detach` first"
+            "the service is paired with another region, which cannot follow shards; detach it \
+             first"
                 .into(),
         ));
     }
@@ -161,7 +155,7 @@ async fn check_data(
     // A full cache must be able to grow, and to go back.
     let starts_shrink = wanted < map.goal && slot::misplaced(&map.owners(), map.goal) == 0;
     let percent = if starts_shrink { FILL_PERCENT_MAX } else { 100 };
-    check_parts(statuses, &parts, percent, request.options)
+    check_parts(statuses, &parts, percent, request.wording)
 }
 
 /// Estimates the parts on release 0.4.0. All keys of a removed shard may go to any other.
@@ -181,7 +175,7 @@ fn check_parts(
     statuses: &[Status],
     parts: &[Vec<Size>],
     percent: u64,
-    options: OptionNames,
+    wording: Wording,
 ) -> Result<(), Refusal> {
     for number in 0..parts[0].len() {
         let total: Size = parts.iter().map(|of_shard| of_shard[number]).sum();
@@ -197,7 +191,7 @@ fn check_parts(
             let fix = if statuses.iter().any(is_old) {
                 "this is the worst case; upgrade all nodes, so that they measure their slots".into()
             } else {
-                options.advice(target)
+                advise_on_room(wording, target)
             };
             return Err(Refusal::State(format!(
                 "the data would not fit: shard {number} {shortage}; {fix}"
@@ -220,14 +214,12 @@ pub(super) fn grows_full_cache(statuses: &[Option<Status>], wanted: u16) -> bool
     is_growth && statuses.iter().flatten().any(is_evicting)
 }
 
-impl OptionNames {
-    /// What a user can do about data that does not fit.
-    pub(super) fn advice(self, status: &Status) -> String {
-        if status.evicts_all_keys {
-            format!("delete keys, choose a larger plan, or {}", self.evict)
-        } else {
-            "delete keys or choose a larger plan (eviction needs an allkeys policy)".into()
-        }
+/// What a user can do about data that does not fit in the shard with this `status`.
+pub(super) fn advise_on_room(wording: Wording, status: &Status) -> String {
+    if status.evicts_all_keys {
+        format!("delete keys, choose a larger plan, or {}", wording.evict)
+    } else {
+        "delete keys or choose a larger plan (eviction needs an allkeys policy)".into()
     }
 }
 
@@ -254,7 +246,7 @@ mod tests {
             &vec![status; 3],
             &parts,
             FILL_PERCENT_MAX,
-            OptionNames::default(),
+            Wording::default(),
         )
         .map_err(|refusal| refusal.to_string())
     }
