@@ -26,11 +26,11 @@ use pontoon_common::clock::Clock;
 use pontoon_common::input::{self, Moment, Zone};
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
-use pontoon_term::table;
 use pontoon_term::{ExitStatus, Output, print};
 
 use self::shards::Printout;
 use crate::admin::TargetArgs;
+use crate::columns::{Column, table_of};
 
 /// Create, verify and restore encrypted backups
 ///
@@ -459,29 +459,24 @@ async fn verify(args: VerifyArgs) -> anyhow::Result<()> {
 }
 
 fn describe_manifests(repository: &Repository, manifests: &[Manifest]) -> Printout {
-    let row = |m: &Manifest| {
-        let kind = match m.part.kind {
-            Kind::Base => "full",
-            Kind::Log => "log",
-        };
-        vec![
-            m.number.to_string(),
-            kind.into(),
-            m.part.first.index.to_string(),
-            m.part.last.index.to_string(),
-            stamp(m.part.last_time_ms),
-            m.part.len.to_string(),
-        ]
+    let kind = |m: &Manifest| match m.part.kind {
+        Kind::Base => "full".to_string(),
+        Kind::Log => "log".to_string(),
     };
-    let head = ["manifest", "kind", "first", "last", "time", "bytes"];
-    let mut rows = vec![head.map(String::from).to_vec()];
-    rows.extend(manifests.iter().map(row));
+    let columns: &[Column<'_, Manifest>] = &[
+        ("manifest", &|m| m.number.to_string()),
+        ("kind", &kind),
+        ("first", &|m| m.part.first.index.to_string()),
+        ("last", &|m| m.part.last.index.to_string()),
+        ("time", &|m| stamp(m.part.last_time_ms)),
+        ("bytes", &|m| m.part.len.to_string()),
+    ];
 
     let service = repository.service();
     Printout {
         text: match manifests {
             [] => format!("no new backups of {service}"),
-            _ => format!("service {service}\n{}", table(&rows)),
+            _ => format!("service {service}\n{}", table_of(manifests, columns)),
         },
         json: json!({"service": service, "manifests": manifests}),
     }
@@ -504,9 +499,8 @@ fn discard(dir: &Path) {
     }
 }
 
-fn create_master_key(file: &Path) -> anyhow::Result<()> {
-    let key: [u8; 32] = rand::random();
-    secret::write(file, &hex::encode(key)).with_context(|| file.display().to_string())
+pub(super) fn create_master_key(file: &Path) -> anyhow::Result<()> {
+    secret::write(file, &MasterKey::generate()).with_context(|| file.display().to_string())
 }
 
 fn read_master_key(file: &Path) -> anyhow::Result<MasterKey> {

@@ -19,7 +19,7 @@ use clap::error::ErrorKind;
 
 use pontoon_backup::scratch::{self, MEMORY};
 use pontoon_common::telemetry;
-use pontoon_common::{fs, lock_file, secret};
+use pontoon_common::{fs, lock_file};
 use pontoon_console_backups::{Archives, MASTER_KEY};
 use pontoon_console_controller::integrations::NotIncluded;
 use pontoon_console_controller::{Console, ConsoleConfig, Integrations, acme, auth, dns};
@@ -32,7 +32,7 @@ use pontoon_net::tls::files::{self, Pair};
 use pontoon_supervisor::{DiskKey, Endpoint, certs};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
-use super::backup::parse_store;
+use super::backup::{create_master_key, parse_store};
 use super::certs::parse_name;
 use super::cluster::EndpointArgs;
 use super::disk_key::DiskKeyArgs;
@@ -384,8 +384,7 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
         None => {
             let path = dir.join(MASTER_KEY);
             if !fs::exists(&path)? {
-                secret::write(&path, &hex::encode(rand::random::<[u8; 32]>()))
-                    .with_context(|| path.display().to_string())?;
+                create_master_key(&path)?;
                 tracing::warn!(
                     "created the master key {}; copy it to a safe place, as no backup can be read \
                      without it",
@@ -479,8 +478,8 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
         let proxy_options = args.https.proxy_options()?;
         let public_url = proxy_options.public_url().cloned();
         console.set_proxy(proxy_options)?;
-        args.destinations
-            .apply(&console.events.webhooks, public_url.as_ref())?;
+        let destinations = args.destinations.addresses()?;
+        console.events.webhooks.allow_destinations(destinations);
         if let Some(sso) = args.sso.open(integrations, public_url.as_ref())? {
             console.enable_sso(sso)?;
         }

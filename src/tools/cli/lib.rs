@@ -15,6 +15,7 @@ mod backup;
 mod certs;
 mod client_certificate;
 mod cluster;
+mod columns;
 mod completion;
 mod console;
 mod dev;

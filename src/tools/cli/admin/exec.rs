@@ -59,10 +59,7 @@ pub(super) async fn command(
         words.push(text.with_context(|| format!("--last-from {}", path.display()))?);
     }
 
-    let node = match command.node {
-        Some(id) => cluster.node(id).await?,
-        None => cluster.leader().await?,
-    };
+    let node = cluster.node_or_leader(command.node).await?;
     let mut session = cluster.open_session(&node).await?;
 
     // After REPLICAOF NO ONE, any of the source's changes that the service failed to apply are lost

@@ -9,12 +9,12 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use pontoon_control::colocation::sharing;
-use pontoon_proto::{DigestRequest, Empty, Member};
-use pontoon_term::table;
+use pontoon_proto::{DigestReply, DigestRequest, Empty, LogStatusReply, Member};
 use pontoon_term::{ExitStatus, Output, print};
 
 use super::modes::Modes;
 use super::target::{Cluster, ClusterStatus, Node};
+use crate::columns::{Column, table_of};
 
 /// Selects a node; each command has its own default.
 #[derive(Debug, clap::Args)]
@@ -32,16 +32,34 @@ pub(super) struct Digest {
     rounds: u32,
 }
 
-fn row<const N: usize>(cells: [&dyn ToString; N]) -> Vec<String> {
-    cells.iter().map(|c| c.to_string()).collect()
-}
+fn status_table(statuses: &ClusterStatus) -> String {
+    let role = |node: &Node| match node.status.role.as_str() {
+        "primary" if !node.status.serving => "primary (not serving)".to_string(),
+        role => role.to_string(),
+    };
+    let leader = |node: &Node| match node.status.leader {
+        0 => "-".to_string(),
+        id => id.to_string(),
+    };
 
-fn id_or_dash(id: u64) -> String {
-    if id == 0 {
-        "-".to_string()
-    } else {
-        id.to_string()
-    }
+    let columns: &[Column<'_, Node>] = &[
+        ("node", &|n| n.status.id.to_string()),
+        ("role", &role),
+        ("state", &|n| n.status.state.clone()),
+        ("term", &|n| n.status.term.to_string()),
+        ("leader", &leader),
+        ("last", &|n| n.status.last_log.to_string()),
+        ("committed", &|n| n.status.committed.to_string()),
+        ("applied", &|n| n.status.applied.to_string()),
+        ("durable", &|n| n.status.durable.to_string()),
+        ("purged", &|n| n.status.purged.to_string()),
+        ("log", &|n| HumanBytes(n.status.log_bytes).to_string()),
+        ("keys", &|n| n.status.keys.to_string()),
+        ("memory", &|n| HumanBytes(n.status.used_memory).to_string()),
+        ("up", &|n| format!("{} s", n.status.uptime_s)),
+        ("address", &|n| n.addr.clone()),
+    ];
+    table_of(statuses.nodes.values(), columns)
 }
 
 /// Converts a node's status to JSON.
@@ -105,10 +123,7 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
         bail!("{}", statuses.summary());
     }
 
-    let has_primary = statuses
-        .nodes
-        .values()
-        .any(|node| node.status.role == "primary" && node.status.serving);
+    let has_primary = statuses.serving_primary().is_some();
     // A lagging node reports an older cluster version, so take the highest.
     let cluster_version = statuses.nodes.values().map(|node| node.status.vocabulary);
     let cluster_version = cluster_version.fold(1, u32::max);
@@ -121,50 +136,7 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
     print(
         output,
         || {
-            let mut rows = vec![row([
-                &"node",
-                &"role",
-                &"state",
-                &"term",
-                &"leader",
-                &"last",
-                &"committed",
-                &"applied",
-                &"durable",
-                &"purged",
-                &"log",
-                &"keys",
-                &"memory",
-                &"up",
-                &"address",
-            ])];
-            for node in statuses.nodes.values() {
-                let s = &node.status;
-                let role = if s.role == "primary" && !s.serving {
-                    "primary (not serving)"
-                } else {
-                    &s.role
-                };
-                rows.push(row([
-                    &s.id,
-                    &role,
-                    &s.state,
-                    &s.term,
-                    &id_or_dash(s.leader),
-                    &s.last_log,
-                    &s.committed,
-                    &s.applied,
-                    &s.durable,
-                    &s.purged,
-                    &HumanBytes(s.log_bytes),
-                    &s.keys,
-                    &HumanBytes(s.used_memory),
-                    &format!("{} s", s.uptime_s),
-                    &node.addr,
-                ]));
-            }
-
-            let mut text = table(&rows);
+            let mut text = status_table(&statuses);
             let known = statuses.nodes.values().map(|node| &node.status);
             let known =
                 known.map(|s| format!("node {} supports {}", s.id, s.vocabulary_known.max(1)));
@@ -214,35 +186,21 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
 pub(super) async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
     let leader = cluster.leader().await?;
     let last = leader.status.last_log;
+    let columns: &[Column<'_, Member>] = &[
+        ("node", &|m| m.id.to_string()),
+        ("role", &|m| m.role.clone()),
+        ("voter", &|m| yes_no(m.voter).into()),
+        ("matched", &|m| m.matched.to_string()),
+        ("behind", &|m| last.saturating_sub(m.matched).to_string()),
+        ("reachable", &|m| yes_no(m.reachable).into()),
+        ("peer", &|m| m.peer_addr.clone()),
+        ("clients", &|m| m.client_addr.clone()),
+        ("announced", &|m| m.announced.clone()),
+    ];
+
     print(
         output,
-        || {
-            let mut rows = vec![row([
-                &"node",
-                &"role",
-                &"voter",
-                &"matched",
-                &"behind",
-                &"reachable",
-                &"peer",
-                &"clients",
-                &"announced",
-            ])];
-            for m in &leader.status.members {
-                rows.push(row([
-                    &m.id,
-                    &m.role,
-                    &yes_no(m.voter),
-                    &m.matched,
-                    &last.saturating_sub(m.matched),
-                    &yes_no(m.reachable),
-                    &m.peer_addr,
-                    &m.client_addr,
-                    &m.announced,
-                ]));
-            }
-            table(&rows)
-        },
+        || table_of(&leader.status.members, columns),
         || {
             json!({
                 "leader": leader.status.id, "term": leader.status.term, "last_log": last,
@@ -314,43 +272,12 @@ pub(super) async fn digest(
 
         let highest = replies.iter().map(|(_, r)| r.applied).max().unwrap_or(0);
         if replies.iter().all(|(_, r)| r.applied == highest) {
-            let same = replies.windows(2).all(|w| w[0].1.digest == w[1].1.digest);
-            print(
-                output,
-                || {
-                    let mut rows = vec![row([&"node", &"applied", &"keys", &"digest"])];
-                    rows.extend(
-                        replies
-                            .iter()
-                            .map(|(id, r)| row([id, &r.applied, &r.keys, &r.digest])),
-                    );
-                    format!(
-                        "{}\n{}",
-                        table(&rows),
-                        if same {
-                            "all digests match"
-                        } else {
-                            "DIGESTS DIFFER"
-                        }
-                    )
-                },
-                || {
-                    json!({ "same": same, "applied": highest, "nodes": replies.iter().map(|(id, r)| {
-                        json!({ "id": id, "applied": r.applied, "keys": r.keys, "digest": r.digest })
-                    }).collect::<Vec<_>>() })
-                },
-            );
-            return Ok(ExitStatus::yes_if(same));
+            return Ok(print_digests(&replies, highest, output));
         }
 
-        eprintln!(
-            "round {round}: nodes replied at different log indexes ({}); retrying",
-            replies
-                .iter()
-                .map(|(id, r)| format!("{id}@{}", r.applied))
-                .collect::<Vec<_>>()
-                .join(" ")
-        );
+        let position = |(id, reply): &(u64, DigestReply)| format!("{id}@{}", reply.applied);
+        let positions = replies.iter().map(position).collect::<Vec<_>>().join(" ");
+        eprintln!("round {round}: nodes replied at different log indexes ({positions}); retrying");
         at = highest;
     }
 
@@ -361,17 +288,39 @@ pub(super) async fn digest(
     )
 }
 
+/// Prints the digests that the nodes have at the log index `applied`, and whether they match.
+fn print_digests(replies: &[(u64, DigestReply)], applied: u64, output: Output) -> ExitStatus {
+    let same = replies.windows(2).all(|w| w[0].1.digest == w[1].1.digest);
+    let verdict = if same {
+        "all digests match"
+    } else {
+        "DIGESTS DIFFER"
+    };
+    let columns: &[Column<'_, (u64, DigestReply)>] = &[
+        ("node", &|(id, _)| id.to_string()),
+        ("applied", &|(_, r)| r.applied.to_string()),
+        ("keys", &|(_, r)| r.keys.to_string()),
+        ("digest", &|(_, r)| r.digest.clone()),
+    ];
+    let nodes = replies.iter().map(
+        |(id, r)| json!({ "id": id, "applied": r.applied, "keys": r.keys, "digest": r.digest }),
+    );
+
+    print(
+        output,
+        || format!("{}\n{verdict}", table_of(replies, columns)),
+        || json!({ "same": same, "applied": applied, "nodes": nodes.collect::<Vec<_>>() }),
+    );
+    ExitStatus::yes_if(same)
+}
+
 /// Creates a snapshot on the selected node, or on the primary.
 pub(super) async fn snapshot(
     cluster: &Cluster,
     selection: &NodeSelection,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
-    let mut node = match selection.node {
-        Some(id) => cluster.node(id).await?,
-        None => cluster.leader().await?,
-    };
-
+    let mut node = cluster.node_or_leader(selection.node).await?;
     let id = node.status.id;
     let reply = cluster
         .call_within(
@@ -438,39 +387,24 @@ pub(super) async fn log(
         logs.push((id, reply));
     }
 
+    let columns: &[Column<'_, (u64, LogStatusReply)>] = &[
+        ("node", &|(id, _)| id.to_string()),
+        ("first", &|(_, log)| log.first.to_string()),
+        ("last", &|(_, log)| log.last.to_string()),
+        ("purged", &|(_, log)| log.purged.to_string()),
+        ("in store", &|(_, log)| log.durable_in_store.to_string()),
+        ("segments", &|(_, log)| log.segments.to_string()),
+        ("size", &|(_, log)| HumanBytes(log.bytes).to_string()),
+        ("syncs", &|(_, log)| log.syncs.to_string()),
+        ("sync p50", &|(_, log)| format!("{} us", log.sync_p50_us)),
+        ("sync p99", &|(_, log)| format!("{} us", log.sync_p99_us)),
+    ];
+
     print(
         output,
+        || table_of(&logs, columns),
         || {
-            let mut rows = vec![row([
-                &"node",
-                &"first",
-                &"last",
-                &"purged",
-                &"in store",
-                &"segments",
-                &"size",
-                &"syncs",
-                &"sync p50",
-                &"sync p99",
-            ])];
-            rows.extend(logs.iter().map(|(id, l)| {
-                row([
-                    id,
-                    &l.first,
-                    &l.last,
-                    &l.purged,
-                    &l.durable_in_store,
-                    &l.segments,
-                    &HumanBytes(l.bytes),
-                    &l.syncs,
-                    &format!("{} us", l.sync_p50_us),
-                    &format!("{} us", l.sync_p99_us),
-                ])
-            }));
-            table(&rows)
-        },
-        || {
-            let node = |(id, l): &(u64, pontoon_proto::LogStatusReply)| {
+            let node = |(id, l): &(u64, LogStatusReply)| {
                 json!({
                     "id": id, "first": l.first, "last": l.last, "purged": l.purged, "bytes": l.bytes,
                     "segments": l.segments, "syncs": l.syncs, "sync_p50_us": l.sync_p50_us,

@@ -11,10 +11,12 @@ use serde_json::json;
 use pontoon_admin_client::grpc::LAG_MAX;
 use pontoon_admin_client::grpc::snapshot_progress;
 use pontoon_config as config;
-use pontoon_proto::{AddRequest, ChangeReply, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
+use pontoon_proto::{
+    AddRequest, ChangeReply, Empty, Member, NodeRequest, PromoteRequest, ReplaceRequest,
+};
 use pontoon_term::{ExitStatus, Output, print};
 
-use super::target::{Cluster, Node};
+use super::target::Cluster;
 
 /// A node to add. It must already be running, with an empty disk.
 #[derive(Debug, Clone, clap::Args)]
@@ -115,6 +117,15 @@ pub(super) struct Replace {
 /// switchover, which needs an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Awaits the primary's reply to a change, for at least [`CHANGE_TIMEOUT`].
+async fn await_change<T>(
+    cluster: &Cluster,
+    request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> anyhow::Result<T> {
+    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
+    cluster.call_within(timeout, request).await
+}
+
 fn print_change(output: Output, summary: &str, reply: &ChangeReply) -> ExitStatus {
     let text = if reply.text.is_empty() {
         summary
@@ -138,22 +149,13 @@ pub(super) async fn add(
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
     let request = node.request()?;
-    let summary = format!("node {} added as a learner", request.id);
-    let reply = request_add(cluster, &mut cluster.leader().await?, request).await?;
-    Ok(print_change(output, &summary, &reply))
-}
-
-async fn request_add(
-    cluster: &Cluster,
-    leader: &mut Node,
-    request: AddRequest,
-) -> anyhow::Result<ChangeReply> {
     let id = request.id;
-    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
-    cluster
-        .call_within(timeout, leader.client.add_learner(request))
-        .await
-        .with_context(|| format!("cannot add node {id}"))
+    let mut leader = cluster.leader().await?;
+    let reply = await_change(cluster, leader.client.add_learner(request)).await;
+    let reply = reply.with_context(|| format!("cannot add node {id}"))?;
+
+    let summary = format!("node {id} added as a learner");
+    Ok(print_change(output, &summary, &reply))
 }
 
 pub(super) async fn promote(
@@ -161,29 +163,14 @@ pub(super) async fn promote(
     args: &Promote,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
-    let reply =
-        request_promote(cluster, &mut cluster.leader().await?, args.id, args.lag_max).await?;
-    Ok(print_change(
-        output,
-        &format!("node {} promoted to voter", args.id),
-        &reply,
-    ))
-}
+    let Promote { id, lag_max } = *args;
+    let request = PromoteRequest { id, lag_max };
+    let mut leader = cluster.leader().await?;
+    let reply = await_change(cluster, leader.client.promote(request)).await;
+    let reply = reply.with_context(|| format!("cannot promote node {id}"))?;
 
-async fn request_promote(
-    cluster: &Cluster,
-    leader: &mut Node,
-    id: u64,
-    lag_max: u64,
-) -> anyhow::Result<ChangeReply> {
-    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
-    cluster
-        .call_within(
-            timeout,
-            leader.client.promote(PromoteRequest { id, lag_max }),
-        )
-        .await
-        .with_context(|| format!("cannot promote node {id}"))
+    let summary = format!("node {id} promoted to voter");
+    Ok(print_change(output, &summary, &reply))
 }
 
 pub(super) async fn remove(
@@ -191,20 +178,10 @@ pub(super) async fn remove(
     id: u64,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
-    let reply = request_remove(cluster, &mut cluster.leader().await?, id).await?;
+    let mut leader = cluster.leader().await?;
+    let reply = await_change(cluster, leader.client.remove(NodeRequest { id })).await;
+    let reply = reply.with_context(|| format!("cannot remove node {id}"))?;
     Ok(print_change(output, &format!("node {id} removed"), &reply))
-}
-
-async fn request_remove(
-    cluster: &Cluster,
-    leader: &mut Node,
-    id: u64,
-) -> anyhow::Result<ChangeReply> {
-    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
-    cluster
-        .call_within(timeout, leader.client.remove(NodeRequest { id }))
-        .await
-        .with_context(|| format!("cannot remove node {id}"))
 }
 
 pub(super) async fn transfer(
@@ -214,30 +191,17 @@ pub(super) async fn transfer(
 ) -> anyhow::Result<ExitStatus> {
     let mut leader = cluster.leader().await?;
     let current = leader.status.id;
-    let to = match args.to {
-        Some(id) => id,
-        None => {
-            let others = leader
-                .status
-                .members
-                .iter()
-                .filter(|m| m.voter && m.id != current && m.role != "witness");
-            match others.max_by_key(|m| m.matched) {
-                Some(member) => member.id,
-                None => {
-                    bail!("cannot switch over: node {current} is the only voter that holds data")
-                }
-            }
-        }
+    let can_lead = |m: &&Member| m.voter && m.id != current && m.role != "witness";
+    let standbys = leader.status.members.iter().filter(can_lead);
+    let furthest = standbys.max_by_key(|m| m.matched).map(|m| m.id);
+    let Some(to) = args.to.or(furthest) else {
+        bail!("cannot switch over: node {current} is the only voter that holds data");
     };
     ensure!(to != current, "node {current} is already the primary");
 
     let request = pontoon_proto::transfer_request(to, args.to.is_some());
-    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
-    let reply = cluster
-        .call_within(timeout, leader.client.transfer(request))
-        .await
-        .with_context(|| format!("switchover to node {to} failed"))?;
+    let reply = await_change(cluster, leader.client.transfer(request)).await;
+    let reply = reply.with_context(|| format!("switchover to node {to} failed"))?;
 
     // Earlier releases leave `reply.leader` at 0. They return an error unless node `to` was
     // elected, so their success implies that `to` is the leader.

@@ -37,8 +37,7 @@ impl Modes {
         cluster: &Cluster,
         statuses: &ClusterStatus,
     ) -> anyhow::Result<Modes> {
-        let mut nodes = statuses.nodes.values();
-        let Some(primary) = nodes.find(|n| n.status.role == "primary" && n.status.serving) else {
+        let Some(primary) = statuses.serving_primary() else {
             return Ok(Modes::default());
         };
 

@@ -268,6 +268,14 @@ impl Cluster {
         Ok(AdminSession::open(&self.credentials, &node.addr, id, self.timeout).await?)
     }
 
+    /// Finds the node with this id, or the leader if no id is given.
+    pub(crate) async fn node_or_leader(&self, id: Option<u64>) -> anyhow::Result<Node> {
+        match id {
+            Some(id) => self.node(id).await,
+            None => self.leader().await,
+        }
+    }
+
     /// Finds the node with this id.
     pub(crate) async fn node(&self, id: u64) -> anyhow::Result<Node> {
         let mut statuses = self.query_all().await;
@@ -284,6 +292,12 @@ impl Cluster {
 }
 
 impl ClusterStatus {
+    /// The primary, if it is serving clients.
+    pub(crate) fn serving_primary(&self) -> Option<&Node> {
+        let mut nodes = self.nodes.values();
+        nodes.find(|node| node.status.role == "primary" && node.status.serving)
+    }
+
     /// Summarizes the state of every node in one line.
     pub(crate) fn summary(&self) -> String {
         let reported = self.nodes.iter().map(|(id, n)| {

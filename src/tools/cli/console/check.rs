@@ -51,9 +51,9 @@ pub(super) fn all(args: &Args, integrations: &Integrations) -> anyhow::Result<()
 pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Result<()> {
     ensure_no_cluster(&args.dir)?;
     pontoon_supervisor::refuse_copies(&args.dir.join("services"))?;
-    with_flag("--dir", preflight::directory(&args.dir))?;
+    preflight::directory(&args.dir).context("--dir")?;
     if let Some(path) = &args.log_file {
-        with_flag("--log-file", preflight::log_file(path))?;
+        preflight::log_file(path).context("--log-file")?;
     }
 
     let scratch = args.scratch.as_deref().unwrap_or(super::MEMORY.as_ref());
@@ -62,10 +62,10 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
         "--scratch {} is not a directory; choose one in memory or on an encrypted disk",
         scratch.display()
     );
-    with_flag("--scratch", preflight::directory(scratch))?;
+    preflight::directory(scratch).context("--scratch")?;
 
     for (flag, addr) in listeners(args) {
-        with_flag(flag, preflight::listen_address(addr))?;
+        preflight::listen_address(addr).context(flag)?;
     }
     ensure!(
         !args
@@ -90,7 +90,7 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
 
     let proxy = args.https.proxy_options()?;
     args.sso.open(integrations, proxy.public_url())?;
-    args.destinations.check(proxy.public_url())?;
+    args.destinations.addresses()?;
     if let Some(pair) = args.https.pair() {
         check::pair(&pair).context("--tls-cert and --tls-key")?;
     }
@@ -152,10 +152,10 @@ pub(super) fn advisable(args: &Args) -> anyhow::Result<()> {
         key.checked(&args.dir)?;
     }
     if let Some(ip) = args.bind {
-        with_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
+        preflight::listen_address(SocketAddr::new(ip, 0)).context("--bind")?;
     }
     if let Some(store) = args.backup_store.as_ref().filter(|s| !s.contains("://")) {
-        with_flag("--backup-store", preflight::directory(Path::new(store)))?;
+        preflight::directory(Path::new(store)).context("--backup-store")?;
     }
     if let Endpoint::External(cert) = Endpoint::from(args.endpoint.clone()) {
         check::validity(&cert.cert).context("--service-cert")?;
@@ -164,7 +164,7 @@ pub(super) fn advisable(args: &Args) -> anyhow::Result<()> {
     if let Some(acme) = args.acme.options(args.zone.as_ref())?
         && acme.zone.as_ref().is_none_or(|z| !acme.host.ends_with(z))
     {
-        with_flag("--acme-http", preflight::listen_address(acme.http))?;
+        preflight::listen_address(acme.http).context("--acme-http")?;
     }
     args.https.check_certificate()
 }
@@ -190,10 +190,6 @@ fn directory_contents(args: &Args) -> anyhow::Result<()> {
 fn listeners(args: &Args) -> impl Iterator<Item = (&'static str, SocketAddr)> {
     let dns = args.dns.map(|addr| ("--dns", addr));
     std::iter::once(("--listen", args.listen)).chain(dns)
-}
-
-fn with_flag(flag: &'static str, result: Result<(), preflight::Error>) -> anyhow::Result<()> {
-    result.context(flag)
 }
 
 /// Fails if `dir` is a cluster directory. A console cannot share it, because both use the same file

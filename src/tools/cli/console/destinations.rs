@@ -3,10 +3,8 @@
 //! Invariant: an invalid value is not quoted, because it may be a webhook's secret URL.
 
 use anyhow::Context;
-use url::Url;
 
 use pontoon_common::input;
-use pontoon_console_service_state::webhooks::Webhooks;
 use pontoon_net::outbound::AllowedAddress;
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -21,20 +19,8 @@ pub(super) struct DestinationArgs {
 }
 
 impl DestinationArgs {
-    pub(super) fn check(&self, _public_url: Option<&Url>) -> anyhow::Result<()> {
-        self.addresses().map(drop)
-    }
-
-    pub(super) fn apply(
-        &self,
-        webhooks: &Webhooks,
-        _public_url: Option<&Url>,
-    ) -> anyhow::Result<()> {
-        webhooks.allow_destinations(self.addresses()?);
-        Ok(())
-    }
-
-    fn addresses(&self) -> anyhow::Result<Vec<AllowedAddress>> {
+    /// Parses the flag's values, each of which may list several addresses.
+    pub(super) fn addresses(&self) -> anyhow::Result<Vec<AllowedAddress>> {
         let entries = self
             .allow_destination
             .iter()
