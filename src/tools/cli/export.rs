@@ -12,6 +12,7 @@ use pontoon_migrate::export::{Export, Options};
 use pontoon_term::progress::grouped;
 use pontoon_term::{ExitStatus, Output, print};
 
+use super::import::signals::on_shutdown;
 use super::service_args::ServiceArgs;
 
 /// Export a service's data to an RDB file
@@ -91,7 +92,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let export = Export::connect(&options, stop.clone())?;
     // Handle signals from here on, so that an interrupted export removes its partial file. Before
     // this point there is no file to remove.
-    stop_on_signal(stop)?;
+    on_shutdown(move || stop.store(true, Relaxed))?;
     let report = export.run()?;
 
     let keys: u64 = report.databases.values().sum();
@@ -131,20 +132,4 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         },
     );
     Ok(ExitStatus::yes_if(report.losses.is_empty()))
-}
-
-/// Sets `stop` when a shutdown signal arrives. From now on, such signals do not kill the process.
-fn stop_on_signal(stop: Arc<AtomicBool>) -> anyhow::Result<()> {
-    let runtime = pontoon_term::runtime(1)?;
-    // Install the handlers before returning, so that a signal cannot leave a partial file behind.
-    let signal = {
-        let _guard = runtime.enter();
-        pontoon_term::shutdown_signal()
-    };
-    std::thread::spawn(move || {
-        if runtime.block_on(signal).is_ok() {
-            stop.store(true, Relaxed);
-        }
-    });
-    Ok(())
 }

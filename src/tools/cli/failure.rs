@@ -6,7 +6,6 @@
 //! - A JSON error is one line with `code` and `message`, like an error of the REST API.
 
 use std::ffi::OsString;
-use std::fmt;
 use std::process::ExitCode;
 
 use pontoon_common::input;
@@ -15,31 +14,17 @@ use pontoon_term::Output;
 use super::redact;
 
 /// An error whose `code` a script can act on. Any other error has the code `failed`.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 struct CodedError {
     code: String,
     message: String,
 }
 
-impl fmt::Display for CodedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for CodedError {}
-
 /// Invalid usage that a command finds only after its arguments have been parsed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct InvalidUsage(pub clap::Error);
-
-impl fmt::Display for InvalidUsage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for InvalidUsage {}
 
 /// Creates an error with a machine-readable code, which `--output json` reports.
 pub(super) fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {

@@ -3,7 +3,7 @@
 //! **Invariant**: the exit code is 0 only if all data was imported (or, in a dry run, would be).
 //! If an import ends early after it has changed the service, the error says what is left there.
 
-mod signals;
+pub(super) mod signals;
 mod source_args;
 
 use std::sync::Arc;

@@ -12,9 +12,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use pontoon_migrate::import::Signals;
 
-/// Calls `handler` in another thread when a shutdown signal arrives. Returns the handle of a
-/// runtime that lasts until then.
-pub(super) fn on_shutdown(handler: impl FnOnce() + Send + 'static) -> anyhow::Result<Handle> {
+/// Calls `handler` in another thread when a shutdown signal arrives. Such signals no longer kill
+/// the process once this returns. The returned runtime lasts until the signal arrives.
+pub(crate) fn on_shutdown(handler: impl FnOnce() + Send + 'static) -> anyhow::Result<Handle> {
     let runtime = pontoon_term::runtime(1)?;
     let handle = runtime.handle().clone();
     let shutdown = {

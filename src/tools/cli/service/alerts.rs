@@ -14,7 +14,7 @@ use pontoon_term::ExitStatus;
 
 use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
 use super::lookup::ServiceSelector;
-use super::text::{items, rfc3339, str_field, titled_table};
+use super::text::{format_fields, items, rfc3339, str_field, titled_table};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {
@@ -138,11 +138,8 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         Action::Alerts(args) => alerts(args).await?,
         Action::AddDestination(args) => add_destination(args).await?,
         Action::Destinations(place) => {
-            let console = place.open()?;
-            let all = console.get("destinations").await.map_err(needs_upgrade)?;
-            let fields = ["id", "name", "format", "host", "by", "min_severity"];
-            let row = |item: &Json| fields.map(|key| str_field(item, key).to_string()).to_vec();
-            console.print(&all, &titled_table(&fields, items(&all).map(row)));
+            let shown = place.show("destinations", format_destinations).await;
+            shown.map_err(needs_upgrade)?;
         }
         Action::TestDestination(selector) => {
             let (console, path) = selector.find().await?;
@@ -227,6 +224,10 @@ fn format_alerts(all: &Json) -> String {
         ]
     });
     titled_table(&["metric", "now", "rule", "state"], rows)
+}
+
+fn format_destinations(all: &Json) -> String {
+    format_fields(all, &["id", "name", "format", "host", "by", "min_severity"])
 }
 
 fn format_deliveries(all: &Json) -> String {

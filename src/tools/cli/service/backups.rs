@@ -17,7 +17,7 @@ use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
 use super::lookup::{DELETED, Service, ServiceSelector, choose, not_found};
 use super::text::{
     format_backups, format_deleted, format_recovery_options, items, rfc3339, str_field,
-    titled_table,
+    titled_table, to_the_second,
 };
 use super::wait::{Goal, Wait};
 use crate::failure::coded;
@@ -276,9 +276,8 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             service.console.print(&overview, &text);
         }
         Action::Deleted(place) => {
-            let console = place.open()?;
-            let all = console.get(DELETED).await.map_err(needs_upgrade)?;
-            console.print(&all, &format_deleted(&all));
+            let shown = place.show(DELETED, format_deleted).await;
+            shown.map_err(needs_upgrade)?;
         }
         Action::Undelete {
             one,
@@ -316,7 +315,7 @@ async fn restore_options(service: &Service) -> Option<String> {
         let mut kept_until = "-".to_string();
         if let Some(ms) = option["kept_until_ms"].as_u64() {
             flags.extend(["--timeline", str_field(option, "timeline")]);
-            kept_until = stamp(ms - ms % 1000);
+            kept_until = to_the_second(ms);
         }
         if option["full_backup"] == true {
             flags.push("--full-backup");

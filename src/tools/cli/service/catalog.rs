@@ -102,9 +102,8 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             console.print(&plans, &format_plans(&plans));
         }
         Action::Regions(place) => {
-            let console = place.open()?;
-            let regions = console.get(REGIONS).await.map_err(needs_upgrade)?;
-            console.print(&regions, &format_regions(&regions));
+            let shown = place.show(REGIONS, format_regions).await;
+            shown.map_err(needs_upgrade)?;
         }
     }
     Ok(())

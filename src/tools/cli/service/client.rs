@@ -69,6 +69,14 @@ fn parse_url(text: &str) -> Result<String, String> {
 }
 
 impl ConsoleArgs {
+    /// Fetches `/api/v1/{path}` and prints it, as JSON or as the text that `format` makes of it.
+    pub(super) async fn show(&self, path: &str, format: fn(&Json) -> String) -> anyhow::Result<()> {
+        let console = self.open()?;
+        let response = console.get(path).await?;
+        console.print(&response, &format(&response));
+        Ok(())
+    }
+
     /// Creates a client for the console's API, without sending a request.
     pub(super) fn open(&self) -> anyhow::Result<Client> {
         let (token, token_file) = self.token()?;

@@ -38,40 +38,7 @@ Examples:
       --set reported-version=8.4.0 --dir ./console
   pontoon service create --name carts --plan startup-4 --region eu-central-1 \\
       --dir ./console")]
-    Create {
-        #[command(flatten)]
-        place: ConsoleArgs,
-        /// Display name
-        #[arg(long)]
-        name: String,
-        /// Plan and size, such as hobbyist, business or premium-16; see `pontoon service plans`
-        #[arg(long)]
-        plan: String,
-        /// What the service is for: a database or queue has synchronous writes and no eviction, and
-        /// a cache has asynchronous writes and evicts keys. Both are settings that you can change
-        #[arg(long, value_enum, default_value_t)]
-        workload: Workload,
-        /// Keep rarely used values only on disk, so that the service holds four times its memory
-        #[arg(long)]
-        tiered: bool,
-        /// Encrypt the nodes' disks with the console's --disk-key
-        #[arg(long)]
-        encrypted_disks: bool,
-        /// Number of shards, 1 to 16, each with the plan's nodes and memory. `pontoon service
-        /// reshard` changes it
-        #[arg(long, value_name = "N", default_value_t = 1)]
-        #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
-        shards: u16,
-        /// Initial setting, such as allow-list=10.0.0.0/8 or http=yes; repeat for more. The service
-        /// reports Redis 7.4.0; with reported-version=8.4.0, libraries such as coredis and redisvl
-        /// also use its newer commands
-        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
-        set: Vec<(String, String)>,
-        #[command(flatten)]
-        location: Location,
-        #[command(flatten)]
-        wait: Wait,
-    },
+    Create(CreateArgs),
     /// Change a service's number of shards
     ///
     /// The service stays available while slots move, and keeps its URI. A change that would not fit
@@ -152,6 +119,42 @@ Examples:
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    place: ConsoleArgs,
+    /// Display name
+    #[arg(long)]
+    name: String,
+    /// Plan and size, such as hobbyist, business or premium-16; see `pontoon service plans`
+    #[arg(long)]
+    plan: String,
+    /// What the service is for: a database or queue has synchronous writes and no eviction, and
+    /// a cache has asynchronous writes and evicts keys. Both are settings that you can change
+    #[arg(long, value_enum, default_value_t)]
+    workload: Workload,
+    /// Keep rarely used values only on disk, so that the service holds four times its memory
+    #[arg(long)]
+    tiered: bool,
+    /// Encrypt the nodes' disks with the console's --disk-key
+    #[arg(long)]
+    encrypted_disks: bool,
+    /// Number of shards, 1 to 16, each with the plan's nodes and memory. `pontoon service
+    /// reshard` changes it
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
+    shards: u16,
+    /// Initial setting, such as allow-list=10.0.0.0/8 or http=yes; repeat for more. The service
+    /// reports Redis 7.4.0; with reported-version=8.4.0, libraries such as coredis and redisvl
+    /// also use its newer commands
+    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
+    set: Vec<(String, String)>,
+    #[command(flatten)]
+    location: Location,
+    #[command(flatten)]
+    wait: Wait,
+}
+
 pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::List(place) => {
@@ -165,70 +168,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             console.print(&all, &format_services(&all, &regions.unwrap_or_default()));
         }
         Action::Show(one) => return show(&one.find().await?).await,
-        Action::Create {
-            place,
-            name,
-            plan,
-            workload,
-            tiered,
-            encrypted_disks,
-            shards,
-            set,
-            location,
-            wait,
-        } => {
-            let console = place.open()?;
-            let plan = catalog::plan_id(&console, &plan).await?;
-            let (cloud, region) = location.resolve(&console).await?;
-            // A console of an earlier release would silently ignore these fields.
-            let newer_flags = [
-                ("--workload", workload != Workload::default(), "id"),
-                ("--tiered", tiered, "can_be_tiered"),
-                ("--encrypted-disks", encrypted_disks, "can_be_encrypted"),
-                ("--shards", shards > 1, "shards_max"),
-            ];
-            for (flag, _, field) in newer_flags
-                .into_iter()
-                .rev()
-                .filter(|(_, is_given, _)| *is_given)
-            {
-                let offers = console.get_if_supported("workloads").await?;
-                if offers.is_none_or(|offers| offers[0][field].is_null()) {
-                    bail!("the console's release does not support {flag}; upgrade the console");
-                }
-            }
-
-            // The releases that accept settings here are those that have this route.
-            if !set.is_empty() && console.get_if_supported("health").await?.is_none() {
-                bail!("the console's release does not support --set here; upgrade the console");
-            }
-
-            let mut request = json!({
-                "name": name, "plan": plan, "cloud": cloud, "region": region, "workload": workload,
-                "tiered": tiered, "settings": BTreeMap::from_iter(set), "shards": shards,
-            });
-            if encrypted_disks {
-                request["encrypted_disks"] = json!(true);
-            }
-            let created = console.send(Method::POST, "services", Some(request));
-            let created = created.await?;
-
-            let service = Service::new(console, &created);
-            match wait.until(&service, Goal::Running, 0).await? {
-                Some(mut overview) => {
-                    // Add a top-level `id`, as in the JSON output without --wait, for scripts.
-                    overview["id"] = json!(service.id);
-                    service
-                        .console
-                        .print(&overview, &format_service(&overview, None));
-                }
-                // The message must start with the service's id, because scripts parse it.
-                None => {
-                    let text = format!("{} is being created", service.id);
-                    service.console.print(&created, &text);
-                }
-            }
-        }
+        Action::Create(args) => create(args).await?,
         Action::Reshard(args) => super::reshard::run(args).await?,
         Action::Rename { one, name } => {
             let service = one.find().await?;
@@ -286,6 +226,62 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         }
     }
     Ok(ExitStatus::Yes)
+}
+
+async fn create(args: CreateArgs) -> anyhow::Result<()> {
+    let console = args.place.open()?;
+    let plan = catalog::plan_id(&console, &args.plan).await?;
+    let (cloud, region) = args.location.resolve(&console).await?;
+    // A console of an earlier release would silently ignore these fields.
+    let newer_flags = [
+        ("--workload", args.workload != Workload::default(), "id"),
+        ("--tiered", args.tiered, "can_be_tiered"),
+        (
+            "--encrypted-disks",
+            args.encrypted_disks,
+            "can_be_encrypted",
+        ),
+        ("--shards", args.shards > 1, "shards_max"),
+    ];
+    let given = newer_flags.into_iter().filter(|(_, is_given, _)| *is_given);
+    for (flag, _, field) in given.rev() {
+        let offers = console.get_if_supported("workloads").await?;
+        if offers.is_none_or(|offers| offers[0][field].is_null()) {
+            bail!("the console's release does not support {flag}; upgrade the console");
+        }
+    }
+
+    // The releases that accept settings here are those that have this route.
+    if !args.set.is_empty() && console.get_if_supported("health").await?.is_none() {
+        bail!("the console's release does not support --set here; upgrade the console");
+    }
+
+    let mut request = json!({
+        "name": args.name, "plan": plan, "cloud": cloud, "region": region,
+        "workload": args.workload, "tiered": args.tiered, "shards": args.shards,
+        "settings": BTreeMap::from_iter(args.set),
+    });
+    if args.encrypted_disks {
+        request["encrypted_disks"] = json!(true);
+    }
+    let created = console.send(Method::POST, "services", Some(request));
+    let created = created.await?;
+
+    let service = Service::new(console, &created);
+    match args.wait.until(&service, Goal::Running, 0).await? {
+        Some(mut overview) => {
+            // Add a top-level `id`, as in the JSON output without --wait, for scripts.
+            overview["id"] = json!(service.id);
+            let text = format_service(&overview, None);
+            service.console.print(&overview, &text);
+        }
+        // The message must start with the service's id, because scripts parse it.
+        None => {
+            let text = format!("{} is being created", service.id);
+            service.console.print(&created, &text);
+        }
+    }
+    Ok(())
 }
 
 async fn encrypt(service: &Service, state: &str, wait: &Wait) -> anyhow::Result<()> {

@@ -25,37 +25,31 @@ pub(super) enum Action {
 Examples:
   pontoon service logs sessions --dir ./console
   pontoon service logs sessions --node 2 --follow --dir ./console")]
-    Logs {
-        #[command(flatten)]
-        one: ServiceSelector,
-        /// Node id [default: all nodes]
-        #[arg(long, value_name = "ID")]
-        node: Option<u64>,
-        /// Maximum number of lines from each node
-        #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
-        lines: usize,
-        /// Keep printing new lines; with --output json, one object per line
-        #[arg(long, short)]
-        follow: bool,
-    },
+    Logs(Args),
 }
 
-pub(super) async fn run(action: Action) -> anyhow::Result<()> {
-    match action {
-        Action::Logs {
-            one,
-            node,
-            lines,
-            follow,
-        } => {
-            let service = one.find().await?;
-            let logs = read(&service, node).await?;
-            if follow {
-                return follow_logs(&service, node, lines, logs).await;
-            }
-            print(&service, lines, logs)
-        }
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    one: ServiceSelector,
+    /// Node id [default: all nodes]
+    #[arg(long, value_name = "ID")]
+    node: Option<u64>,
+    /// Maximum number of lines from each node
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
+    lines: usize,
+    /// Keep printing new lines; with --output json, one object per line
+    #[arg(long, short)]
+    follow: bool,
+}
+
+pub(super) async fn run(Action::Logs(args): Action) -> anyhow::Result<()> {
+    let service = args.one.find().await?;
+    let logs = read(&service, args.node).await?;
+    if args.follow {
+        return follow_logs(&service, args.node, args.lines, logs).await;
     }
+    print(&service, args.lines, logs)
 }
 
 /// Each node's id, with the tail of its log or the error from fetching it.

@@ -96,7 +96,7 @@ Example:
 
 pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     let result = match action {
-        Action::Members(place) => list(&place, "members", format_members).await,
+        Action::Members(place) => place.show("members", format_members).await,
         Action::AddMember(new) => add(&new, "members", "password").await,
         Action::SetRole {
             membership,
@@ -116,12 +116,12 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
         }
         Action::ResetMemberPassword(account) => reset_password(&account).await,
         Action::Invite(new) => add(&new, "invitations", "code").await,
-        Action::Invitations(place) => list(&place, "invitations", format_invitations).await,
+        Action::Invitations(place) => place.show("invitations", format_invitations).await,
         Action::CancelInvitation(account) => {
             delete(&account, "invitations", "canceled the invitation of").await
         }
         Action::MemberRestrictions(place) => {
-            list(&place, "member-restrictions", format_restrictions).await
+            place.show("member-restrictions", format_restrictions).await
         }
         Action::LiftRestriction(account) => {
             delete(&account, "member-restrictions", "lifted the restriction on").await
@@ -134,13 +134,6 @@ impl Account {
     fn path_in(&self, collection: &str) -> String {
         format!("{collection}/{}", url_encode(&self.name))
     }
-}
-
-async fn list(place: &ConsoleArgs, path: &str, format: fn(&Json) -> String) -> anyhow::Result<()> {
-    let console = place.open()?;
-    let all = console.get(path).await?;
-    console.print(&all, &format(&all));
-    Ok(())
 }
 
 /// Adds a member or an invitation, and prints the response's field `secret`.

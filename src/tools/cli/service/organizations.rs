@@ -8,7 +8,7 @@ use pontoon_common::input;
 
 use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
 use super::members::format_secret;
-use super::text::{items, str_field, titled_table};
+use super::text::{format_fields, items, str_field};
 use crate::lenient::trimmed;
 
 #[derive(Debug, clap::Subcommand)]
@@ -99,10 +99,8 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
 async fn perform(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Organizations(place) => {
-            let console = place.open()?;
-            let all = console.get("organizations").await?;
-            let row = |org: &Json| vec![str_field(org, "id").into(), str_field(org, "name").into()];
-            console.print(&all, &titled_table(&["id", "name"], items(&all).map(row)));
+            let format = |all: &Json| format_fields(all, &["id", "name"]);
+            place.show("organizations", format).await?;
         }
         Action::AddOrganization {
             place,

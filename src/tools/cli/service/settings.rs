@@ -10,7 +10,7 @@ use pontoon_common::input;
 use pontoon_login::console_cas::{self, CLIENT_CA};
 
 use super::lookup::ServiceSelector;
-use super::text::{items, str_field, titled_table};
+use super::text::{format_fields, items, str_field};
 use crate::setting_file;
 
 #[derive(Debug, clap::Subcommand)]
@@ -30,25 +30,28 @@ Examples:
       --dir ./console
   pontoon service settings sessions --describe --dir ./console")]
     #[command(group(clap::ArgGroup::new("change").args(["set", "set_file"]).multiple(true)))]
-    Settings {
-        #[command(flatten)]
-        one: ServiceSelector,
-        /// Setting to change; repeat for more
-        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
-        set: Vec<(String, String)>,
-        /// Setting to change to the content of a text file; repeat for more
-        #[arg(long, value_name = "NAME=FILE", value_parser = parse_setting)]
-        set_file: Vec<(String, String)>,
-        /// Confirm an allow-list that excludes your own address
-        #[arg(long, requires = "change")]
-        confirm: bool,
-        /// Change nothing if a setting given with --set no longer has this value; repeat for more
-        #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting, requires = "change")]
-        expect: Vec<(String, String)>,
-        /// Show the settings in groups, with their labels, descriptions and choices
-        #[arg(long)]
-        describe: bool,
-    },
+    Settings(Args),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    one: ServiceSelector,
+    /// Setting to change; repeat for more
+    #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
+    set: Vec<(String, String)>,
+    /// Setting to change to the content of a text file; repeat for more
+    #[arg(long, value_name = "NAME=FILE", value_parser = parse_setting)]
+    set_file: Vec<(String, String)>,
+    /// Confirm an allow-list that excludes your own address
+    #[arg(long, requires = "change")]
+    confirm: bool,
+    /// Change nothing if a setting given with --set no longer has this value; repeat for more
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting, requires = "change")]
+    expect: Vec<(String, String)>,
+    /// Show the settings in groups, with their labels, descriptions and choices
+    #[arg(long)]
+    describe: bool,
 }
 
 pub(super) fn parse_setting(text: &str) -> Result<(String, String), String> {
@@ -72,63 +75,42 @@ fn keep_console_cas(settings: &Json, given: &mut String) {
     }
 }
 
-pub(super) async fn run(action: Action) -> anyhow::Result<()> {
-    match action {
-        Action::Settings {
-            one,
-            set,
-            set_file,
-            confirm,
-            expect,
-            describe,
-        } => {
-            let mut settings: BTreeMap<String, String> = set.into_iter().collect();
-            for (name, path) in set_file {
-                let text = setting_file::read(&name, path.as_ref());
-                let text = text.with_context(|| format!("--set-file {path}"))?;
-                settings.insert(name, text);
-            }
-
-            let service = one.find().await?;
-            let is_cas = |name: &str| input::same(name, CLIENT_CA);
-            if let Some((_, given)) = settings.iter_mut().find(|(name, _)| is_cas(name))
-                && !expect.iter().any(|(name, _)| is_cas(name))
-            {
-                keep_console_cas(&service.get("/settings").await?, given);
-            }
-
-            let all = if settings.is_empty() {
-                service.get("/settings").await?
-            } else {
-                let mut request = json!({ "settings": settings, "confirm": confirm });
-                // Consoles of earlier releases reject `expected`.
-                if !expect.is_empty() {
-                    request["expected"] = json!(BTreeMap::from_iter(expect));
-                }
-                service
-                    .send(Method::PATCH, "/settings", Some(request))
-                    .await?
-            };
-
-            let text = if describe {
-                format_groups(&all)
-            } else {
-                format_fields(&all, ["name", "value"])
-            };
-            service.console.print(&all, &text);
-        }
+pub(super) async fn run(Action::Settings(args): Action) -> anyhow::Result<()> {
+    let mut settings: BTreeMap<String, String> = args.set.into_iter().collect();
+    for (name, path) in args.set_file {
+        let text = setting_file::read(&name, path.as_ref());
+        let text = text.with_context(|| format!("--set-file {path}"))?;
+        settings.insert(name, text);
     }
-    Ok(())
-}
 
-/// Formats a list of JSON objects as a table of two of their fields.
-fn format_fields(all: &Json, fields: [&str; 2]) -> String {
-    let row = |item: &Json| {
-        fields
-            .map(|name| str_field(item, name).to_string())
-            .to_vec()
+    let service = args.one.find().await?;
+    let is_cas = |name: &str| input::same(name, CLIENT_CA);
+    if let Some((_, given)) = settings.iter_mut().find(|(name, _)| is_cas(name))
+        && !args.expect.iter().any(|(name, _)| is_cas(name))
+    {
+        keep_console_cas(&service.get("/settings").await?, given);
+    }
+
+    let all = if settings.is_empty() {
+        service.get("/settings").await?
+    } else {
+        let mut request = json!({ "settings": settings, "confirm": args.confirm });
+        // Consoles of earlier releases reject `expected`.
+        if !args.expect.is_empty() {
+            request["expected"] = json!(BTreeMap::from_iter(args.expect));
+        }
+        service
+            .send(Method::PATCH, "/settings", Some(request))
+            .await?
     };
-    titled_table(&fields, items(all).map(row))
+
+    let text = if args.describe {
+        format_groups(&all)
+    } else {
+        format_fields(&all, &["name", "value"])
+    };
+    service.console.print(&all, &text);
+    Ok(())
 }
 
 /// Formats settings by group. Consoles of earlier releases send no groups, labels or choices.

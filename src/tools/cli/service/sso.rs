@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 use super::client::{ConsoleArgs, needs_upgrade};
-use super::text::{items, str_field, titled_table};
+use super::text::{format_fields, str_field};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {
@@ -13,10 +13,8 @@ pub(super) enum Action {
 }
 
 pub(super) async fn run(Action::Sso(place): Action) -> anyhow::Result<()> {
-    let console = place.open()?;
-    let status = console.get("sso").await.map_err(needs_upgrade)?;
-    console.print(&status, &format_provider(&status["provider"]));
-    Ok(())
+    let format = |status: &Json| format_provider(&status["provider"]);
+    place.show("sso", format).await.map_err(needs_upgrade)
 }
 
 fn format_provider(provider: &Json) -> String {
@@ -33,15 +31,6 @@ fn format_provider(provider: &Json) -> String {
     ];
     let settings = settings.map(|(title, key)| format!("{title:<14}{}", str_field(provider, key)));
 
-    let columns = ["group", "organization", "role"];
-    let rows = items(&provider["mappings"]).map(|mapping| {
-        columns
-            .map(|key| str_field(mapping, key).to_string())
-            .to_vec()
-    });
-    format!(
-        "{}\n\n{}",
-        settings.join("\n"),
-        titled_table(&columns, rows)
-    )
+    let mappings = format_fields(&provider["mappings"], &["group", "organization", "role"]);
+    format!("{}\n\n{mappings}", settings.join("\n"))
 }

@@ -1,5 +1,6 @@
 //! Formats the console's responses as text for `pontoon service`.
 
+use serde::Deserialize;
 use serde_json::Value as Json;
 
 use pontoon_common::time::stamp;
@@ -9,6 +10,8 @@ use pontoon_control::encryption::{EncryptionState, EncryptionStatus};
 use pontoon_control::http::{HttpAccess, NODE_CA_VARIABLE};
 use pontoon_control::tiering::TieringStatus;
 use pontoon_term::table;
+
+use crate::columns::{Column, table_of};
 
 /// Returns a string field of a JSON object, or "" if it is missing.
 pub(super) fn str_field<'a>(json: &'a Json, key: &str) -> &'a str {
@@ -31,6 +34,12 @@ pub(super) fn titled_table(titles: &[&str], rows: impl Iterator<Item = Vec<Strin
     let mut all: Vec<Vec<String>> = vec![titles.iter().map(ToString::to_string).collect()];
     all.extend(rows);
     table(&all)
+}
+
+/// Formats a JSON array as a table of these string fields, with their names as the titles.
+pub(super) fn format_fields(all: &Json, fields: &[&str]) -> String {
+    let row = |item| fields.iter().map(move |name| str_field(item, name).into());
+    titled_table(fields, items(all).map(|item| row(item).collect()))
 }
 
 fn format_health(overview: &Json) -> String {
@@ -115,7 +124,7 @@ pub(super) fn format_window(window: &Json) -> String {
     }
 }
 
-fn to_the_second(ms: u64) -> String {
+pub(super) fn to_the_second(ms: u64) -> String {
     stamp(ms - ms % 1000)
 }
 
@@ -126,28 +135,25 @@ fn format_shards(overview: &Json) -> String {
         return String::new();
     };
 
-    let rows = shards().map(|shard| {
+    let of_primary = |shard: &Json, key: &str| {
         let primary = items(&shard["nodes"]).find(|node| node["role"] == "primary");
-        let figure = |key: &str| primary.and_then(|node| node[key].as_u64());
-        let known = |figure: Option<String>| figure.unwrap_or_else(|| "-".into());
-        let size = shard["tiering"]["data_bytes"]
-            .as_u64()
-            .or(figure("used_memory"));
+        primary?[key].as_u64()
+    };
+    let rows = shards().map(|shard| {
         let slots = match shard["planned_slots"].as_u64() {
             Some(planned) => format!("{} ({planned} planned)", shard["slots"]),
             None => shard["slots"].to_string(),
         };
+        let size = shard["tiering"]["data_bytes"].as_u64();
+        let size = size.or(of_primary(shard, "used_memory"));
+        let rate = shard["operations"].as_f64();
         vec![
             shard["number"].to_string(),
             str_field(shard, "id").into(),
             slots,
-            known(figure("keys").map(|keys| keys.to_string())),
-            known(size.map(|bytes| mib_text(bytes.div_ceil(1 << 20)))),
-            known(
-                shard["operations"]
-                    .as_f64()
-                    .map(|rate| format!("{rate:.0}")),
-            ),
+            of_primary(shard, "keys").map_or("-".into(), |keys| keys.to_string()),
+            size.map_or("-".into(), |bytes| mib_text(bytes.div_ceil(1 << 20))),
+            rate.map_or("-".into(), |rate| format!("{rate:.0}")),
             format_health(shard),
         ]
     });
@@ -169,7 +175,7 @@ fn format_shards(overview: &Json) -> String {
 
 /// Formats the details for HTTP clients, if the service answers them.
 fn format_http(overview: &Json, id: &str) -> String {
-    let access = serde_json::from_value::<HttpAccess>(overview["http"].clone()).ok();
+    let access = HttpAccess::deserialize(&overview["http"]).ok();
     let Some(access) = access.filter(|_| overview["http_enabled"] == true) else {
         return String::new();
     };
@@ -187,18 +193,13 @@ fn format_http(overview: &Json, id: &str) -> String {
 pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
     let service = &overview["service"];
     let connection = &overview["connection"];
-    let mut rows = vec![
-        ["node", "role", "state", "lag", "keys", "address"]
-            .map(String::from)
-            .to_vec(),
-    ];
-    for node in items(&overview["nodes"]) {
+    let rows = items(&overview["nodes"]).map(|node| {
         let state = match (node["lost"].as_bool(), node["answers"].as_bool()) {
             (Some(true), _) => "disk lost",
             (_, Some(true)) => "reachable",
             _ => "unreachable",
         };
-        rows.push(vec![
+        vec![
             node["id"].to_string(),
             str_field(node, "role").into(),
             state.into(),
@@ -208,8 +209,9 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
                 "" => str_field(node, "client_addr").into(),
                 host => format!("{}, {host}", str_field(node, "client_addr")),
             },
-        ]);
-    }
+        ]
+    });
+    let nodes = titled_table(&["node", "role", "state", "lag", "keys", "address"], rows);
 
     let uris = [
         ("URI", "uri"),
@@ -231,17 +233,15 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
     if let Some(mib) = service["memory_mib"].as_u64() {
         facts += &format!("Memory  {} per node\n", mib_text(mib));
     }
-    if let Ok(durability) =
-        serde_json::from_value::<DurabilityStatus>(overview["durability"].clone())
-    {
+    if let Ok(durability) = DurabilityStatus::deserialize(&overview["durability"]) {
         facts += &format!("Durability  {durability}\n");
     }
-    if let Ok(tiering) = serde_json::from_value::<TieringStatus>(overview["tiering"].clone()) {
+    if let Ok(tiering) = TieringStatus::deserialize(&overview["tiering"]) {
         let has_shards = items(&overview["shards"]).next().is_some();
         let scope = if has_shards { " of this shard" } else { "" };
         facts += &format!("Tiered data{scope}  {tiering}\n");
     }
-    let encryption = serde_json::from_value::<EncryptionStatus>(overview["encryption"].clone());
+    let encryption = EncryptionStatus::deserialize(&overview["encryption"]);
     if let Some(status) = encryption.ok().filter(|s| s.state != EncryptionState::Off) {
         facts += &format!("Disks  {status}\n");
     }
@@ -265,12 +265,11 @@ pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
     });
 
     format!(
-        "{} ({}): {}, {}\n{facts}{}{}{}\n{}{}",
+        "{} ({}): {}, {}\n{facts}{nodes}{}{}\n{}{}",
         str_field(service, "name"),
         str_field(service, "id"),
         str_field(service, "plan"),
         format_health(overview),
-        table(&rows),
         problems.collect::<String>(),
         limits.collect::<String>(),
         str_field(overview, "doing"),
@@ -290,50 +289,39 @@ pub(super) fn format_recovery_options(overview: &Json) -> String {
             .into();
     }
 
-    let mut rows = vec![["option", "last index", "time"].map(String::from).to_vec()];
-    for l in options {
-        let time = l["time_ms"].as_u64().map_or(String::new(), stamp);
-        rows.push(vec![
-            str_field(l, "confirm").into(),
-            l["last"].to_string(),
-            time,
-        ]);
-    }
+    let rows = options.iter().map(|option| {
+        vec![
+            str_field(option, "confirm").into(),
+            option["last"].to_string(),
+            option["time_ms"].as_u64().map_or(String::new(), stamp),
+        ]
+    });
 
     format!(
         "NOTHING WAS CHANGED. A majority of the service's disks is lost or unreachable. \
          Recovering from one of these options loses the writes that it does not contain:\n\
          {}\n\
          To proceed, add --confirm OPTION",
-        table(&rows)
+        titled_table(&["option", "last index", "time"], rows)
     )
 }
 
 /// Formats a table of backups.
 pub(super) fn format_backups(all: &Json) -> String {
-    let mut rows = vec![
-        [
-            "number", "kind", "first", "last", "time", "bytes", "timeline",
-        ]
-        .map(String::from)
-        .to_vec(),
+    let kind = |backup: &Json| match str_field(backup, "kind") {
+        "base" => "full".to_string(),
+        kind => kind.to_string(),
+    };
+    let columns: &[Column<'_, Json>] = &[
+        ("number", &|backup| backup["number"].to_string()),
+        ("kind", &kind),
+        ("first", &|backup| backup["first"].to_string()),
+        ("last", &|backup| backup["last"].to_string()),
+        ("time", &|backup| rfc3339(&backup["time_ms"])),
+        ("bytes", &|backup| backup["bytes"].to_string()),
+        ("timeline", &|backup| str_field(backup, "timeline").into()),
     ];
-
-    for backup in items(all) {
-        rows.push(vec![
-            backup["number"].to_string(),
-            match str_field(backup, "kind") {
-                "base" => "full".into(),
-                kind => kind.into(),
-            },
-            backup["first"].to_string(),
-            backup["last"].to_string(),
-            rfc3339(&backup["time_ms"]),
-            backup["bytes"].to_string(),
-            str_field(backup, "timeline").into(),
-        ]);
-    }
-    table(&rows)
+    table_of(items(all), columns)
 }
 
 /// Formats Unix milliseconds as an RFC 3339 timestamp.

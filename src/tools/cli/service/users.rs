@@ -14,7 +14,7 @@ use pontoon_term::ExitStatus;
 
 use super::client::url_encode;
 use super::lookup::{Service, ServiceSelector};
-use super::text::{items, str_field, titled_table};
+use super::text::{format_fields, items, str_field, titled_table};
 
 const DURABILITIES: [&str; 3] = ["sync", "async", "default"];
 /// The lists of a limited user's permissions. The API's fields and clap's ids have these names.
@@ -215,9 +215,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         Action::Users(one) => {
             let service = one.find().await?;
             let users = service.get("/users").await?;
-            let columns = ["name", "rules"];
-            let row = |user: &Json| columns.map(|key| str_field(user, key).to_string()).to_vec();
-            let text = titled_table(&columns, items(&users).map(row));
+            let text = format_fields(&users, &["name", "rules"]);
             service.console.print(&users, &text);
         }
         Action::AddUser { one, name, user } => {
