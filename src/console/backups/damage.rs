@@ -45,7 +45,7 @@ impl Backups {
     /// Reads what a restore, fork or verification has found out about a timeline, and makes a full
     /// backup due if the service needs one. Returns the text of an event if there is damage.
     pub async fn review_damage(&self, id: &str, cluster: &str) -> Option<String> {
-        let seen = self.seen(id, cluster)?;
+        let seen = self.newest_manifest(id, cluster)?;
         // The operation that came before has reported an archive that cannot be read.
         let inventory = self.remains(id, cluster, seen).await.ok()?;
         self.respond_to_damage(id, cluster, &inventory)
@@ -75,7 +75,7 @@ impl Backups {
     fn respond_to_damage(&self, id: &str, cluster: &str, inventory: &Inventory) -> Option<String> {
         if inventory.needs_full_backup()
             && self.services.cluster_of(id).as_deref() == Some(cluster)
-            && let Err(error) = self.store.set(&format!("base/{id}"), "0")
+            && let Err(error) = self.schedule_full_backup(id)
         {
             // The next job that archives the log takes the full backup anyway.
             tracing::warn!(service = id, %error, "cannot bring the next full backup forward");
@@ -84,7 +84,7 @@ impl Backups {
     }
 
     /// The number of the newest manifest that was written to a timeline of the service.
-    fn seen(&self, id: &str, cluster: &str) -> Option<u64> {
+    fn newest_manifest(&self, id: &str, cluster: &str) -> Option<u64> {
         let mut timelines = self.store.timelines(id).ok()?.into_iter();
         timelines.find_map(|(name, seen)| (name == cluster).then_some(seen))
     }
@@ -123,7 +123,7 @@ impl Backups {
     /// The target for a confirmed recovery from the archive, which was offered up to index `last`.
     pub fn recovery_target(&self, id: &str, last: u64) -> RestoreTarget {
         let cluster = self.services.cluster_of(id).unwrap_or_default();
-        let is_whole = self.seen(id, &cluster).is_none_or(|seen| {
+        let is_whole = self.newest_manifest(id, &cluster).is_none_or(|seen| {
             let cached = self.cached_inventory(&cluster, seen);
             cached.is_some_and(|inventory| chain::choose(&inventory, Target::Newest).is_ok())
         });

@@ -65,26 +65,12 @@ pub(crate) async fn start(
     readiness: &Arc<Readiness>,
 ) -> Stores {
     let namespace = options.watch_namespace.as_deref();
-    let ours = watcher::Config::default().labels(&format!("{}={OPERATOR}", label::MANAGED_BY));
     let all = watcher::Config::default();
     let caches = Writer::<Cache>::default();
     let watch = Watch {
         caches: caches.as_reader(),
         wakes: wakes.clone(),
         readiness: readiness.clone(),
-    };
-
-    let pods = Writer::<Pod>::default();
-    let claims = Writer::default();
-    let secrets = Writer::<Secret>::default();
-    let nodes = Writer::<Node>::default();
-    let mut stores = Stores {
-        caches: caches.as_reader(),
-        machines: nodes.as_reader(),
-        pods: pods.as_reader(),
-        claims: claims.as_reader(),
-        secrets: secrets.as_reader(),
-        others: HashMap::new(),
     };
 
     // Start the watch of the `Cache` resources last. Until then no cache is known, so the other
@@ -94,46 +80,27 @@ pub(crate) async fn start(
         Some(old) if machines::same(old, new) => Affected::None,
         _ => Affected::All,
     };
+    let trimmed = |mut machine: Node| {
+        machines::trim(&mut machine);
+        machine
+    };
+    let nodes = Writer::<Node>::default();
+    let machines = nodes.as_reader();
     let api = Api::all(client.clone());
-    watch.spawn(
-        api,
-        &all,
-        (nodes, ()),
-        |mut machine| {
-            machines::trim(&mut machine);
-            machine
-        },
-        machine_changed,
-    );
+    watch.spawn(api, &all, (nodes, ()), trimmed, machine_changed);
 
-    watch.spawn(
-        scoped(client, namespace),
-        &ours,
-        (pods, ()),
-        identity,
-        owner,
-    );
-    watch.spawn(
-        scoped(client, namespace),
-        &ours,
-        (claims, ()),
-        identity,
-        owner,
-    );
-    watch.spawn(
-        scoped(client, namespace),
-        &ours,
-        (secrets, ()),
-        identity,
-        owner,
-    );
-
+    let mut stores = Stores {
+        caches: caches.as_reader(),
+        machines,
+        pods: watch.spawn_owned(scoped(client, namespace), ()),
+        claims: watch.spawn_owned(scoped(client, namespace), ()),
+        secrets: watch.spawn_owned(scoped(client, namespace), ()),
+        others: HashMap::new(),
+    };
     for kind in Kind::WATCHED {
         let resource = kind.resource();
         let api = untyped(client, namespace, &resource);
-        let writer = Writer::new(resource.clone());
-        stores.others.insert(kind, writer.as_reader());
-        watch.spawn(api, &ours, (writer, resource), identity, owner);
+        stores.others.insert(kind, watch.spawn_owned(api, resource));
     }
 
     // These waits fail only if a store's writer is dropped, which happens only at shutdown.
@@ -222,6 +189,19 @@ struct Watch {
 }
 
 impl Watch {
+    /// Watches the objects of one kind that have the operator's label, and returns their store.
+    fn spawn_owned<K>(&self, api: Api<K>, kind: K::DynamicType) -> Store<K>
+    where
+        K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+        K::DynamicType: Eq + Hash + Clone + Send + Sync,
+    {
+        let ours = watcher::Config::default().labels(&format!("{}={OPERATOR}", label::MANAGED_BY));
+        let writer = Writer::new(kind.clone());
+        let store = writer.as_reader();
+        self.spawn(api, &ours, (writer, kind), identity, owner);
+        store
+    }
+
     /// Spawns a task that keeps a store current. `affected_by` gets the previous version of an
     /// object, which is `None` if the object was created or deleted.
     fn spawn<Raw, K>(

@@ -395,18 +395,16 @@ pub(crate) fn config_text(
         .collect();
 
     let mut table = toml::Table::new();
+    let mut set = |key: &str, value: toml::Value| table.insert(key.into(), value);
     let number = |n: u64| i64::try_from(n).map(toml::Value::Integer);
-    table.insert("node_id".into(), number(node.id)?);
+    set("node_id", number(node.id)?);
     if spec.is_witness(node) {
-        table.insert("role".into(), "witness".into());
+        set("role", "witness".into());
     }
-    table.insert("cluster_id".into(), spec.cluster_id.clone().into());
-    table.insert("data_dir".into(), data.display().to_string().into());
-    table.insert(
-        "client_addr".into(),
-        spec.client_bind(node).to_string().into(),
-    );
-    table.insert("announced".into(), spec.announced(node).into());
+    set("cluster_id", spec.cluster_id.clone().into());
+    set("data_dir", data.display().to_string().into());
+    set("client_addr", spec.client_bind(node).to_string().into());
+    set("announced", spec.announced(node).into());
 
     // In a container, an external certificate is copied to the standard file names.
     let given = spec.given.as_ref().filter(|_| node.home.is_none());
@@ -414,54 +412,48 @@ pub(crate) fn config_text(
         Some(g) => (g.cert.display().to_string(), g.key.display().to_string()),
         None => (path("server.pem"), path("server.key")),
     };
-    table.insert("tls_cert".into(), cert.into());
-    table.insert("tls_key".into(), key.into());
+    set("tls_cert", cert.into());
+    set("tls_key", key.into());
 
-    table.insert("peer_addr".into(), spec.peer_bind(node).to_string().into());
-    table.insert(
-        "peer_cert".into(),
-        path(&format!("node-{}.pem", node.id)).into(),
-    );
-    table.insert(
-        "peer_key".into(),
-        path(&format!("node-{}.key", node.id)).into(),
-    );
-    table.insert("peer_ca".into(), path("ca.pem").into());
-    table.insert("password_file".into(), path(certs::PASSWORD).into());
-    table.insert("metrics_addr".into(), spec.metrics_addr(node).into());
-    table.insert("proxy_key_file".into(), path(PROXY_KEY).into());
+    set("peer_addr", spec.peer_bind(node).to_string().into());
+    set("peer_cert", path(&format!("node-{}.pem", node.id)).into());
+    set("peer_key", path(&format!("node-{}.key", node.id)).into());
+    set("peer_ca", path("ca.pem").into());
+    set("password_file", path(certs::PASSWORD).into());
+    set("metrics_addr", spec.metrics_addr(node).into());
+    set("proxy_key_file", path(PROXY_KEY).into());
     // An earlier release refuses this key, instead of serving every slot.
     if let Some(root) = shards::root_of(dir) {
         let holder = if config_dir == dir { &root } else { config_dir };
         let directory = holder.join(shards::DIRECTORY).display().to_string();
-        table.insert("shard_directory".into(), directory.into());
+        set("shard_directory", directory.into());
     }
 
     // An earlier release refuses these keys, instead of writing unencrypted data.
-    let disk_key = node.disk_key.as_ref().map(|key| match key {
-        _ if node.home.is_some() => ("disk_key_command", container::disk_key::read_command()),
-        DiskKey::File(path) => ("disk_key", path.display().to_string()),
-        DiskKey::Command(command) => ("disk_key_command", command.clone()),
-    });
-    table.extend(disk_key.map(|(name, value)| (name.into(), value.into())));
+    if let Some(key) = &node.disk_key {
+        let (name, value) = match key {
+            _ if node.home.is_some() => ("disk_key_command", container::disk_key::read_command()),
+            DiskKey::File(path) => ("disk_key", path.display().to_string()),
+            DiskKey::Command(command) => ("disk_key_command", command.clone()),
+        };
+        set(name, value.into());
+    }
 
-    table.insert("memory_mib".into(), number(spec.memory_of(node))?);
+    set("memory_mib", number(spec.memory_of(node))?);
     // A witness gets no disk quota, because it must retain all entries that a standby lacks.
     if spec.disk_mib > 0 && !spec.is_witness(node) {
-        table.insert("disk_mib".into(), number(spec.disk_mib)?);
+        set("disk_mib", number(spec.disk_mib)?);
         // Limit the log to a quarter of the quota. The store shares the quota, and needs twice its
         // size during a compaction.
         let log = (spec.disk_mib << 20) / 4;
         let log = log.max(limits::LOG_CAP_LEAST);
-        table.insert("log_disk_cap_bytes".into(), number(log)?);
+        set("log_disk_cap_bytes", number(log)?);
     }
 
     let first = spec.nodes.first().map(|n| n.id);
-    table.insert(
-        "bootstrap".into(),
-        (!spec.formed && first == Some(node.id)).into(),
-    );
-    table.insert("members".into(), toml::Value::try_from(members)?);
+    let bootstrap = !spec.formed && first == Some(node.id);
+    set("bootstrap", bootstrap.into());
+    set("members", toml::Value::try_from(members)?);
 
     Ok(format!(
         "# Generated by the supervisor at every start. Manual changes are overwritten.\n{}",

@@ -439,7 +439,9 @@ impl Container {
         // If the container was already running, its CPU limit is unknown: the plan may have changed
         // since it started.
         let mut cpu_percent = (!copied_config.is_empty()).then_some(self.spec.cpu_percent);
-        let mut last_errors = [String::new(), String::new(), String::new()];
+        let mut config_error = String::new();
+        let mut cpu_error = String::new();
+        let mut key_error = String::new();
         let poller = self.docker.clone().with_timeout(POLL_TIMEOUT);
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
 
@@ -490,15 +492,15 @@ impl Container {
             // previous files until the next poll.
             let result = self.copy_config(&mut copied_config).await;
             let context = "cannot copy the configuration into the container (will retry)";
-            log_failure_once(&mut last_errors[0], context, result);
+            log_failure_once(&mut config_error, context, result);
 
             let result = self.update_cpu_limit(&mut cpu_percent).await;
             let context = "cannot apply the plan's CPU limit (will retry)";
-            log_failure_once(&mut last_errors[1], context, result);
+            log_failure_once(&mut cpu_error, context, result);
 
             let result = self.update_keys(&mut delivered_keys).await;
             let context = "cannot give the disk key to the container (will retry)";
-            log_failure_once(&mut last_errors[2], context, result);
+            log_failure_once(&mut key_error, context, result);
         }
     }
 

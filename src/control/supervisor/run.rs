@@ -86,15 +86,11 @@ pub(crate) async fn run_until(
     }
 
     let spec = &cluster_dir.spec;
-    let nodes = spec.nodes.iter().map(|n| {
-        (
-            n.id,
-            Address {
-                client: spec.client_addr(n),
-                peer: spec.peer_addr(n),
-            },
-        )
-    });
+    let address = |node| Address {
+        client: spec.client_addr(node),
+        peer: spec.peer_addr(node),
+    };
+    let nodes = spec.nodes.iter().map(|node| (node.id, address(node)));
     let watch = Watcher::start(credentials, nodes.collect(), false);
     let mut supervisor = Supervisor {
         password,
@@ -115,14 +111,8 @@ pub(crate) async fn run_until(
         failure = supervisor.run(&mut processes, announce) => failure,
     };
 
-    let ProcessSet {
-        events,
-        controls,
-        mut tasks,
-        ..
-    } = processes;
-    drop(events);
-    for (control, _) in controls.values() {
+    drop(processes.events);
+    for (control, _) in processes.controls.values() {
         let _ = control.send(Control::Stop);
     }
 
@@ -132,7 +122,7 @@ pub(crate) async fn run_until(
     tokio::pin!(second_signal);
     loop {
         tokio::select! {
-            next = tasks.join_next() => if next.is_none() { break },
+            next = processes.tasks.join_next() => if next.is_none() { break },
             Some(event) = supervisor.inbox.recv() => supervisor.handle_event(event),
             _ = &mut second_signal => bail!(
                 "interrupted by a second signal; run `pontoon cluster stop` to stop the remaining \
@@ -272,24 +262,21 @@ fn node_process_spec(cluster_dir: &ClusterDir, node: &Node) -> ProcessSpec {
 
 /// The specifications of all processes of the cluster, with `count` gateways.
 fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
-    let nodes = cluster_dir.spec.nodes.iter();
+    let spec = &cluster_dir.spec;
+    let nodes = spec.nodes.iter();
     let mut process_specs: Vec<ProcessSpec> =
         nodes.map(|n| node_process_spec(cluster_dir, n)).collect();
 
     for number in 1..=count {
         let dir = cluster_dir.dir.join("gateway");
         let path = |name: &str| cluster_dir.dir.join(name).display().to_string();
+        let listen = |port| SocketAddr::new(spec.bind, port);
+        let log = dir.join(format!("gateway-{number}.log"));
         let mut args = vec![
             "gateway".to_string(),
-            format!(
-                "--listen={}",
-                SocketAddr::new(cluster_dir.spec.bind, cluster_dir.spec.port)
-            ),
-            format!(
-                "--replica-listen={}",
-                SocketAddr::new(cluster_dir.spec.bind, cluster_dir.spec.replica_port)
-            ),
-            format!("--cluster-id={}", cluster_dir.spec.cluster_id),
+            format!("--listen={}", listen(spec.port)),
+            format!("--replica-listen={}", listen(spec.replica_port)),
+            format!("--cluster-id={}", spec.cluster_id),
             format!("--ca={}", path("ca.pem")),
             format!("--cert={}", path("gateway.pem")),
             format!("--key={}", path("gateway.key")),
@@ -298,19 +285,13 @@ fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
             format!("--operator-cert={}", path("admin.pem")),
             format!("--operator-key={}", path("admin.key")),
             format!("--proxy-key={}", path(cluster_dir::PROXY_KEY)),
-            format!(
-                "--log-file={}",
-                dir.join(format!("gateway-{number}.log")).display()
-            ),
+            format!("--log-file={}", log.display()),
         ];
 
-        for n in &cluster_dir.spec.nodes {
-            args.push(format!(
-                "--node={}={},{}",
-                n.id,
-                cluster_dir.spec.client_addr(n),
-                cluster_dir.spec.peer_addr(n)
-            ));
+        for node in &spec.nodes {
+            let client = spec.client_addr(node);
+            let peer = spec.peer_addr(node);
+            args.push(format!("--node={}={client},{peer}", node.id));
         }
         if count > 1 {
             args.push("--shared".into());
@@ -326,17 +307,17 @@ fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
         });
     }
 
-    if cluster_dir.spec.console_port != 0 {
+    if spec.console_port != 0 {
         let dir = cluster_dir.console_dir();
         let mut args = vec![
             "console".into(),
             format!("--dir={}", dir.display()),
-            format!("--listen=127.0.0.1:{}", cluster_dir.spec.console_port),
+            format!("--listen=127.0.0.1:{}", spec.console_port),
             // The console's services listen on the same address as this cluster.
-            format!("--bind={}", cluster_dir.spec.bind),
+            format!("--bind={}", spec.bind),
             format!("--log-file={}", dir.join("console.log").display()),
         ];
-        args.extend(cluster_dir.spec.disk_key.iter().map(|key| key.to_arg()));
+        args.extend(spec.disk_key.iter().map(|key| key.to_arg()));
 
         process_specs.push(ProcessSpec {
             name: CONSOLE.into(),

@@ -165,7 +165,7 @@ pub struct Spec {
 }
 
 /// The definition of one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: u64,
     /// The port of its listener for clients.
@@ -493,13 +493,8 @@ impl Node {
             } else {
                 0
             },
-            began: false,
-            witness: None,
-            memory_mib: None,
-            program: None,
-            restarts: 0,
             home,
-            disk_key: None,
+            ..Node::default()
         })
     }
 

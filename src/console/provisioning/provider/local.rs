@@ -60,7 +60,7 @@ pub fn set_port_range(provider: &mut Local, range: PortRange) {
 }
 
 /// A Docker host's name for display, with its zone.
-fn host(name: &str, zone: &str) -> String {
+fn host_label(name: &str, zone: &str) -> String {
     if name == zone {
         name.to_string()
     } else {
@@ -577,7 +577,7 @@ impl Provider for Local {
     }
 
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String> {
-        let mut dir = self.service_dir(id).join(format!("node-{node}"));
+        let mut dir = status_file::node_dir(&self.service_dir(id), node);
         if !dir.exists() {
             let mut clusters = replaced::list(&self.service_dir(id))?;
             clusters.retain(|cluster| !replaced::is_removed_shard(&cluster.dir));
@@ -651,13 +651,13 @@ impl Provider for Local {
             hosts: file
                 .engines
                 .iter()
-                .map(|e| host(&e.name, &e.zone))
+                .map(|e| host_label(&e.name, &e.zone))
                 .collect(),
             nodes: file
                 .nodes
                 .into_iter()
                 .map(|n| DeployedNode {
-                    host: host(&n.engine, &zone_of(&n)),
+                    host: host_label(&n.engine, &zone_of(&n)),
                     away_since_ms: n.away_since_ms,
                     id: n.id,
                     announced: if n.announced.is_empty() {

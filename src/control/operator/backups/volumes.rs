@@ -76,11 +76,7 @@ pub(crate) async fn archive(
         }
     }
 
-    ensure!(
-        archiver.failures.is_empty(),
-        "{}",
-        archiver.failures.join("; ")
-    );
+    archiver.check_failures()?;
     if !has_data {
         let text = "the cache has no volume left, so its backups may lack its last writes";
         archiver.task.warn(reason::PROBLEM, text.into()).await;
@@ -113,11 +109,7 @@ impl Backups {
             let archiving = archiver.archive_cluster(id, true, &volumes);
             let is_archived = tokio::time::timeout(RESTORE_DELAY_MAX, archiving).await??;
 
-            ensure!(
-                archiver.failures.is_empty(),
-                "{}",
-                archiver.failures.join("; ")
-            );
+            archiver.check_failures()?;
             ensure!(
                 is_archived,
                 "the cluster has no log, or no archive of its own"
@@ -153,6 +145,12 @@ struct Archiver<'a> {
 }
 
 impl Archiver<'_> {
+    /// Fails with all the failures so far, if there are any.
+    fn check_failures(&self) -> anyhow::Result<()> {
+        ensure!(self.failures.is_empty(), "{}", self.failures.join("; "));
+        Ok(())
+    }
+
     /// Returns whether there was anything to archive.
     async fn archive_cluster(
         &mut self,

@@ -11,10 +11,14 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use futures_util::StreamExt as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::ResourceExt as _;
 use kube::api::{Api, PostParams};
 use kube::runtime::{WatchStreamExt as _, watcher::watch_object};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
+
+use pontoon_common::backoff;
+use pontoon_kube::names::slice::RETIRING;
 
 use super::decision::{self, Claim};
 use crate::pod::Pod;
@@ -130,16 +134,11 @@ impl Writer {
             let error = format!("{error:#}");
             tracing::warn!(slice = self.name, error, "cannot access the EndpointSlice");
         }
-        Instant::now() + self.backoff(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
-    }
-
-    fn backoff(&self, min: Duration, max: Duration) -> Duration {
-        let factor = 2_u32.saturating_pow(self.failures);
-        min.saturating_mul(factor).min(max)
+        Instant::now() + backoff::doubling(RETRY_DELAY_MIN, RETRY_DELAY_MAX, self.failures)
     }
 
     async fn sync(&mut self, claim: &Claim) -> anyhow::Result<()> {
-        let limit = self.backoff(REQUEST_TIMEOUT_MIN, REQUEST_TIMEOUT_MAX);
+        let limit = backoff::doubling(REQUEST_TIMEOUT_MIN, REQUEST_TIMEOUT_MAX, self.failures);
         let timed_out = || format!("no response within {} ms", limit.as_millis());
 
         for _ in 0..=CONFLICTS_MAX {
@@ -182,13 +181,7 @@ impl Writer {
             term: term.unwrap_or(0),
             lists_this_pod: known.is_some_and(|slice| decision::lists(slice, &self.pod)),
             may_start: known.is_some_and(|slice| decision::may_start(slice, &self.pod)),
-            retiring: known.and_then(|known| {
-                let annotations = known.metadata.annotations.as_ref()?;
-                annotations
-                    .get(pontoon_kube::names::slice::RETIRING)?
-                    .parse()
-                    .ok()
-            }),
+            retiring: known.and_then(|slice| slice.annotations().get(RETIRING)?.parse().ok()),
         }));
         self.slice = slice;
     }

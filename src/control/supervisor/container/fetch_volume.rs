@@ -49,7 +49,10 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
     let (chunks, inbox) = mpsc::channel(limits::CARRIED_CHUNKS_MAX);
     let to = partial_dir.clone();
     let unpacking = tokio::task::spawn_blocking(move || {
-        let from = ChunkReader(inbox, bytes::Bytes::new());
+        let from = ChunkReader {
+            inbox,
+            unread: bytes::Bytes::new(),
+        };
         tar::Archive::new(from).unpack(to)
     });
 
@@ -70,18 +73,22 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
 }
 
 /// A blocking reader over the chunks that arrive on a channel.
-struct ChunkReader(mpsc::Receiver<bytes::Bytes>, bytes::Bytes);
+struct ChunkReader {
+    inbox: mpsc::Receiver<bytes::Bytes>,
+    /// The rest of the last chunk.
+    unread: bytes::Bytes,
+}
 
 impl Read for ChunkReader {
     fn read(&mut self, to: &mut [u8]) -> std::io::Result<usize> {
-        while self.1.is_empty() {
-            match self.0.blocking_recv() {
-                Some(chunk) => self.1 = chunk,
+        while self.unread.is_empty() {
+            match self.inbox.blocking_recv() {
+                Some(chunk) => self.unread = chunk,
                 None => return Ok(0),
             }
         }
-        let len = to.len().min(self.1.len());
-        to[..len].copy_from_slice(&self.1.split_to(len));
+        let len = to.len().min(self.unread.len());
+        to[..len].copy_from_slice(&self.unread.split_to(len));
         Ok(len)
     }
 }
