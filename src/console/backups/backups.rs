@@ -317,8 +317,8 @@ impl Backups {
         let request = self.restore_request(id, &timeline, &RestoreTarget::NEWEST)?;
         args.extend(request.to_args());
         args.push(format!("--scratch={}", self.archives.verify_dir.display()));
-        // The archive may list shards that the service no longer has. One that lists none counts as
-        // shard 0.
+        // Verify only this shard, because the archive may list shards that the service no longer
+        // has. An archive without a list of shards counts as shard 0.
         let (_, number) = pontoon_control::shards::split(id);
         args.push(format!("--shard={number}"));
 
@@ -333,7 +333,8 @@ impl Backups {
     }
 }
 
-/// The file as [`backup::manifest::coverage_of`] takes it.
+/// Returns the file's kind, last log index and time, the input of
+/// [`backup::manifest::coverage_of`].
 pub(crate) fn end_of(file: &Backup) -> (Kind, u64, u64) {
     let is_full = file.kind == <&str>::from(Kind::Base);
     let kind = if is_full { Kind::Base } else { Kind::Log };

@@ -258,7 +258,8 @@ impl Backups {
         let found = match &choice.timeline {
             Some(name) => timelines.iter().find(|timeline| timeline.name() == name),
             None if choice.full_backup => timelines.first(),
-            // The plan has no point-in-time restore, or the request would not have come here.
+            // A request without a timeline or a full backup gets here only if the plan has no
+            // point-in-time restore.
             None => {
                 let history = History {
                     timelines: timelines.iter().rev().map(Timeline::to_shared).collect(),

@@ -47,7 +47,7 @@ impl Backups {
             return Ok(());
         }
 
-        // The ID goes last, so that an interrupted deletion is repeated.
+        // Delete the file with the ID last, so that an interrupted deletion is repeated.
         let results = [
             tokio::fs::remove_dir_all(dir.join(UNREPLICATED_STORE)).await,
             tokio::fs::remove_file(dir.join(UNREPLICATED_KEY)).await,

@@ -22,10 +22,10 @@ pub(crate) fn setting(id: &str, timeline: &str) -> String {
 }
 
 impl Backups {
-    /// Repairs all archives of a service. Backup jobs reach neither those of replaced timelines nor
-    /// that of a service which is powered off.
+    /// Repairs all archives of a service. Backup jobs repair only the current timeline, and only
+    /// while the service is powered on.
     pub(crate) async fn repair_archives(&self, id: &str) {
-        // All services do this when the console starts.
+        // Repair one service at a time, because all services do this when the console starts.
         static REPAIRING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _guard = REPAIRING.lock().await;
 
@@ -42,11 +42,12 @@ impl Backups {
         }
     }
 
-    /// Reads what a restore, fork or verification has found out about a timeline, and makes a full
-    /// backup due if the service needs one. Returns the text of an event if there is damage.
+    /// Reads the damage that a restore, fork or verification has recorded in a timeline's archive,
+    /// and makes a full backup due if the service needs one. Returns the text of an event if there
+    /// is damage.
     pub async fn review_damage(&self, id: &str, cluster: &str) -> Option<String> {
         let seen = self.newest_manifest(id, cluster)?;
-        // The operation that came before has reported an archive that cannot be read.
+        // Ignore an unreadable archive, because the preceding operation has already reported it.
         let inventory = self.remains(id, cluster, seen).await.ok()?;
         self.respond_to_damage(id, cluster, &inventory)
     }

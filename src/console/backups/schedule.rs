@@ -147,14 +147,16 @@ async fn keep_verified(backups: &Backups, original: &Service) {
     }
 }
 
-/// Prunes without a new full backup, for which only pruning may be able to make room.
+/// Prunes if a backup has run out of space. Pruning normally follows a new full backup, but there
+/// may be no room for one until old backups are deleted.
 async fn prune_if_due(backups: &Backups, id: &str) {
     let setting = format!("{PRUNE_DUE}/{id}");
     if !matches!(backups.store.setting(&setting), Ok(Some(_))) {
         return;
     }
 
-    // The backup's next failure repeats the request.
+    // Clear the request even if pruning fails. The next backup that runs out of space sets it
+    // again.
     backups.store.forget_task(&setting);
     if let Err(error) = backups.prune(id).await {
         tracing::warn!(service = id, %error, "{}", events::PRUNE_FAILED);

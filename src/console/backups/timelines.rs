@@ -66,7 +66,8 @@ impl Backups {
             let inventory = self.remains(id, &cluster, seen).await?;
             let coverage = inventory.coverage();
 
-            // No archive can repeat a recovery from a disk, so the newest one stands in for it.
+            // A cluster that was recovered from a disk has no recorded origin, so use the newest
+            // archive that has a full backup.
             if coverage.is_some() && history.origin.is_none() {
                 history.origin = Some((cluster.clone(), Target::Newest));
             }
@@ -81,7 +82,8 @@ impl Backups {
             // The newer timelines did not have the point, so only this one can be chosen.
             let Some((_, point)) = history.choose(wanted) else {
                 if inventory.may_have_lost(wanted) {
-                    // An older timeline must not stand in: it has other data at the same point.
+                    // Fail instead of trying an older timeline, which has different data at the
+                    // same point.
                     chain::check(&inventory, wanted)?;
                 }
                 continue;

@@ -82,9 +82,10 @@ pub(crate) struct Backups {
     last_job: Option<Base>,
     /// When the last backup job finished.
     finished_ms: u64,
-    /// The removal of a node waits until the log is archived.
+    /// Whether the removal of a node is waiting for the log to be archived.
     pub(crate) is_removal_waiting: bool,
-    /// So does the replacement of the data by a copy of another region.
+    /// Whether a copy from another region is waiting for the log to be archived before it replaces
+    /// the data.
     pub(crate) is_copy_waiting: bool,
     prune: Activity,
     verify: Activity,
@@ -423,7 +424,8 @@ impl Backups {
         may_start: bool,
         now: u64,
     ) {
-        // The pods that archive volumes would count as leftovers.
+        // Wait while volumes are being archived, because their pods would be mistaken for leftover
+        // verification pods and deleted.
         if !self.verify.slot.is_free() || !self.last_writes.is_empty() {
             return;
         }

@@ -162,8 +162,8 @@ impl UserCertificate {
     }
 }
 
-/// Converts CAs to the PEM text that every client reads. Text that is such already stays as it is,
-/// because a change would start a rotation.
+/// Converts CAs to the PEM text that every client reads. Text that is already in that form is
+/// returned unchanged, because any change would start a CA rotation.
 fn for_clients(ca: &str) -> String {
     match pontoon_pem::normalize(ca.as_bytes(), pontoon_pem::Content::ServerAuthorities) {
         Ok(converted) if converted != ca.trim() => converted + "\n",

@@ -208,9 +208,11 @@ impl Pass<'_> {
             for name in due {
                 let original = match applied.get(name) {
                     Some(setting) => Some(setting.original.clone()),
-                    // The nodes started with the list from the spec.
+                    // Record an empty list as the original. The current value is not the default,
+                    // because the nodes started with the list from the spec.
                     None if name == "allow-list" => Some(String::new()),
-                    // An earlier document may be too large to record, and admit revoked clients.
+                    // Record an empty document as the original. The current one may be too large
+                    // for the state, and restoring it later could admit revoked clients.
                     None if is_document(name) => {
                         let current = current_value(&mut session, name).await?;
                         current.map(|_| String::new())
@@ -304,8 +306,9 @@ fn quoted(name: &str, value: &str) -> String {
     }
 }
 
-/// Returns `value` with the revocations that the cache has, and with what the certificates from
-/// the console need. The state records only `value`, so those never count as a difference.
+/// Returns the value to send for a setting. To `value`, this adds the cache's current revocations,
+/// and whatever the client certificates that the console has issued need, such as their CA. The
+/// state records only `value`, so the additions never count as a change of the spec.
 async fn value_to_set(
     session: &mut AdminSession,
     name: &str,

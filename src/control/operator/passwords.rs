@@ -30,7 +30,8 @@ pub(crate) struct Passwords {
     rotation: String,
     /// The ID of the cluster that has been configured to accept exactly `published` and `previous`.
     applied_to: String,
-    /// Whether the other region of a pair has replaced `published`, which must not return.
+    /// Whether the other region of a pair has replaced `published`, so that this password must not
+    /// be accepted again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_revoked: bool,
 }

@@ -165,7 +165,7 @@ fn owner<K: Resource>(_: Option<&K>, object: &K) -> Affected {
 }
 
 /// Returns the cache as affected if it is new or its spec, seal or annotations changed. Any other
-/// change to its status affects only shard 0, if it is another shard.
+/// change affects no cache, except that a change to a shard affects shard 0 of its service.
 fn edited(old: Option<&Cache>, new: &Cache) -> Affected {
     let is_same = old.is_some_and(|old| {
         (old.uid(), old.metadata.generation) == (new.uid(), new.metadata.generation)

@@ -37,6 +37,7 @@ struct Shared {
     health: Arc<probes::Health>,
     slices: slices::Slices,
     addresses: addresses::AddressBook,
-    /// Set once the node listens at the guests' port.
+    /// Set once the node listens for guests: the clients that reach a shard through the service
+    /// URI.
     guest_server: Arc<OnceLock<Weak<Server>>>,
 }

@@ -27,7 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a standby that does not answer its probes stays in the replica Service.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node keeps its guests without a majority. An ordinary failover is shorter.
+/// How long a node that cannot reach a majority keeps the connections that came through the service
+/// URI. An ordinary failover is shorter.
 const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
 /// Keeps the readiness probe, the EndpointSlices and the peer connections up to date. Never
@@ -117,7 +118,7 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
     }
 }
 
-/// Lists this primary in the Service of shard 0 whenever it takes guests.
+/// Lists this primary in the Service of shard 0 while it accepts clients of the service URI.
 async fn publish_offer(shared: &Shared, term: u64) {
     loop {
         let server = shared.guest_server.get().and_then(Weak::upgrade);

@@ -29,7 +29,8 @@ const CONNECTIONS_MAX: usize = 64;
 const RESPONSE_LEN_MAX: u64 = 4096;
 /// How long another pod may take to answer a probe.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(500);
-/// The path by which a pod shows that it would choose its slice's port; see `uri_port`.
+/// A pod that serves this path is of a release that sets its EndpointSlice's port when it becomes
+/// the primary; see `uri_port`.
 const CHOOSES_PORT: &str = "/chooses-port";
 
 /// The body of a successful readiness probe.

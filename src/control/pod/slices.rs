@@ -162,7 +162,8 @@ impl Slices {
         }
     }
 
-    /// Ends the claims of a primary. Its address stays, except where other shards can take over.
+    /// Ends the claims of a primary. Its address stays in the primary and replica Services, but is
+    /// removed from the service URI, which the other shards can serve.
     pub(crate) fn release(&self) {
         self.guests.set(Claim::Withdrawn);
         self.both().into_iter().for_each(|s| s.set(Claim::Nothing));

@@ -54,7 +54,8 @@ fn is_listening(shared: &Shared) -> bool {
     !shared.pod.takes_guests() && shared.guest_server.get().is_some()
 }
 
-/// `others` has `None` for a node that did not answer, which must not make the port flap.
+/// Chooses the port from the answers of the `others`. `None` stands for a node that did not answer,
+/// and leaves the port unchanged so that it does not flap.
 fn choose(is_listening: bool, others: &[Option<bool>]) -> Choice {
     if !is_listening || others.contains(&Some(false)) {
         Choice::ClientPort

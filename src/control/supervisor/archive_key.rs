@@ -1,8 +1,9 @@
 //! The master key of the archive in which a superseded source keeps its unreplicated writes.
 //!
-//! The key lies beside its archive, so an encrypted service encrypts it. It gets a data key of its
-//! own for that, in a directory that the supervisor keeps unlocked. Like a running node's disk, it
-//! therefore gets a new disk key even if the previous one is lost.
+//! The key's file is stored beside the archive, so a service with encrypted disks encrypts that
+//! file. The file has its own data key, in a directory that the supervisor keeps unlocked. As with
+//! a running node's disk, the data key can therefore be wrapped with a new disk key even if the
+//! previous disk key is lost.
 //!
 //! Invariants: an encrypted service never writes the key unencrypted. The file is only ever replaced
 //! atomically, and by one with the same key.
@@ -28,7 +29,7 @@ pub const DATA_KEY_DIR: &str = "unreplicated.disk";
 /// The encrypted key of the service that this process supervises.
 static FOLLOWED: Mutex<Option<Followed>> = Mutex::new(None);
 
-/// A data key that stays in memory, and follows `disk_key`.
+/// A data key that stays in memory, and is wrapped again whenever `disk_key` changes.
 struct Followed {
     /// The contents of the encrypted file, which differ for every data key.
     contents: Vec<u8>,
@@ -37,7 +38,7 @@ struct Followed {
     _watcher: Watcher,
 }
 
-/// Lets this process read an encrypted key for as long as it exists.
+/// A guard that lets this process read an encrypted key until the guard is dropped.
 pub struct Access {
     /// The disk key that has opened it.
     pub disk_key: DiskKey,
@@ -48,7 +49,7 @@ fn data_key_dir(file: &Path) -> PathBuf {
     file.with_file_name(DATA_KEY_DIR)
 }
 
-/// Whether `file` is an encrypted master key. A pipe is not, and is left unread.
+/// Whether `file` is an encrypted master key. Returns false for a pipe, without reading from it.
 pub fn is_encrypted(file: &Path) -> bool {
     file.is_file() && std::fs::read(file).is_ok_and(|bytes| file::check_value_in(&bytes).is_some())
 }
@@ -80,7 +81,8 @@ pub fn create(dir: &Path) -> anyhow::Result<()> {
 /// Fails if the disk fails, or if a disk key that was just available no longer is.
 pub fn follow(root: &Path) -> anyhow::Result<()> {
     let file = root.join(UNREPLICATED_KEY);
-    // A watcher would write its data key over that of a later archive.
+    // Stop the watcher if the file has been replaced. It would otherwise overwrite the new
+    // archive's data key with the old one.
     if !is_followed(root) {
         *FOLLOWED.lock() = None;
     }
@@ -99,7 +101,8 @@ pub fn follow(root: &Path) -> anyhow::Result<()> {
         Some((true, _)) => return Ok(()),
         Some((false, unlocked)) => unlocked,
         None => {
-            // The cached keys spare a key service the attempts that cannot succeed.
+            // Check the cached keys first, so that a key service gets no requests for an unlock
+            // that cannot succeed.
             let keys = disk_key.latest().and_then(Result::ok);
             if keys.is_none_or(|keys| lacking_key_in(root, &keys).is_some()) {
                 return Ok(());
@@ -131,7 +134,7 @@ fn watch(file: &Path, unlocked: Unlocked, disk_key: DiskKey) -> anyhow::Result<(
 pub(crate) fn is_followed(dir: &Path) -> bool {
     let is_same = |held: &Followed| match std::fs::read(dir.join(UNREPLICATED_KEY)) {
         Ok(contents) => contents == held.contents,
-        // A passing failure must not discard what may be the last copy of the data key.
+        // A temporary read error must not discard what may be the last copy of the data key.
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,
     };
     FOLLOWED.lock().as_ref().is_some_and(is_same)
@@ -153,7 +156,8 @@ fn lacking_key_in(dir: &Path, keys: &Keys) -> Option<String> {
     (!ids.is_opened_by(&keys.ids())).then(|| ids.alternatives())
 }
 
-/// Returns the unlocked directory of the data key, if there is one.
+/// Writes `key` to `file`, encrypted if there is a `disk_key`. In that case, returns the unlocked
+/// directory of the data key.
 fn write(file: &Path, key: &str, disk_key: Option<&DiskKey>) -> anyhow::Result<Option<Unlocked>> {
     let dir = data_key_dir(file);
     let Some(disk_key) = disk_key else {
@@ -259,7 +263,7 @@ pub fn convert(dir: &Path, disk_key: Option<&DiskKey>) -> anyhow::Result<()> {
     converted.with_context(|| format!("cannot change the encryption of {}", file.display()))
 }
 
-/// If the cluster in `dir` has a key, returns the directory that holds its data key or would.
+/// If the cluster in `dir` has a key, returns the directory for its data key, which may not exist.
 pub(crate) fn disk(dir: &Path) -> Option<PathBuf> {
     let file = dir.join(UNREPLICATED_KEY);
     fs::may_exist(&file).then(|| data_key_dir(&file))

@@ -203,7 +203,8 @@ impl ClusterDir {
     /// # Errors
     /// Fails if a file cannot be written. The call can then be repeated.
     pub fn become_one(mut self, id: u64, cluster: &str) -> anyhow::Result<()> {
-        // A fork has moved to another port, and must not speak for the original in its pair.
+        // A changed port means that this is a fork, which must not use the original's link to
+        // another region.
         if spec::read_unchecked(&self.dir)?.is_some_and(|saved| saved.port != self.spec.port) {
             crate::region::remove_link(&self.dir)?;
         }
@@ -361,7 +362,8 @@ pub(crate) fn remove_node_files(dir: &Path, id: u64) {
     let path = node_dir(dir, id);
     let files =
         ["pem", "key"].map(|extension| std::fs::remove_file(path.with_extension(extension)));
-    // Data without its configuration would pass for that of an abandoned node.
+    // Delete the data first. Data that is left without its configuration would be mistaken for that
+    // of an abandoned node.
     let dirs = [&path.join("data"), &path].map(std::fs::remove_dir_all);
     for removed in files.into_iter().chain(dirs) {
         if let Err(error) = removed
@@ -422,14 +424,16 @@ pub(crate) fn config_text(
     set("password_file", path(certs::PASSWORD).into());
     set("metrics_addr", spec.metrics_addr(node).into());
     set("proxy_key_file", path(PROXY_KEY).into());
-    // An earlier release refuses this key, instead of serving every slot.
+    // A node of an earlier release refuses to start with this key. That is intended, because it
+    // would serve every slot.
     if let Some(root) = shards::root_of(dir) {
         let holder = if config_dir == dir { &root } else { config_dir };
         let directory = holder.join(shards::DIRECTORY).display().to_string();
         set("shard_directory", directory.into());
     }
 
-    // An earlier release refuses these keys, instead of writing unencrypted data.
+    // A node of an earlier release refuses to start with these keys. That is intended, because it
+    // would write unencrypted data.
     if let Some(key) = &node.disk_key {
         let (name, value) = match key {
             _ if node.home.is_some() => ("disk_key_command", container::disk_key::read_command()),

@@ -1,7 +1,7 @@
 //! Encrypted disks: which key a cluster's nodes get, and how that changes.
 //!
 //! `cluster.json` names the key of new nodes, and that of each existing node. A controller replaces
-//! the nodes for which only one of the two is set.
+//! each node that is encrypted while new nodes are not, or the reverse.
 //!
 //! Invariants:
 //! - The cluster directory holds the key's path or command, and never the key.
@@ -35,7 +35,7 @@ pub use key::DiskKey;
 pub use pontoon_disk_key::missing_keys_warning;
 pub use takeover::{is_supervisor_outdated, kill_outdated_supervisor};
 
-/// The file that names the key of a cluster that a supervisor has yet to create.
+/// The file that names the disk key for a cluster that has not been created yet.
 const INITIAL_KEY_FILE: &str = "initial-disk-key.json";
 
 /// Makes the cluster that will be created in `dir` use `key`, unless a flag names another.

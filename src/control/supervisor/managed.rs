@@ -1,6 +1,7 @@
 //! The record in a service's directory that a console runs the service.
 //!
-//! Invariant: only the content of the directory decides, and never its location.
+//! Invariant: whether a console runs a service is determined from the files in its directory, never
+//! from the directory's location.
 
 use std::path::Path;
 
@@ -24,7 +25,7 @@ pub fn record(root: &Path) -> anyhow::Result<()> {
     std::fs::write(&path, "").with_context(|| path.display().to_string())
 }
 
-/// Keeps a command from changing a service behind the back of its console.
+/// Keeps a command from changing a service that a console manages.
 ///
 /// # Errors
 /// Fails with the `advice` if a console runs the service in `root`.
@@ -32,8 +33,9 @@ pub fn refuse(root: &Path, advice: &str) -> anyhow::Result<()> {
     let refusal = format!("a console runs the service in {}; {advice}", root.display());
     ensure!(!shards::is_managed(root), refusal);
 
-    // Up to release 0.4.0, a console wrote only the name. So does a cluster's bundled console,
-    // which does not run the cluster.
+    // Up to release 0.4.0, a console wrote only the name file, so that file counts as a record too.
+    // The exception is a cluster's bundled console, which also writes the name but does not run the
+    // cluster.
     let has_old_record = root.join(NAME_FILE).exists() && !root.join("console").exists();
     let has_record = has_old_record || root.join(FILE).exists();
     ensure!(

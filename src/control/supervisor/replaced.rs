@@ -73,14 +73,15 @@ impl ReplacedCluster {
         self.dir.join(ARCHIVED).exists()
     }
 
-    /// Whether this is a removed shard in containers. Only its directory records their label, so
-    /// that must outlast them.
+    /// Whether this is a removed shard in containers. Only the shard's directory records the label
+    /// of its containers, so the directory must be kept until they are removed.
     pub(crate) fn has_own_containers(&self) -> bool {
         self.spec.engines.is_some() && is_removed_shard(&self.dir)
     }
 
     pub(crate) fn has_expired(&self) -> bool {
-        // A removed shard has brought the marker along.
+        // A removed shard has the marker in its own `replaced/`, which moved here with the rest of
+        // its directory.
         let has_marker = is_kept(&self.dir) || is_kept(&path(&self.dir, &self.spec.cluster_id));
         if has_marker && !self.is_archived() {
             return false;
@@ -106,8 +107,8 @@ pub fn path(dir: &Path, cluster: &str) -> PathBuf {
     dir.join(DIR).join(cluster)
 }
 
-/// Makes the current nodes in `dir` outlast the grace period once they are replaced, until they are
-/// archived. Returns the directory in which they will be.
+/// Marks the current nodes in `dir`, so that after a restore they are kept until they are archived,
+/// even beyond the grace period. Returns the directory to which the restore will move them.
 pub fn keep(dir: &Path) -> anyhow::Result<PathBuf> {
     let kept = path(dir, &spec::require(dir)?.cluster_id);
     std::fs::create_dir_all(&kept).with_context(|| kept.display().to_string())?;
@@ -121,7 +122,7 @@ pub fn is_kept(kept: &Path) -> bool {
 }
 
 /// Whether `kept`, a directory below `replaced/`, is the whole directory of a removed shard. Only
-/// that has a link to the service's CA.
+/// such a directory has a symbolic link to the service's CA.
 pub fn is_removed_shard(kept: &Path) -> bool {
     kept.join("ca.pem").is_symlink()
 }
@@ -150,7 +151,7 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
     Ok(all)
 }
 
-/// Like [`list`], with the replaced clusters that removed shards have brought along.
+/// Like [`list`], but also returns the replaced clusters inside the directories of removed shards.
 pub(crate) fn list_nested(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
     let mut all = Vec::new();
     for cluster in list(dir)? {
@@ -207,7 +208,8 @@ fn try_tidy(dir: &Path) -> anyhow::Result<()> {
     let is_unused = |id: &u64| current.iter().all(|node| node.id != *id);
 
     for old in list(dir)? {
-        // A removed shard has numbered its nodes by itself.
+        // Skip the nodes of a removed shard. Its node IDs are its own, and do not refer to
+        // directories in `dir`.
         let own = old
             .spec
             .nodes

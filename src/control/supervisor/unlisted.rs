@@ -48,11 +48,13 @@ pub(crate) fn is_abandoned(dir: &Path, spec: &Spec, id: u64) -> bool {
     let config: toml::Table = config.parse().unwrap_or_default();
     let cluster_id = config.get("cluster_id").and_then(toml::Value::as_str);
 
-    // The order matters while a node is being deleted, because its data goes first.
+    // Test the data after reading the configuration. A deletion removes the data first, so a node
+    // that is being deleted never looks abandoned.
     cluster_id != Some(&spec.cluster_id) && fs::may_exist(&own.join("data"))
 }
 
-/// Deletes the nodes that have left the cluster and stopped, if a crash has prevented that. Blocks.
+/// Deletes the files of stopped nodes that have left the cluster. They remain only if the
+/// supervisor crashed before deleting them. Blocks.
 pub(crate) fn remove_leftovers(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
     let processes = read_processes(dir)?;
     for (id, _) in list(dir, spec)? {

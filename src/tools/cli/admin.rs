@@ -106,7 +106,7 @@ enum Action {
 
 const SWITCHOVER_EXAMPLE: &str = "Example:\n  pontoon admin switchover --dir ./cluster --to 3";
 
-/// Reminds the user that a service's directory stands for its first shard alone.
+/// Reminds the user that, for a service with shards, --dir selects only shard 0.
 fn note_other_shards(dir: &std::path::Path) {
     if let Ok(count @ 2..) = pontoon_supervisor::shards::count(dir) {
         let other = dir.join("shard-N");

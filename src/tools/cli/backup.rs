@@ -406,7 +406,7 @@ async fn archive(repository: &Repository, clients: Vec<Client>) -> anyhow::Resul
     Ok(describe_manifests(repository, created.as_slice()))
 }
 
-/// Gives every file of the archive two intact copies.
+/// Repairs the archive, so that each of its files has two intact copies.
 async fn repair(repository: &Repository) -> anyhow::Result<()> {
     let repaired = with_progress(repository, backup::repair::run(repository, Duration::MAX)).await;
     let context = || format!("the backup is stored, but {}", events::REPAIR_FAILED);
@@ -425,7 +425,7 @@ async fn list(place: &ArchiveArgs, of: &ArchiveSelection) -> anyhow::Result<()> 
     })
     .await?;
 
-    // The list above shows what remains, and this fails if a chain is not intact.
+    // Fail if a chain is broken, but only after listing the backups that remain.
     for archive in &archives {
         archive.explain(archive.repository.chain(of.seen).await)?;
     }
@@ -541,7 +541,7 @@ impl ArchiveArgs {
 }
 
 impl SourceArgs {
-    /// The same flags for the shard in `dir`.
+    /// Returns a copy of the flags that selects the shard in `dir`.
     fn with_dir(&self, dir: &Path) -> SourceArgs {
         SourceArgs {
             place: self.place.clone(),

@@ -181,7 +181,8 @@ fn edit(
     path: &Path,
     change: impl FnOnce(&str, &Keys) -> anyhow::Result<String>,
 ) -> anyhow::Result<()> {
-    // A link stays a link, and the nodes' user must still be able to read the file.
+    // Resolve a symbolic link, so that its target is replaced and the link is kept. The file also
+    // keeps its owner and mode, so that the nodes can still read it.
     let shown = path.display().to_string();
     let path = &path.canonicalize().context(shown.clone())?;
 

@@ -196,7 +196,8 @@ fn clock_skew_ms(dir: &Path) -> Option<i64> {
     let nodes = children.filter(|child| child.file_name().to_string_lossy().starts_with("node-"));
     let candidates = [dir.to_path_buf(), dir.join("data")].into_iter();
     let candidates = candidates.chain(nodes.map(|node| node.path().join("data")));
-    // Take the smallest skew, because a node that is stopped knows of no later correction.
+    // Take the smallest skew, because a stopped node has missed any correction of cluster time
+    // since it stopped.
     let skews = candidates.filter_map(|dir| pontoon_node::clock_anchor::skew_ms(&dir));
     skews.min_by_key(|skew| skew.unsigned_abs())
 }

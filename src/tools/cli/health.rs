@@ -69,7 +69,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// A server that asks for a certificate has responded, like one that asks for a password.
+/// Treats a request for a client certificate as a healthy reply, like a request for a password.
+/// Returns any other error unchanged.
 fn excuse_missing_certificate(args: &Args, error: anyhow::Error) -> anyhow::Result<String> {
     let required = rustls::Error::AlertReceived(AlertDescription::CertificateRequired);
     let cause = error.downcast_ref::<std::io::Error>();

@@ -153,7 +153,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     };
 
     let signals = Signals::default();
-    // `signals.stop` does not show this, because a shard that fails sets it too.
+    // Track signals separately, because `signals.stop` is also set when a shard fails.
     let was_interrupted = Arc::new(AtomicBool::new(false));
     if import.is_live() {
         if args.attached {

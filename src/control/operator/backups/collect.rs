@@ -53,7 +53,8 @@ pub(super) fn step(record: &Record, now: u64) -> Option<Step> {
     }
 }
 
-/// Whether `shard` was a shard of `service`, which can still be restored to a time when it was.
+/// Whether `shard` was a shard of `service`, and `service` can still be restored to a time before
+/// that shard was removed.
 pub(super) fn needs_shard(service: &Record, shard: &Record, now: u64) -> bool {
     let (name, number) = split(&shard.cache);
     let Some(removed_ms) = shard

@@ -168,7 +168,8 @@ pub(super) struct Opener<'a> {
     pub task: &'a TaskContext,
     /// The cluster's ID.
     pub id: &'a str,
-    /// The job whose nodes must continue the archive; `None` if they have stopped.
+    /// The running job, whose nodes are checked for a log that continues the archive; `None` if the
+    /// nodes have stopped.
     pub job: Option<&'a Job>,
 }
 
@@ -282,8 +283,8 @@ impl Opener<'_> {
         Ok(Some(OpenArchive { repository, source }))
     }
 
-    /// If the cache is a shard, stores the names of all shards' archives in its `repository`. A
-    /// shard whose `Cache` is missing keeps the name that it has there.
+    /// If the cache is a shard, stores the names of all shards' archives in its `repository`. For a
+    /// shard whose `Cache` is missing, the stored name is kept.
     async fn record_archives(&self, repository: &Repository) -> Result<(), Error> {
         let task = self.task;
         let stored = backup::shards::read(repository).await.ok().flatten();

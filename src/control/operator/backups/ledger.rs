@@ -173,7 +173,8 @@ pub(super) fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Er
     secret.map(|s| Stored::decode((*s).clone())).transpose()
 }
 
-/// The watched records of all caches, existing or deleted, with this `name` beside `neighbor`.
+/// Returns the watched backup records of all existing or deleted caches that have this `name`, in
+/// the namespace of `neighbor`.
 pub(super) fn all_named(ctx: &Context, neighbor: &Cache, name: &str) -> Vec<Stored> {
     let secrets = ctx.stores.secrets.state_filter(|secret| {
         secret.metadata.namespace == neighbor.metadata.namespace

@@ -47,7 +47,7 @@ pub(super) async fn prune(
 
     let mut has_deleted = false;
     let mut failure = None;
-    // The timelines that expire have been marked by now.
+    // Pass `false` for `is_secured`, because the timelines that expire were already marked above.
     let fates = stored.record.history().fates(period, false);
     // Continue after an error: an unreachable former store must not block the other timelines.
     for (timeline, fate) in stored.record.timelines.iter().zip(fates).rev() {

@@ -193,7 +193,8 @@ impl Archiver<'_> {
     /// Returns the furthest data node's volume, and then a witness's if that is further still.
     async fn choose(&mut self, volumes: &[VolumeLaunch]) -> Vec<VolumeLaunch> {
         let mut data = self.survey(volumes, false).await;
-        // A witness can have a write that no data node has only if one of the two is gone.
+        // Read the witnesses only if at most one data node has a log. Otherwise every committed
+        // write is on a data node.
         let mut witnesses = match data.len() {
             0 | 1 => self.survey(volumes, true).await,
             _ => Vec::new(),
@@ -268,7 +269,8 @@ impl Archiver<'_> {
         }
 
         let name = format!("{claim}-archive-{}", now_ms());
-        // A deletion may have removed the state already.
+        // Fall back on the spec for the disk key, because a deletion may have removed the state
+        // already.
         let recorded = State::watched(ctx, cache).and_then(|state| state.encryption.secret);
         let disk_key = recorded.as_ref().or(cache.spec.disk_encryption.as_ref());
         let owner = keeper(ctx, cache);

@@ -116,7 +116,8 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
         Claim::OwnAddress if published == 0 || is_author => {
             let mut endpoints = next.endpoints.iter_mut();
             let listed = endpoints.find(|endpoint| endpoint.target_ref == own.target_ref)?;
-            // Only a primary returns a shard that the operator has withdrawn from the service URI.
+            // Keep the conditions. The operator may have marked this shard as not ready, and only a
+            // primary may undo that.
             let conditions = listed.conditions.take();
             *listed = Endpoint { conditions, ..own };
         }
@@ -160,7 +161,7 @@ pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<
     (next != *slice).then_some(next)
 }
 
-/// Changes the port, together with the address, of a slice whose operator has allowed that. The
+/// Sets the slice's port, if the operator has allowed that with the `SHARED_PORT` annotation. The
 /// operator decides the port of any other slice.
 fn set_port(slice: &mut EndpointSlice, choice: Choice) {
     let number = match choice {

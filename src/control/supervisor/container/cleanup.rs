@@ -140,7 +140,8 @@ pub(crate) async fn sweep_removed_shards(dir: &Path, all: bool) -> anyhow::Resul
             continue;
         }
 
-        // The clusters that the shard had replaced have the same label.
+        // Include the clusters that restores of this shard replaced, because their volumes have the
+        // same label and would be removed too.
         let mut unarchived = shard.unarchived_nodes();
         for old in replaced::list(&shard.dir)? {
             unarchived.extend(old.unarchived_nodes());

@@ -23,7 +23,8 @@ use crate::spec::replace;
 
 const DIR: &str = "/run/pontoon";
 
-/// The node's `disk_key_command`. The keys can be delivered only once the container runs.
+/// The node's `disk_key_command`. It waits for the keys, because they can be delivered only after
+/// the container has started.
 pub(crate) fn read_command() -> String {
     format!("until [ -s {DIR}/disk-key ]; do sleep 0.1; done; cat {DIR}/disk-key")
 }
@@ -34,8 +35,9 @@ pub(super) fn tmpfs() -> HashMap<String, String> {
 }
 
 impl Container {
-    /// Reads the keys of an encrypted node. The node sees only a copy, so it cannot notice that
-    /// they are unstable.
+    /// Reads the keys of an encrypted node. Keys that are not known to open its disk are read a
+    /// second time, because the node gets only a copy and cannot notice that a command prints
+    /// different keys each time.
     pub(super) async fn read_keys(&self) -> anyhow::Result<Option<Keys>> {
         let Some(key) = self.node.disk_key.clone() else {
             return Ok(None);

@@ -27,7 +27,8 @@ const ARCHIVE_NODE: u64 = 0;
 pub(crate) const KEY_ERROR_FILE: &str = "disk-key-error";
 /// The file in a container node's directory with the fingerprint that the node last reported.
 pub(crate) const KEY_ID_FILE: &str = "disk-key-id";
-/// The same for the other keys that open its disk.
+/// The file in a container node's directory with the fingerprints of the other keys that open its
+/// disk.
 pub(crate) const OTHER_KEY_IDS_FILE: &str = "other-disk-key-ids";
 
 /// The master keys that open the disk of `node`, if they are known.
@@ -103,7 +104,7 @@ fn are_nodes_encrypted(spec: &Spec) -> bool {
     spec.disk_key.is_some() && super::mismatched(spec).is_empty()
 }
 
-/// Checks that the encryption of the cluster `spec` in `dir` can end without an operator.
+/// Checks that the encryption of the cluster `spec` in `dir` can finish without manual cleanup.
 ///
 /// # Errors
 /// Fails if all nodes are encrypted, but a forced recovery has left unencrypted data.
@@ -156,8 +157,8 @@ pub fn delete_unencrypted(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<Replace
     Ok(remaining)
 }
 
-/// Makes the local disks on which no node runs follow `keys`. Running nodes do that themselves.
-/// Blocks.
+/// Wraps the data keys of the local disks on which no node runs with `keys`. A running node does
+/// that for its own disk. Blocks.
 ///
 /// # Errors
 /// Returns the last failure, such as a disk that none of `keys` opens.

@@ -17,7 +17,8 @@ use pontoon_disk_key::{Error, Keys, Source};
 
 /// How long the keys from a file are used before it is read again.
 const FILE_INTERVAL: Duration = Duration::from_secs(1);
-/// The same for a command, and for one that has failed.
+/// How long the keys from a command are used before it runs again, and how soon a failed command is
+/// retried.
 const COMMAND_INTERVAL: Duration = Duration::from_secs(60);
 const COMMAND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The length of a key in its text form.
@@ -112,7 +113,8 @@ impl DiskKey {
     }
 
     /// Refuses a command that [`DiskKey::latest`] has found to be unstable, unless it has been
-    /// corrected since. Blocks only in that case, in which the key service has just responded.
+    /// corrected since. Only such a command is run again, so this does not wait for a key service
+    /// that is down.
     ///
     /// # Errors
     /// Fails if the keys are still unstable.

@@ -42,7 +42,8 @@ pub async fn kill_outdated_supervisor(dir: &Path) -> anyhow::Result<bool> {
     };
     supervisor.kill().await;
 
-    // A container outlives its proxy process too, which could not read the new `cluster.json`.
+    // Also kill the containers' proxy processes, because their release cannot read the new
+    // `cluster.json`. The containers keep running.
     let processes = read_processes(dir)?;
     for node in spec.nodes.iter().filter(|node| node.home.is_some()) {
         if let Some(mut proxy) = processes.get(&node_name(node.id)).and_then(Running::find) {

@@ -109,7 +109,8 @@ pub(crate) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
                 TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err()
             }
         };
-        // A wide ephemeral range can leave only recent ports.
+        // Accept a recently chosen port in the second half of the attempts, because a wide
+        // ephemeral range may leave no others.
         let may_choose = remember(port) || attempt >= ATTEMPTS / 2;
         if may_choose && free(bind) && (!is_local || free(Ipv4Addr::LOCALHOST.into())) {
             taken.push(port);

@@ -73,7 +73,7 @@ impl TargetArgs {
         self.dir.as_deref()
     }
 
-    /// The same flags for the cluster in `dir`.
+    /// Returns a copy of the flags that selects the cluster in `dir`.
     pub(crate) fn with_dir(&self, dir: &Path) -> TargetArgs {
         TargetArgs {
             dir: Some(dir.into()),

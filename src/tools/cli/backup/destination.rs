@@ -31,7 +31,8 @@ pub(crate) struct Destination {
     pub(super) master_key: PathBuf,
 }
 
-/// Records the destination of a backup. That has succeeded, so a failure is only a warning.
+/// Records the destination of a backup. The backup itself has succeeded, so a failure to record it
+/// is only a warning.
 pub(super) fn record(source: &SourceArgs) {
     if let Some(path) = source.target.dir().map(|dir| dir.join(FILE))
         && let Err(error) = write(&path, &source.place)
@@ -67,7 +68,7 @@ impl Destination {
             .with_context(|| format!("{} is corrupt; take a backup to replace it", path.display()))
     }
 
-    /// A directory as the store. It is created if it does not exist.
+    /// Uses the directory `store` as the backup store, and creates it if it does not exist.
     pub(crate) fn local(store: &Path, master_key: PathBuf) -> anyhow::Result<Destination> {
         std::fs::create_dir_all(store).with_context(|| store.display().to_string())?;
 
@@ -99,7 +100,8 @@ impl Destination {
         Ok(services)
     }
 
-    /// Archives the log of the running shard in `dir`, after a full backup if that needs one.
+    /// Archives the log of the running shard in `dir`, and takes a full backup if the archive needs
+    /// one.
     pub(crate) async fn archive(&self, dir: &Path) -> anyhow::Result<()> {
         // A key that came through a pipe cannot be read again.
         let master_key = self.master_key.clone();
@@ -133,7 +135,7 @@ impl Destination {
         }
 
         super::create(&repository, clients.clone()).await?;
-        // The full backup may have come from a standby that lags.
+        // Archive the log again, because the full backup may have come from a lagging standby.
         backup::archive(&repository, &clients).await?;
         Ok(())
     }

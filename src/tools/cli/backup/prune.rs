@@ -1,7 +1,8 @@
-//! `pontoon backup prune`: deletes the backups that no restore from a given time on needs.
+//! `pontoon backup prune`: deletes the backups that are needed only to restore to before a given
+//! time.
 //!
-//! Invariant: nothing is deleted on the strength of a full backup that has not been verified.
-//! Without a console nobody else verifies backups, so this command does.
+//! Invariant: older backups are deleted only if the full backup that replaces them has been
+//! verified. A cluster without a console has no scheduled verification, so this command runs one.
 
 use std::path::{Path, PathBuf};
 
@@ -53,8 +54,8 @@ pub(super) async fn run(args: PruneArgs) -> anyhow::Result<()> {
     .await
 }
 
-/// Verifies the full backups that could anchor `period`, best first, until one has passed. Returns
-/// the inventory with the results.
+/// Verifies the full backups from which the start of `period` could be restored, newest first,
+/// until one passes. Returns the inventory with the results.
 async fn verify_anchor(
     repository: &Repository,
     seen: u64,

@@ -18,8 +18,8 @@ use pontoon_supervisor::{self as supervisor, replaced};
 use super::shards::{self, Printout};
 use super::{SourceArgs, describe_manifests};
 
-/// Archives the replaced cluster. If it was a shard, and unless `is_single`, also archives those
-/// that were replaced with it.
+/// Archives the replaced cluster. If it was a shard, also archives the other shards that the same
+/// restore replaced, unless `is_single` is set.
 pub(super) async fn archive(
     args: &SourceArgs,
     cluster_id: &str,
@@ -70,7 +70,8 @@ pub(super) async fn archive_one(
 
     let locked = lock(&cluster.dir).await;
     let _lock = locked.with_context(|| format!("cannot lock {}", cluster.dir.display()))?;
-    // A shard that was removed wrote its archive from the directory that has moved there.
+    // A removed shard's directory has moved to `cluster.dir`, and is still the writer of its
+    // archive.
     let repository = match args.open_archive(cluster_id).await {
         Ok(repository) => repository,
         Err(error) => {

@@ -75,7 +75,8 @@ pub(super) async fn open_archives(
     };
     let repository = place.open_repository(&service, false).await?;
     let Some(names) = shards::read(&repository).await? else {
-        // A service that is being converted is shard 0 before its archive shows that.
+        // Accept --shard 0: a service that is getting its first shards is already shard 0 before
+        // its archive lists any.
         ensure!(
             of.shard.is_none_or(|number| number == 0),
             "service {service} has no shards; omit --shard"
@@ -150,7 +151,8 @@ async fn only_service(place: &ArchiveArgs) -> anyhow::Result<String> {
         let repository = place.open_repository(name, false).await.ok()?;
         shards::ever_listed(&repository).await.ok()
     };
-    // The archive of a removed shard has an outdated list, which still leads to shard 0.
+    // `first` may belong to a removed shard, whose list of shards is outdated. That list still
+    // starts with shard 0, so try the list of shard 0 first.
     let listed = listed_in(first).await.unwrap_or_default();
     for name in listed.first().into_iter().chain([first]) {
         let names = listed_in(name).await.unwrap_or_default();
@@ -237,7 +239,7 @@ pub(super) async fn for_each_cluster(
     report(output, results)
 }
 
-/// Prints the results of all shards, or fails with the errors of those that have none.
+/// Prints the results of all shards, or fails with the errors of the shards that failed.
 pub(super) fn report(
     output: Output,
     results: Vec<(u16, anyhow::Result<Printout>)>,

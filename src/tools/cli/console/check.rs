@@ -38,7 +38,8 @@ pub(super) fn all(args: &Args, integrations: &Integrations) -> anyhow::Result<()
         );
     }
 
-    // A key service that is down is no fault of the configuration.
+    // Report only a command that prints different keys each time. An unreachable key service is not
+    // a configuration error.
     if let Some(key @ DiskKey::Command(_)) = args.disk_key()?
         && let Err(error @ KeyError::Unstable { .. }) = key.source().read_stable()
     {
@@ -130,7 +131,8 @@ pub(crate) fn bundled_console(
 
     match checked {
         Err(error) if error.is::<NotIncluded>() => Err(error),
-        // No other fault of the console may keep a cluster from starting.
+        // Ignore other errors, because a problem of the console must not keep the cluster from
+        // starting.
         _ => Ok(()),
     }
 }
@@ -147,7 +149,7 @@ pub(super) fn advisable(args: &Args) -> anyhow::Result<()> {
         );
     }
 
-    // A command may contact another host.
+    // Check only a key file, because a key command may contact another host.
     if let Some(key @ DiskKey::File(_)) = args.disk_key()? {
         key.checked(&args.dir)?;
     }

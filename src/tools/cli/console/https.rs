@@ -88,7 +88,7 @@ impl HttpsArgs {
     }
 
     /// Adds the public URL's host to the `names` for the built-in certificate in the file `cert`.
-    /// Without `names`, that certificate keeps those that it has.
+    /// If `names` is empty, the certificate's existing names are kept.
     pub(super) fn built_in_names(&self, names: &[String], cert: &Path) -> Vec<String> {
         let mut names = names.to_vec();
         if let Some(host) = self.public_host() {

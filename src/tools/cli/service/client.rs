@@ -28,7 +28,8 @@ use reply::Reply;
 const DEFAULT_URL: &str = "https://localhost:8443";
 /// Timeout for connecting to the console; also the TCP keepalive interval.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the console is asked to show a proxy that a long request is alive, in seconds.
+/// How often the console sends a heartbeat during a long request, in seconds. Heartbeats keep a
+/// proxy from closing the connection.
 const HEARTBEAT_INTERVAL_S: u64 = 10;
 /// The error code for a console that does not respond.
 pub(super) const UNREACHABLE: &str = "unreachable";

@@ -131,7 +131,7 @@ async fn prepare(service: &Service, shard: Option<u16>) -> anyhow::Result<(Strin
                 len,
             ));
         }
-        // No pause is needed, because the console delays its response.
+        // Poll without a pause, because the console itself waits before it responds.
         export = service.get(&path).await?;
     }
 }

@@ -251,7 +251,7 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         }
     }
 
-    // The releases that accept settings here are those that have this route.
+    // Initial settings were added in the same release as the `health` route.
     if !args.set.is_empty() && console.get_if_supported("health").await?.is_none() {
         bail!("the console's release does not support --set here; upgrade the console");
     }
