@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::{EventKind, Reporter};
+use crate::{EventKind, Reporter, has_bug};
 
 /// The pause after a blocked attempt, in addition to the time that the attempt took.
 pub const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -70,6 +70,7 @@ pub async fn attempt(platform: &mut impl Platform) -> anyhow::Result<Outcome> {
             failed => failed,
         };
         match archived {
+            Ok(()) if has_bug("forgets-settling") => {}
             Ok(()) => platform.settle(shard).await?,
             Err(error) if shards.len() == 1 => failures.push((shard, format!("{error:#}"))),
             Err(error) => failures.push((shard, format!("shard {shard}: {error:#}"))),

@@ -42,3 +42,12 @@ pub enum EventKind {
 pub trait Reporter {
     async fn report(&mut self, kind: EventKind, text: String);
 }
+
+/// Whether a test has injected the bug with this name, to show that it is caught.
+#[cfg(not(test))]
+fn has_bug(_name: &str) -> bool {
+    false
+}
+
+#[cfg(test)]
+use tests::has_bug;

@@ -9,6 +9,8 @@
 
 use pontoon_proto::RegionStatus;
 
+use crate::has_bug;
+
 /// What a new copy needs from a controller. Every call can be repeated.
 pub trait Platform {
     /// A copy that is ready to replace the service's data. Until it is dropped, the platform starts
@@ -40,5 +42,5 @@ pub async fn prepare_copy<P: Platform>(
     let is_unchanged = now.needs_copy
         && now.generation == status.generation
         && now.superseded == status.superseded;
-    Ok(is_unchanged.then_some(copy))
+    Ok((is_unchanged || has_bug("ignores-promotion")).then_some(copy))
 }

@@ -13,16 +13,15 @@
 
 mod membership;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use tokio::time::Instant;
 
 use pontoon_control::planner::{self, Action, DiskStatus, ServiceSpec, ServiceStatus};
 use pontoon_proto::AddRequest;
 
 pub use self::membership::{Membership, Reply, Request};
-use crate::{EventKind, Reporter};
+use crate::{EventKind, Reporter, has_bug};
 
 /// The least time between two replacements of failed nodes, in case storage fails again and again.
 const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
@@ -52,6 +51,11 @@ pub trait Platform: Reporter {
 
     /// Sends a request to the primary, normally with [`Request::send`].
     async fn send(&mut self, request: Request) -> anyhow::Result<Reply>;
+
+    /// The current time, which tests simulate.
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
 }
 
 /// Why a node is created. The ID is that of the node that it will replace.
@@ -144,6 +148,7 @@ pub async fn perform(
     action: &Action,
 ) -> anyhow::Result<()> {
     if let Some(id) = leaving_node(action)
+        && !has_bug("removes-unarchived-node")
         && !platform.archive_log(id).await?
     {
         return Ok(());
@@ -210,14 +215,14 @@ impl<P: Platform> Repair<'_, P> {
         };
 
         let is_failure = matches!(purpose, Purpose::Failure(_));
-        let is_recent = |at: Instant| at.elapsed() < REPLACEMENT_COOLDOWN;
+        let is_recent = |at: Instant| self.platform.now() - at < REPLACEMENT_COOLDOWN;
         if is_failure && self.memory.replaced_at.is_some_and(is_recent) {
             return Ok(());
         }
 
         self.platform.create_node(witness, purpose).await?;
         if is_failure {
-            self.memory.replaced_at = Some(Instant::now());
+            self.memory.replaced_at = Some(self.platform.now());
         }
         Ok(())
     }

@@ -7,10 +7,9 @@ mod admission;
 mod plan;
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
 
 use pontoon_admin_client::reshard;
 use pontoon_admin_client::resp_client::AdminSession;
@@ -22,6 +21,7 @@ pub use self::admission::{
 };
 pub use self::plan::{Change, Occasion, STALLED, ShardStep, Step, newest_map, percent_done};
 use self::plan::{Completed, Observed};
+use crate::has_bug;
 
 /// How long a shard without slots keeps running, so that its clients are redirected.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
@@ -58,6 +58,11 @@ pub trait Platform {
 
     /// Performs [`Step::Finish`].
     async fn finish(&mut self) -> anyhow::Result<()>;
+
+    /// The current time, which tests simulate.
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
 }
 
 /// A connection to the primary of a shard.
@@ -128,10 +133,11 @@ impl<S: Session> Driver<S> {
 
         match &step {
             Step::Add => platform.add_shards(&self.statuses).await?,
-            Step::Shards(step) => self.instruct_shards(step, &change).await?,
+            Step::Shards(step) => self.instruct_shards(step, &change, platform.now()).await?,
             Step::Archive(occasion, shards) => {
                 let is_archived = platform.archive(*occasion, shards).await?;
-                self.completed.archived = is_archived.then_some(*occasion);
+                self.completed.archived =
+                    (is_archived || has_bug("assumes-archived")).then_some(*occasion);
             }
             Step::Stalled(_) => {}
             Step::MarkMoved => platform.mark_moved().await?,
@@ -160,7 +166,12 @@ impl<S: Session> Driver<S> {
         self.statuses = join_all(polls).await;
     }
 
-    async fn instruct_shards(&mut self, step: &ShardStep, change: &Change) -> Result<(), Refusal> {
+    async fn instruct_shards(
+        &mut self,
+        step: &ShardStep,
+        change: &Change,
+        now: Instant,
+    ) -> Result<(), Refusal> {
         match *step {
             ShardStep::SetGoal { holder, may_evict } => {
                 let request = ControllerRequest::Goal {
@@ -186,8 +197,8 @@ impl<S: Session> Driver<S> {
                     DRAIN_TIME
                 };
 
-                let since = self.draining_since.get_or_insert_with(Instant::now);
-                self.completed.has_drained = since.elapsed() >= time;
+                let since = *self.draining_since.get_or_insert(now);
+                self.completed.has_drained = now - since >= time;
             }
             ShardStep::Wait(_) => {}
         }

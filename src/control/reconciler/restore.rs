@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_backup::shards::coverage::{self, Layout, RestoredShard, Tear};
 
-use crate::{EventKind, Reporter};
+use crate::{EventKind, Reporter, has_bug};
 
 /// What a restore needs from a controller. Every call can be repeated.
 ///
@@ -175,7 +175,7 @@ async fn check(platform: &mut impl Platform, sources: u16) -> anyhow::Result<()>
             .await;
     };
 
-    if let Some(tear) = Tear::find(&shards) {
+    if let Some(tear) = Tear::find(&shards).filter(|_| !has_bug("keeps-torn-transaction")) {
         match platform.load_again(tear.consistent_ms).await {
             Ok(false) => {}
             Ok(true) => {
@@ -226,7 +226,7 @@ async fn follow(
         };
         platform.perform(shard, task).await?;
     }
-    if !unfinished.is_empty() || !platform.is_leader() {
+    if !unfinished.is_empty() && !has_bug("ends-before-shards") || !platform.is_leader() {
         return Ok(None);
     }
 

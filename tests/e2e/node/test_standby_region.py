@@ -12,7 +12,16 @@ import datasets
 import tiered_data
 from harness import metrics, pontoon, wait_for
 from ports import free_port
-from regions import cluster_id, dev, refusal, region, start_standby, wait_equal, wait_problem
+from regions import (
+    cluster_id,
+    dev,
+    refusal,
+    region,
+    start_standby,
+    wait_diverged,
+    wait_equal,
+    wait_problem,
+)
 
 SMALL_LOG = ["--set=log_segment_bytes=1048576", "--set=log_disk_cap_bytes=16777216"]
 
@@ -183,7 +192,8 @@ def test_an_old_copy_of_the_source_is_not_followed(new_cluster, stack, tmp_path)
     shutil.move(tmp_path / "old", east.dir)
     east.start()
     east.client().set("other", 1)
-    wait_problem(west, "pontoon dev resync")
+    wait_diverged(west)
+    assert "To resync, run `pontoon dev resync`" in region(west)["problem"]
     assert west.client().keys() == [b"later"]
 
 
