@@ -20,6 +20,8 @@ pytest_plugins = [
     "node_errors",
     "resume",
     "scheduler",
+    # After the scheduler, which it imports.
+    "long_share",
 ]
 
 AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
@@ -39,7 +41,7 @@ def pytest_itemcollected(item):
 
 
 def pytest_collection_modifyitems(config, items):
-    if not config.getoption("--long"):
+    if not (config.getoption("--long") or config.getoption("--share")):
         config.hook.pytest_deselected(items=[i for i in items if i.get_closest_marker("long")])
         items[:] = [item for item in items if not item.get_closest_marker("long")]
 

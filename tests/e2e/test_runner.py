@@ -13,18 +13,24 @@ import sys
 import pytest
 
 from harness import REPOSITORY, wait_for
+from inputs import LATEST_RELEASE, RELEASE_COMMITS
+from long_share import BUDGET_SECONDS, FILE_NAME, LongTest, draw, read_durations, wall_seconds
 from scheduler import Job, next_job
 
 SAMPLE_CONFTEST = """
 import installs
 
-pytest_plugins = ["resume", "scheduler"]
+pytest_plugins = ["resume", "scheduler", "long_share"]
 installs.PEERS = {}
 installs.os.sync = lambda: None
 
 def pytest_addoption(parser):
     parser.addoption("--long", action="store_true")
     parser.addoption("--install", action="store_true")
+
+def pytest_collection_modifyitems(config, items):
+    if not (config.option.long or config.option.share):
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
 """
 # What a test does depends on the files in the control directory.
 SAMPLE_TESTS = """
@@ -54,6 +60,44 @@ def test(name, server):
     while (CONTROL / f"hang-{name}").exists():
         time.sleep(0.05)
     assert not (CONTROL / f"fail-{name}").exists()
+"""
+LONG_TESTS = """
+import pytest
+from inputs import LATEST_RELEASE, needs, needs_full_release, needs_release
+from test_sample import CONTROL, log
+
+pytestmark = pytest.mark.long
+
+@pytest.fixture
+def server(name):
+    yield
+    assert not (CONTROL / f"teardown-{name}").exists()
+
+@pytest.mark.parametrize("name", [
+    *"1234", "new", "slow",
+    pytest.param("latest", marks=needs_release(LATEST_RELEASE)),
+    pytest.param("full", marks=needs_full_release(LATEST_RELEASE)),
+    pytest.param("old", marks=needs_release("0.1.0")),
+    pytest.param("outside", marks=needs(True, "a checkout")),
+    pytest.param("php", marks=pytest.mark.not_in_ci("PHP")),
+])
+def test(name, server):
+    log(f"long {name}")
+    assert not (CONTROL / f"fail-{name}").exists()
+"""
+SHARING_TESTS = """
+import pytest
+from test_sample import log
+
+@pytest.fixture(scope="module")
+def cluster():
+    pass
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.parametrize("name", "xy")
+def test(name, cluster):
+    log(f"long {name}")
 """
 PYTEST = """#!/bin/sh
 case $1 in --lint | --install) exit ;; esac
@@ -97,6 +141,7 @@ class Checkout:
         write(self.dir / "tests/e2e/conftest.py", SAMPLE_CONFTEST)
         write(self.dir / "tests/e2e/test_sample.py", SAMPLE_TESTS)
         write(self.dir / "tests/e2e/quick.txt", "# A comment.\n\ntest_sample.py::test[a]\n")
+        write(self.dir / "tests/e2e" / FILE_NAME, "")
         write(self.dir / "tests/build-release", "#!/bin/sh\n")
         write(self.dir / "cluster/build-env", "")
         write(self.dir / "src/lib.rs", "//! ```text\n//! A diagram.\n//! ```\n")
@@ -176,6 +221,98 @@ def test_every_quick_test_exists():
     names = re.findall(r"^[a-z].*", (directory / "quick.txt").read_text(), re.MULTILINE)
     command = [sys.executable, "-m", "pytest", "--collect-only", "--assert=plain", *names]
     subprocess.run(command, cwd=directory, check=True)
+
+
+def add_long_tests(checkout, durations):
+    """Adds LONG_TESTS and SHARING_TESTS, and the seconds of some by their parameters."""
+    directory = checkout.dir / "tests/e2e"
+    write(directory / "test_long.py", LONG_TESTS)
+    write(directory / "test_sharing.py", SHARING_TESTS)
+    write(checkout.dir.parent / "cache/releases" / RELEASE_COMMITS[LATEST_RELEASE] / "pontoon", "")
+
+    files = {"x": "sharing", "y": "sharing"}
+    rows = (f"{s} test_{files.get(n, 'long')}.py::test[{n}]\n" for n, s in durations.items())
+    write(directory / FILE_NAME, "".join(rows))
+    checkout.commit()
+
+
+def long_tests_in(calls):
+    return {call.removeprefix("long ") for call in calls if call.startswith("long ")}
+
+
+def test_ci_runs_a_share_that_its_command_repeats(checkout):
+    unavailable = dict.fromkeys(["full", "old", "outside", "php"], 1)
+    durations = {**dict.fromkeys("1234", 100), "x": 1, "y": 1, "latest": 1, "slow": 241}
+    add_long_tests(checkout, durations | unavailable)
+
+    calls = checkout.run("--ci")
+    share = long_tests_in(calls)
+    assert calls >= ALL_TESTS
+    assert len(share & set("1234")) == 2 and share - set("1234") == {"latest", "x", "y"}
+    for text in ("1 need PHP", "1 need a checkout", "1 need release 0.1.0", "1 take more than"):
+        assert text in checkout.output
+
+    summary = checkout.output.partition("=== summary")[2]
+    assert "share: 5 of 7 eligible long tests" in summary
+    assert f"without a recorded duration in {FILE_NAME}: 1" in summary
+    assert "only tests/run --all runs: 5" in summary
+
+    flags = re.search(r"on this commit: tests/run (.*)", summary)[1].split()
+    checkout.commit()
+    calls = checkout.run(*flags)
+    assert long_tests_in(calls) == share and not calls & ALL_TESTS
+
+    checkout.run("--only", "share", faults=["fail-latest"], status=1)
+    assert flags[-1] not in checkout.output
+
+
+def test_a_share_has_all_or_none_of_the_tests_that_share_a_cluster(checkout):
+    # There is time for any two of them.
+    add_long_tests(checkout, {"1": 120, "x": 120, "y": 120})
+
+    shares = [long_tests_in(checkout.run("--only", "share", f"--seed={n}")) for n in (0, 1)]
+    assert shares == [{"1"}, {"x", "y"}]
+
+
+def test_every_eligible_test_is_drawn_over_many_commits():
+    # Some tests need the whole budget, and three files with a shared cluster exceed it.
+    lengths = [BUDGET_SECONDS, *[2, 5, 10, 20, 30, 45, 60, 120] * 3]
+    kinds = ["ordinary", "heavy", "ordinary", "quiet", "ordinary", "alone"]
+    tests = []
+    for number in range(300):
+        name, file = f"test-{number}", f"file-{number // 20}"
+        group = file if number < 60 else name
+        seconds = lengths[number % len(lengths)]
+        tests.append(LongTest(name, seconds, file, kinds[number // 20 % len(kinds)], group))
+
+    remaining = set(tests)
+    for commit in range(5000):
+        share = draw(tests, f"{commit:012x}")
+        assert 0.9 * BUDGET_SECONDS < wall_seconds(share) <= BUDGET_SECONDS
+        remaining -= set(share)
+        if not remaining:
+            break
+    assert not remaining
+
+
+@pytest.mark.parametrize("flags", [[], ["-n", "1"]], ids=["serial", "scheduled"])
+def test_only_passing_long_tests_are_recorded(checkout, flags):
+    add_long_tests(checkout, {"1": 50, "2": 50, "3": 50, "4": 50, "deleted": 50})
+    for fault in ("fail-2", "teardown-3", "fail-slow"):
+        (checkout.control / fault).touch()
+
+    # The scheduler's own list is outside the sample checkout.
+    with (checkout.dir / "tests/e2e/conftest.py").open("a") as conftest:
+        conftest.write("\nimport scheduler\nscheduler.write_durations = lambda _: None\n")
+    selection = "not (4 or outside or php or sharing or latest)"
+    command = ["tests/e2e/run", "--long", "--record-durations", "-k", selection, *flags]
+    variables = {**checkout.variables, "PONTOON_BIN": "unused", "PYTHONDONTWRITEBYTECODE": "1"}
+    assert subprocess.run(command, cwd=checkout.dir, env=variables).returncode == 1
+
+    recorded = read_durations(checkout.dir / "tests/e2e")
+    by_parameter = {name.partition("[")[2][:-1]: seconds for name, seconds in recorded.items()}
+    assert by_parameter.pop("1") < 50 and by_parameter.pop("new") < 50
+    assert by_parameter == {"2": 50, "3": 50, "4": 50}
 
 
 def test_changes_select_their_planes(checkout):

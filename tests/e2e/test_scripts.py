@@ -58,8 +58,11 @@ def script(step, command, markers="", minutes=15):
     """A command line below tests/. Its directory is its area; `step` is for `tests/run --only`."""
     path, *args = shlex.split(command)
     area, name = path.removeprefix("e2e/").split("/")[0], path.removesuffix("/run")
-    downloads = {"downloads": pytest.mark.downloads(install=installer(TESTS / path))}
-    marks = [downloads.get(name) or getattr(pytest.mark, name) for name in [area, *markers.split()]]
+    special = {
+        "downloads": pytest.mark.downloads(install=installer(TESTS / path)),
+        "all_packages": pytest.mark.not_in_ci("the packages of tests/run --all"),
+    }
+    marks = [special.get(name) or getattr(pytest.mark, name) for name in [area, *markers.split()]]
     marks += [pytest.mark.step(name=step), pytest.mark.timeout(60 * minutes)]
     marks += builds(area)
     words = [os.path.basename(word).lstrip("-") for word in [name, *args]]
@@ -114,7 +117,7 @@ SCRIPTS = [
         "managed", "e2e/docker/engines killed", "quiet downloads long root broken_disk", minutes=90
     ),
     script("drivers", "compat/drivers/run", "quiet downloads"),
-    script("apps", "compat/apps/run", "quiet downloads long"),
+    script("apps", "compat/apps/run", "quiet downloads long all_packages"),
     script("simulation", "simulation/run --short", "heavy"),
     script("simulation", "simulation/run --single --seeds 2 --steps 10000", "heavy"),
     script("simulation", "simulation/run --single --seeds 200 --steps 30000", "heavy long"),
@@ -134,9 +137,9 @@ SCRIPTS = [
     script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --nearly-full", "quiet long"),
     script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --tiered", "quiet long"),
     script("storm", "chaos/run short --seed 11", "quiet root broken_disk full_disk"),
-    script("storm", "chaos/run storm --minutes 1", "alone long root broken_disk full_disk"),
-    script(
-        "storm", "chaos/run storm --minutes 1 --business", "alone long root broken_disk full_disk"
+    *(
+        script("storm", command, "alone long root broken_disk full_disk all_packages")
+        for command in ("chaos/run storm --minutes 1", "chaos/run storm --minutes 1 --business")
     ),
     script("storm", f"{REGIONS} single --faults wrong-key,roll-back-source", "ci broken_disk"),
     script("storm", f"{REGIONS} console --faults disks-lost-console-down", "ci broken_disk"),
@@ -263,6 +266,7 @@ def test_redis_suite(flag, run):
 @pytest.mark.alone
 @pytest.mark.long
 @pytest.mark.online
+@pytest.mark.not_in_ci("a build of their own")
 @pytest.mark.timeout(2 * 3600)
 class TestInjectedBugs:
     """These build their own binaries, because no other build contains the injected bugs."""

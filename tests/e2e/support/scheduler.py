@@ -216,7 +216,10 @@ class Scheduler:
         self.running.remove(worker)
         seconds, cpu_seconds, written_bytes = worker.wait()
         worker.fail_unfinished_tests()
-        if not worker.has_failed:
+        # The long tests of a file would replace the time that it takes in CI.
+        is_long = any(item.get_closest_marker("long") for item in worker.job.items)
+        is_separate = worker.job.items[0].get_closest_marker("separate")
+        if not worker.has_failed and (is_separate or not is_long):
             self.durations[worker.job.name] = round(seconds), round(cpu_seconds)
 
         self.finished_tests += len(worker.job.items)
@@ -247,7 +250,7 @@ def pytest_addoption(parser):
         default=0,
         help="run at most this many jobs at a time; `auto` follows the number of cores",
     )
-    group.addoption("--record-durations", action="store_true", help="update durations.txt")
+    group.addoption("--record-durations", action="store_true", help="update the lists of times")
 
 
 def pytest_configure(config):

@@ -23,6 +23,7 @@ def promises(program):
 @pytest.mark.long
 @pytest.mark.heavy
 @pytest.mark.online
+@pytest.mark.not_in_ci("a build of their own")
 @pytest.mark.timeout(3600)
 def test_the_rust_api_is_unchanged():
     record = '. cluster/build-env && "$0" tests/e2e/upgrade/record_rust_api.py .'
