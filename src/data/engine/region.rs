@@ -1,8 +1,8 @@
 //! A service's part in a pair of regions: whether it may write, and the state of its link.
 //!
 //! `mirror` applies the source's batches at a standby, `held` makes them wait for the other shards,
-//! `time` follows the source's clock, and `roles` changes the role. The crate `pontoon-region` decides
-//! when to do each.
+//! `visibility` decides what reads see meanwhile, `time` follows the source's clock, and `roles`
+//! changes the role. The crate `pontoon-region` decides when to do each.
 //!
 //! Invariant: while [`is_standby`] holds, only this module changes data. Commands, expiry and
 //! eviction cannot, because `Ctx::mutate` refuses them.
@@ -14,6 +14,7 @@ pub mod roles;
 #[cfg(test)]
 mod tests;
 pub mod time;
+pub mod visibility;
 
 use pontoon_keyspace::region::{Following, Pairing, Stage};
 
@@ -30,6 +31,7 @@ pub(crate) struct Region {
     link: LinkState,
     /// The boot time at which this primary last set its time back, in microseconds.
     stepped_back_us: u64,
+    visibility: visibility::Visibility,
 }
 
 /// The state of the link, as the primary knows it.
@@ -163,6 +165,7 @@ pub fn observe_generation(state: &mut EngineState, link: u64, generation: u64) {
 /// stream to Redis replicas.
 fn release_writers(state: &mut EngineState) {
     transactions::forget_parts(state);
+    visibility::mask_intents(state);
     state.unblock_all();
     if state.record.on {
         state.pending.events.push(Event::StreamEnds);

@@ -59,6 +59,14 @@ pub struct Receipt {
     pub stamp: Stamp,
 }
 
+impl Receipt {
+    /// The stamp of a standby region, whose parts can end at any time, even once they are prepared.
+    pub const REVOCABLE: Stamp = Stamp {
+        time_ms: 0,
+        index: u64::MAX,
+    };
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// The transactions that this node has committed as their decider.
@@ -223,10 +231,18 @@ pub(crate) fn start_leading(state: &mut EngineState) {
     }
 }
 
-/// Drops the parts of a service that has become a standby region. Its source finishes their intents.
+/// Drops the parts of a standby region. Their requests start again, and the source finishes any
+/// intents.
 pub(crate) fn forget_parts(state: &mut EngineState) {
     parts::forget_all(state);
     queue::wake_all(state);
+}
+
+/// Keeps the next log entry from having an earlier cluster time than `time_ms`, within the skew.
+pub(crate) fn raise_floor(state: &mut EngineState, time_ms: u64) {
+    let time_ms = ClockOffset::of(&state.ks).to_internal(time_ms);
+    let floor_ms = time_ms.min(state.now_ms() + SKEW_MAX_MS);
+    state.transactions.floor_ms = state.transactions.floor_ms.max(floor_ms);
 }
 
 /// Lets the next log entry have an earlier time than the steps so far, which are another region's now.
@@ -262,7 +278,7 @@ fn depend_on(state: &mut EngineState, shard: u16, stamp: Stamp) -> Result<(), Co
         );
     }
     if !fault_injection::is("restore-cuts-transaction") {
-        transactions.floor_ms = transactions.floor_ms.max(time_ms.min(latest_ms));
+        raise_floor(state, stamp.time_ms);
     }
 
     let is_known = dependencies(&state.ks.system)

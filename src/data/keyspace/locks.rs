@@ -1,7 +1,8 @@
 //! The keys of database 0 that transactions across shards have locked.
 //!
 //! A primary locks keys for its parts of transactions. Every node also marks the keys that the
-//! stored intents will change, so that a standby does not serve their old values.
+//! stored intents will change, so that a standby does not serve their old values. A standby
+//! region ignores both, and instead *masks* keys (`engine/region/visibility.rs`).
 //!
 //! Invariant: a locked key is not changed, expired, evicted or cooled.
 
@@ -22,6 +23,9 @@ pub const PART_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The capacity that the table keeps while it is empty.
 const IDLE_CAPACITY: usize = 256;
+
+/// The most keys that are masked one by one. Beyond that, all keys are masked.
+const MASKED_KEYS_MAX: usize = 16 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
@@ -77,6 +81,17 @@ struct Holders {
     writers: u32,
     /// The intent that will change the key.
     intent: Option<Ticket>,
+    is_masked: bool,
+}
+
+/// The keys that a standby region does not serve.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Masked {
+    #[default]
+    None,
+    /// The keys of all intents, and this many others.
+    Some(usize),
+    All,
 }
 
 impl Holders {
@@ -99,6 +114,9 @@ pub struct Locks {
     pub is_tentative: bool,
     /// The keys that [`note_access`] has collected for the running request.
     pub noted: KeySet,
+    masked: Masked,
+    /// The intents whose keys stay masked even after [`Locks::stop_masking`].
+    withheld: BTreeSet<Ticket>,
 }
 
 impl Locks {
@@ -159,6 +177,67 @@ impl Locks {
         }
     }
 
+    pub fn is_masking(&self) -> bool {
+        self.masked != Masked::None
+    }
+
+    /// Whether a request that lists keys could miss a masked one.
+    pub fn has_masked_keys(&self) -> bool {
+        self.is_masking() || !self.withheld.is_empty()
+    }
+
+    /// Masks the keys of all intents, including those that are stored later.
+    pub fn start_masking(&mut self) {
+        if self.masked == Masked::None {
+            self.masked = Masked::Some(0);
+        }
+    }
+
+    /// Masks one more key, after [`Locks::start_masking`].
+    pub fn mask(&mut self, key: &[u8]) {
+        match self.masked {
+            Masked::Some(MASKED_KEYS_MAX..) => self.mask_all(),
+            Masked::Some(count) if !self.keys.get(key).is_some_and(|known| known.is_masked) => {
+                self.update(key, |holders| holders.is_masked = true);
+                self.masked = Masked::Some(count + 1);
+            }
+            _ => {}
+        }
+    }
+
+    pub fn mask_all(&mut self) {
+        // Requests look no further if the table is empty, so it needs some entry.
+        self.update(b"", |holders| holders.is_masked = true);
+        self.masked = Masked::All;
+    }
+
+    /// Shows all keys, except those of the `withheld` intents.
+    pub fn stop_masking(&mut self, withheld: BTreeSet<Ticket>) {
+        self.withheld = withheld;
+        if let Masked::None | Masked::Some(0) = std::mem::take(&mut self.masked) {
+            return;
+        }
+
+        self.keys.retain(|key, holders| {
+            holders.is_masked = false;
+            let is_unused = *holders == Holders::default();
+            if is_unused {
+                self.bytes -= key.len() + ENTRY_OVERHEAD;
+            }
+            !is_unused
+        });
+        if self.keys.is_empty() {
+            self.keys.shrink_to(IDLE_CAPACITY);
+        }
+    }
+
+    fn is_masked(&self, key: &[u8]) -> bool {
+        let masks_intent = |ticket| self.is_masking() || self.withheld.contains(&ticket);
+        let is_masked =
+            |holders: &Holders| holders.is_masked || holders.intent.is_some_and(masks_intent);
+        self.masked == Masked::All || self.keys.get(key).is_some_and(is_masked)
+    }
+
     /// Marks or unmarks the keys of an entry of the table of intents.
     pub(crate) fn index(&mut self, name: &[u8], entry: &[u8], is_stored: bool) {
         let Some((ticket, intent)) = Ticket::decode(name).zip(Intent::decode(entry)) else {
@@ -208,7 +287,7 @@ pub fn conflicts(keyspace: &Keyspace, key: &[u8], mode: Mode) -> bool {
 pub fn conflicts_at(keyspace: &Keyspace, key: &[u8], mode: Mode, now_ms: u64) -> bool {
     // A standby region only serves reads, which must not depend on its link to the source.
     if Following::of(&keyspace.system).is_some() {
-        return false;
+        return Locks::of(keyspace).is_masked(key);
     }
 
     let is_due = || {

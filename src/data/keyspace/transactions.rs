@@ -140,13 +140,23 @@ pub fn decision_name(participant: u16, ticket: Ticket) -> Vec<u8> {
 
 /// The committed intents that other shards may not have applied yet, each with its shard.
 pub fn decisions(system: &System) -> impl Iterator<Item = (u16, Ticket)> {
-    system
-        .table(Table::Decisions)
-        .iter()
-        .filter_map(|(name, _)| {
-            let (participant, ticket) = name.split_first_chunk()?;
-            Some((u16::from_be_bytes(*participant), Ticket::decode(ticket)?))
-        })
+    let entries = system.table(Table::Decisions).iter();
+    entries.filter_map(|(name, _)| decode_decision(name))
+}
+
+fn decode_decision(name: &[u8]) -> Option<(u16, Ticket)> {
+    let (participant, ticket) = name.split_first_chunk()?;
+    Some((u16::from_be_bytes(*participant), Ticket::decode(ticket)?))
+}
+
+/// Encodes the [`decisions`] for a message. The lists of several shards can be concatenated.
+pub fn encode_decisions(system: &System) -> Vec<u8> {
+    let entries = system.table(Table::Decisions).iter();
+    entries.flat_map(|(name, _)| name).copied().collect()
+}
+
+pub fn decode_decisions(list: &[u8]) -> impl Iterator<Item = (u16, Ticket)> {
+    list.chunks(2 + Ticket::LEN).filter_map(decode_decision)
 }
 
 pub fn is_committed(system: &System, participant: u16, ticket: Ticket) -> bool {

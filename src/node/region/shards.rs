@@ -3,7 +3,8 @@
 //!
 //! It regularly sends `orders` to the others, and gets their reports (`overview`). From those it
 //! decides up to which time all shards `release` their held batches, and when they change their roles
-//! (`lead`). An operator's `requests` go to shard 0 too.
+//! (`lead`). Reads see each such `step` once all shards have taken it. An operator's `requests` go
+//! to shard 0 too.
 //!
 //! Invariants: a change of role is first stored at shard 0, which repeats its orders until all shards
 //! have obeyed. Shard 0 becomes the source last. The other region can send no order.
@@ -13,6 +14,7 @@ mod orders;
 mod overview;
 mod release;
 pub(crate) mod requests;
+mod step;
 
 use std::sync::Arc;
 

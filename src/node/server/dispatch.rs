@@ -218,6 +218,9 @@ fn check_and_execute(
             }
             execute(server, core, session, spec, args, out)
         }
+        Ok(Action::Preview) => locks::with_preview(core, session, spec, args, |core, session| {
+            execute(server, core, session, spec, args, out)
+        }),
         Ok(Action::Queue(flags)) => queue(server, session, spec, flags, args, out),
         Err(Stop::Refuse(error)) => {
             last.forget();
@@ -246,6 +249,8 @@ struct Request<'a> {
 /// What to do with a request that has passed all checks.
 enum Action {
     Execute,
+    /// Execute it at a standby region, where it must see some intents that are not applied yet.
+    Preview,
     /// Add the command, which has these effective flags, to the open transaction.
     Queue(Flags),
 }
@@ -331,8 +336,7 @@ impl Request<'_> {
         self.await_indexes(flags)?;
         self.await_redirect_target()?;
         self.await_cold_values(flags)?;
-        self.await_locks()?;
-        Ok(Action::Execute)
+        self.await_locks()
     }
 
     /// Stops a plain client's request that concerns the other shards, whatever its keys are.

@@ -5,7 +5,9 @@
 //! even after any of them has failed over. As in a restore, such a cut tears no transaction, and
 //! leaves each slot with one owner.
 //!
-//! Invariant: a batch is released only after all those before it, and is deleted as it is applied.
+//! Invariants: a batch is released only after all those before it, and is deleted as it is applied.
+//! The log entry that applies it has no earlier time than the batch, which `roll_forward` relies
+//! on.
 
 use pontoon_common::{fault_injection, memory};
 use pontoon_keyspace::SystemTables;
@@ -15,6 +17,7 @@ use pontoon_keyspace::system::Table;
 
 use super::mirror::{self, Batch, Error};
 use super::roles::{store_entry, store_following};
+use super::visibility;
 use crate::EngineState;
 use crate::transactions::{self, SKEW_MAX_MS};
 
@@ -78,6 +81,7 @@ pub fn hold(state: &mut EngineState, batches: &[Batch], position: &Position, com
         // The next batch can have the same time. After a correction of the clock, both go back.
         hold.received_ms = content.time_ms.saturating_sub(1);
         hold.released_ms = hold.released_ms.min(hold.received_ms);
+        visibility::check_target(state, content.time_ms);
     }
     hold.received_ms = hold.received_ms.max(complete_ms);
     state.region.link.received_ms = hold.received_ms;
@@ -122,7 +126,11 @@ pub fn release(state: &mut EngineState, batches: &[Batch], due_ms: u64) -> Resul
         [] if reached_ms > 0 => ClockOffset::of(&state.ks).to_internal(reached_ms),
         _ => 0,
     };
+    visibility::mask_changes(state, batches);
     mirror::apply_batches(state, batches, current_ms)?;
+    if let Some(last) = batches.last() {
+        transactions::raise_floor(state, last.content.time_ms);
+    }
     for Batch { content, .. } in batches {
         store_entry(state, Table::Following, &content.name(), None);
     }

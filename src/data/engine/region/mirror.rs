@@ -232,6 +232,19 @@ pub(super) fn apply_batches(
     Ok(())
 }
 
+/// The number of the system table that a mutation changes.
+pub(super) fn table_of(mutation: &Mutation<'_>) -> Option<u8> {
+    match *mutation {
+        Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. } => Some(table),
+        _ => None,
+    }
+}
+
+/// Whether a mutation changes a standby's own state, which is no part of its source's data.
+pub(super) fn is_own_row(mutation: &Mutation<'_>) -> bool {
+    table_of(mutation) == Some(Table::Following as u8)
+}
+
 fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
     let is_unchecked = batch.is_partial;
     let batch = &batch.content;
@@ -246,11 +259,7 @@ fn apply_batch(state: &mut EngineState, batch: &Batch) -> Result<(), Error> {
         }
         let mutation = mutation.map_err(entry::Error::from)?;
         match mutation {
-            Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
-                if table == Table::Following as u8 =>
-            {
-                continue;
-            }
+            _ if is_own_row(&mutation) => continue,
             Mutation::SystemPut { table, value, .. } if table == Table::ClusterVersion as u8 => {
                 version::check(value)?;
             }

@@ -236,6 +236,7 @@ pub(super) fn start_writing(state: &mut EngineState, pairing: Option<&Pairing>) 
     store_following(state, None);
     held::discard(state);
     transactions::take_over_intents(state);
+    super::visibility::stop(state);
 
     // The marker of asynchronous writes came with the old source's data.
     durability::close_window(state);

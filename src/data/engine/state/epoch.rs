@@ -103,6 +103,7 @@ impl EngineState {
         self.tap = None;
         *crate::region::link_mut(self) = Default::default();
         transactions::end_era(self);
+        crate::region::visibility::end_era(self);
         self.update_indexes();
         self.indexes.begin_era();
         self.pending = PendingBatch::new(1);
@@ -138,5 +139,6 @@ impl EngineState {
         let now_ms = self.tick();
         self.expired_before = self.ks.expired(now_ms);
         transactions::start_leading(self);
+        crate::region::visibility::start_leading(self);
     }
 }

@@ -328,9 +328,15 @@ pub fn abort(state: &mut EngineState, ticket: Ticket) {
     }
 }
 
-/// Ends an unprepared part that has only read. Returns whether it has kept its locks until now.
+/// Ends a part that has only read, and is unprepared or at a standby region. Returns whether it has
+/// kept its locks until now.
 pub fn release(state: &mut EngineState, ticket: Ticket) -> bool {
-    let Some(mut part) = Part::resume(state, ticket) else {
+    let part = if is_standby(state) {
+        Part::take(state, ticket)
+    } else {
+        Part::resume(state, ticket)
+    };
+    let Some(mut part) = part else {
         return fault_injection::is("read-lock-outlives-lease");
     };
 
@@ -385,6 +391,11 @@ pub fn in_doubt(state: &EngineState) -> impl Iterator<Item = (u16, Ticket)> {
 /// Whether any part is unfinished.
 pub fn exist(state: &EngineState) -> bool {
     !state.transactions.parts.by_ticket.is_empty()
+}
+
+/// The tickets of the unfinished parts, oldest first.
+pub fn tickets(state: &EngineState) -> impl DoubleEndedIterator<Item = Ticket> {
+    state.transactions.parts.by_ticket.keys().copied()
 }
 
 /// Whether changes were applied since the last call that Redis replicas will not get.

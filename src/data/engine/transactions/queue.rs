@@ -140,7 +140,7 @@ fn must_wait(state: &EngineState, claim: &Claim<'_>) -> bool {
     let held = Locks::of(&state.ks);
     let awaits_shard = match claim.purpose {
         Purpose::Use => false,
-        Purpose::Scan if crate::region::is_standby(state) => false,
+        Purpose::Scan if crate::region::is_standby(state) => held.has_masked_keys(),
         Purpose::Scan => held.intents().first().copied().is_some_and(is_earlier),
         Purpose::Flush => !held.is_empty(),
         Purpose::Decide | Purpose::Lock => is_behind(BARRIERS),
@@ -277,6 +277,12 @@ pub(super) fn after_unlock(state: &mut EngineState, keys: &KeySet) {
         woken.extend(queue.line(line).filter(may_overtake));
     }
     wake(state, woken);
+}
+
+/// Like [`after_unlock`], if any key may have become free.
+pub(crate) fn after_unlock_of_all(state: &mut EngineState) {
+    after_unlock(state, &KeySet::default());
+    wake_all(state);
 }
 
 /// Whether a lock keeps a blocked client from being served from the key `ready`. It is tried again

@@ -4,6 +4,7 @@
 //! client-side caches, blocked clients or the commit gate.
 
 use pontoon_keyspace::locks::Locks;
+use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::tiering;
 
@@ -76,6 +77,36 @@ pub fn end(state: &mut EngineState, mark: Mark) -> Changes {
         state.force_proposal();
     }
     changes
+}
+
+/// Runs `read` as an ordinary request, on data to which only it sees the `mutations` applied. It
+/// must change no data, but its events are kept.
+pub(crate) fn preview<'a, T>(
+    state: &mut EngineState,
+    mutations: impl Iterator<Item = Mutation<'a>>,
+    read: impl FnOnce(&mut EngineState) -> T,
+) -> T {
+    let mut mark = begin(state);
+    for mutation in mutations {
+        if tiering::has_tiered_rows(&state.ks) {
+            state.make_room_to_replay(&mutation);
+        }
+        let applied = state.ctx(0).mutate_unchecked(mutation);
+        debug_assert!(applied.is_ok(), "an intent's keys stay as it found them");
+    }
+    state.pending.events.truncate(mark.savepoint.events);
+
+    Locks::of_mut(&mut state.ks).is_tentative = mark.was_tentative;
+    let result = read(state);
+    Locks::of_mut(&mut state.ks).is_tentative = true;
+
+    mark.savepoint.events = state.pending.events.len();
+    end(state, mark);
+    // The request has seen a batch with mutations, so it has left its events to that batch.
+    if !state.pending.events.is_empty() {
+        state.force_proposal();
+    }
+    result
 }
 
 /// Applies the mutations of `changes`, and raises exactly its events.

@@ -9,7 +9,7 @@ use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_proto::region_order::Kind;
 use pontoon_proto::{RegionOrder, RegionReport};
 
-use super::release;
+use super::{release, step};
 use crate::primary::Primary;
 use crate::wire::{Body, Connection, Error};
 use crate::{Region, admin, driver, standby};
@@ -39,8 +39,7 @@ pub(super) async fn serve(
 async fn obey(region: &Region, order: &RegionOrder) -> Result<RegionReport, Error> {
     let primary = Primary::of(&region.group)?;
     match order.kind() {
-        Kind::Report => {}
-        Kind::Release => drop(region.shards.due_ms.send_replace(order.due_ms)),
+        Kind::Report | Kind::Drain | Kind::Release | Kind::Publish | Kind::Mask => {}
         Kind::Promote => release::promote(region, primary, order).await?,
         Kind::TakeOver => {
             let is_granted = |core: &_| roles::applied_handover(core) == Some(order.handover);
@@ -55,7 +54,9 @@ async fn obey(region: &Region, order: &RegionOrder) -> Result<RegionReport, Erro
             }
         }
     }
-    primary.commit(|core| report(core)).await
+
+    step::obey(region, primary, order).await?;
+    primary.commit(|core| report(primary, core, order)).await
 }
 
 /// Makes this shard stop writing or following. Returns whether that is a change.
@@ -77,7 +78,11 @@ fn step_down(region: &Region, core: &mut EngineState, order: &RegionOrder) -> bo
     true
 }
 
-pub(super) fn report(core: &EngineState) -> RegionReport {
+pub(super) fn report(
+    primary: Primary<'_>,
+    core: &EngineState,
+    order: &RegionOrder,
+) -> RegionReport {
     let hold = held::progress(core);
     let is_source = region::role(core) == Role::Source;
     let handover = match Pairing::of(&core.ks.system) {
@@ -85,7 +90,7 @@ pub(super) fn report(core: &EngineState) -> RegionReport {
         _ => roles::applied_handover(core),
     };
 
-    RegionReport {
+    let mut report = RegionReport {
         status: Some(admin::status_of(core)),
         known_generation: region::known_generation(core),
         handover: handover.unwrap_or(0),
@@ -93,5 +98,8 @@ pub(super) fn report(core: &EngineState) -> RegionReport {
         received_ms: handover.map_or(hold.received_ms, |_| u64::MAX),
         released_ms: hold.released_ms,
         copied_ms: hold.copied_ms,
-    }
+        ..RegionReport::default()
+    };
+    step::describe(primary, core, order, &mut report);
+    report
 }

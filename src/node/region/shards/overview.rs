@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use pontoon_proto::{RegionOrder, RegionReport, RegionStatus};
 
-use super::{Service, orders};
+use super::{Service, orders, step};
 use crate::Region;
 use crate::primary::Primary;
 use crate::standby::AWAITS_SHARD;
@@ -29,7 +29,7 @@ impl Links {
         &mut self,
         region: &Region,
         primary: Primary<'_>,
-        order: RegionOrder,
+        order: &RegionOrder,
         timeout: Duration,
     ) -> Result<Overview, Error> {
         let service = &*region.shards.service;
@@ -43,9 +43,12 @@ impl Links {
                 Error::Interrupted(format!("shard {number} is unavailable: {error}"))
             })
         });
-        let mut reports = join_all(requests).await;
+        let (mut reports, obeyed) =
+            join(join_all(requests), step::obey(region, primary, order)).await;
+        obeyed?;
 
-        reports.insert(0, Ok(primary.commit(|core| orders::report(core)).await?));
+        let own = primary.commit(|core| orders::report(primary, core, order));
+        reports.insert(0, Ok(own.await?));
         if !primary.engine().lease_valid() {
             return Err(Error::interrupted("the primary of shard 0 has no majority"));
         }
@@ -57,7 +60,7 @@ async fn ask(
     service: &dyn Service,
     number: u16,
     link: &mut Option<Connection>,
-    order: RegionOrder,
+    order: &RegionOrder,
 ) -> Result<RegionReport, Error> {
     let mut known = link.take();
     loop {
@@ -68,7 +71,7 @@ async fn ask(
             None => Connection::new(service.connect(number).await.map_err(Error::interrupted)?),
         };
 
-        match exchange(&mut connection, order).await {
+        match exchange(&mut connection, order.clone()).await {
             Ok(report) => {
                 *link = Some(connection);
                 return Ok(report);
@@ -121,6 +124,11 @@ impl Overview {
 
     pub(super) fn all(&self) -> Result<Vec<&RegionReport>, Error> {
         self.first(self.listed())
+    }
+
+    /// The reports of the shards that have answered.
+    pub(super) fn reports(&self) -> impl Iterator<Item = &RegionReport> {
+        self.0.iter().flatten()
     }
 
     /// Whether all shards from 1 on have reported, and meet the condition.

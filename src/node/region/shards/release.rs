@@ -33,17 +33,23 @@ pub(super) async fn run(region: Arc<Region>) {
             continue;
         };
 
-        let released = take_turns(primary, |core| match region::role(core) {
-            Role::Standby(Stage::Follows) if held::is_required(core) => {
-                take_turn(&region, core, shards.due_ms())
-            }
-            Role::Standby(Stage::Follows) => take_turn(&region, core, u64::MAX),
-            _ => Ok(Turn::Done),
-        });
-        let error = released.await.err();
+        let error = apply_due(&region, primary).await.err();
         let lasting = error.filter(|error| !matches!(error, Error::Interrupted(_)));
         shards.release_error.send_replace(lasting);
     }
+}
+
+/// Applies the batches that are due. A shard that has stopped following still completes its step.
+pub(super) async fn apply_due(region: &Region, primary: Primary<'_>) -> Result<(), Error> {
+    let released = take_turns(primary, |core| match region::role(core) {
+        Role::Standby(Stage::Promoting) => Ok(Turn::Done),
+        Role::Standby(_) if held::is_required(core) => {
+            take_turn(region, core, region.shards.due_ms())
+        }
+        Role::Standby(Stage::Follows) => take_turn(region, core, u64::MAX),
+        _ => Ok(Turn::Done),
+    });
+    released.await
 }
 
 /// Obeys an order to promote this shard by force.

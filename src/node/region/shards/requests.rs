@@ -59,7 +59,8 @@ pub(crate) async fn status(region: &Region, primary: Primary<'_>) -> Result<Regi
     let (mut status, count) = read.await?;
     if listed > 1 && status.role != Role::Unpaired.name() && region.shards.own() == 0 {
         let links = &mut *region.shards.asking.lock().await;
-        let overview = links.order(region, primary, RegionOrder::default(), REPORT_TIMEOUT);
+        let order = RegionOrder::default();
+        let overview = links.order(region, primary, &order, REPORT_TIMEOUT);
         overview.await?.summarize(&mut status, count);
     }
     Ok(status)
@@ -73,7 +74,7 @@ pub(crate) async fn begin_promotion(
 ) -> Result<Option<u64>, Error> {
     let links = &mut *region.shards.leading.lock().await;
     let overview = links
-        .order(region, primary, RegionOrder::default(), ORDER_TIMEOUT)
+        .order(region, primary, &RegionOrder::default(), ORDER_TIMEOUT)
         .await?;
     let known = overview
         .all()?
@@ -117,6 +118,6 @@ pub(crate) async fn detach(region: &Region, primary: Primary<'_>) -> Result<(), 
         ..RegionOrder::default()
     };
     let links = &mut *region.shards.leading.lock().await;
-    let overview = links.order(region, primary, order, ORDER_TIMEOUT).await?;
+    let overview = links.order(region, primary, &order, ORDER_TIMEOUT).await?;
     overview.all().map(drop)
 }

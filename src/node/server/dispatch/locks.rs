@@ -1,4 +1,5 @@
-//! Makes a request wait for the keys that transactions across shards have locked.
+//! Makes a request wait for the keys that transactions across shards have locked, or that a standby
+//! region masks.
 //!
 //! Invariant: a request that waits has changed nothing. One that meets a locked key which it has
 //! not declared is rolled back first.
@@ -9,13 +10,14 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use pontoon_engine::EngineState;
-use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
+use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::region::{self, visibility};
 use pontoon_engine::transactions::LOCKED;
 use pontoon_engine::transactions::queue::{self, Admission, Claim, Purpose};
 use pontoon_keyspace::locks::{self, Locks, Mode};
 
-use super::{Delay, DispatchResult, Request, Stop};
+use super::{Action, Delay, DispatchResult, Request, Stop};
 use crate::Session;
 
 /// How long a request waits for locks.
@@ -27,14 +29,25 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay of a request that was rolled back, and that nothing will wake.
 const RESTART_DELAY: Duration = Duration::from_millis(2);
 
+const MASKED: CommandError = CommandError::new(
+    "TRYAGAIN the shards of this standby region have not all applied a transaction that may affect \
+     these keys; check its shards and its link with `pontoon dev status`",
+);
+
 impl Request<'_> {
     /// Postpones a request that declares a locked key.
     #[inline]
-    pub(super) fn await_locks(&mut self) -> Result<(), Stop> {
+    pub(super) fn await_locks(&mut self) -> Result<Action, Stop> {
         if Locks::of(&self.core.ks).is_empty() {
-            return Ok(());
+            return Ok(Action::Execute);
         }
-        self.await_declared_keys()
+
+        self.await_declared_keys()?;
+        Ok(if visibility::has_previews(self.core) {
+            Action::Preview
+        } else {
+            Action::Execute
+        })
     }
 
     fn await_declared_keys(&mut self) -> Result<(), Stop> {
@@ -87,6 +100,28 @@ impl Request<'_> {
     }
 }
 
+/// Runs a request on the intents that it must see at a standby region; see [`visibility`].
+#[cold]
+pub(super) fn with_preview(
+    core: &mut EngineState,
+    session: &mut Session,
+    spec: &Spec,
+    args: Args<'_>,
+    run: impl FnOnce(&mut EngineState, &mut Session) -> DispatchResult,
+) -> DispatchResult {
+    let keys = declares_all_keys(spec).then(|| queue::keys_of(spec, args));
+    let intents = visibility::intents_to_preview(core, keys.as_deref());
+    visibility::preview(core, &intents, |core| run(core, session))
+}
+
+/// Whether a command reads no key that its arguments do not name.
+pub(super) fn declares_all_keys(spec: &Spec) -> bool {
+    spec.control != Control::Exec
+        && !spec.has(Flags::NO_MANDATORY_KEYS)
+        && !matches!(spec.routing, Routing::Patterns(_))
+        && purpose_of(spec) == Purpose::Use
+}
+
 fn purpose_of(spec: &Spec) -> Purpose {
     if spec.has_property(Properties::FLUSHES) {
         Purpose::Flush
@@ -132,6 +167,7 @@ fn wait_unless_granted(
         Admission::Stalled(shard) => CommandError::text(format!(
             "CLUSTERDOWN a key is locked by a transaction that waits for shard {shard}"
         )),
+        _ if now >= deadline && limit == WAIT_MAX && region::is_standby(core) => MASKED,
         _ if now >= deadline => LOCKED,
         _ => return Err(Stop::Retry(postponed(RENEWAL_INTERVAL.min(deadline - now)))),
     };

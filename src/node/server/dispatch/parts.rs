@@ -3,6 +3,7 @@
 //! Invariants: a step passes the checks of an EXEC, and its reply waits for the commit of all that
 //! it has read, in either durability mode. No check can refuse the end of a part.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -10,23 +11,25 @@ use tokio::time::Instant;
 
 use pontoon_engine::command::table::{self, Flags};
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::region::{self, visibility};
 use pontoon_engine::shard::MOVING;
 use pontoon_engine::transactions::parts::{self, Part};
 use pontoon_engine::transactions::queue::Purpose;
-use pontoon_engine::transactions::{self, LOCKED, LOST};
+use pontoon_engine::transactions::{self, LOCKED, LOST, Receipt};
 use pontoon_engine::{EngineState, Role};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::locks::KeySet;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{Ownership, Phase};
+use pontoon_keyspace::transactions::{Stamp, Ticket};
 use pontoon_resp::{ReplyBuffer, slot};
 
 use super::{
     Abort, Blocked, Delay, DispatchResult, Exec, REPLIED, Request, Stop, check_disk_space,
-    lent_memory, postpone, refuse, refuse_with,
+    lent_memory, locks, postpone, refuse, refuse_with,
 };
 use crate::commands::transaction;
-use crate::shards::participant::wire::{self, Step, Then};
+use crate::shards::participant::wire::{self, Op, OpKind, Step, Then};
 use crate::shards::participant::{self, Output};
 use crate::{Server, Session};
 
@@ -217,12 +220,15 @@ impl Request<'_> {
         let mut output = Output::default();
         let mut abort = None;
         self.session.execution.is_nested = true;
-        let draft = part.run(self.core, keys, |core| {
-            let mut exec = Exec::new(self.server, core, self.session);
-            let result = step.run(&mut exec, self.proto, &mut output);
-            *wait = exec.wait.max(*wait);
-            abort = exec.abort;
-            result
+        let intents = intents_to_preview(self.core, step, &keys);
+        let draft = visibility::preview(self.core, &intents, |core| {
+            part.run(core, keys, |core| {
+                let mut exec = Exec::new(self.server, core, self.session);
+                let result = step.run(&mut exec, self.proto, &mut output);
+                *wait = exec.wait.max(*wait);
+                abort = exec.abort;
+                result
+            })
         });
         self.session.execution.is_nested = false;
         self.core.tick();
@@ -289,11 +295,31 @@ impl Request<'_> {
             }));
         }
 
-        // No shard depends on this one's log, so any stamp will do.
+        // No shard depends on this one's log, so the stamp need not name an entry.
+        let stamp = if region::is_standby(self.core) {
+            Receipt::REVOCABLE
+        } else {
+            Stamp::default()
+        };
         out.adopt(reply.take());
-        out.raw(&transactions::stamp_reply(Default::default()));
+        out.raw(&transactions::stamp_reply(stamp));
         Ok(replied_after(wait.max(batch)))
     }
+}
+
+/// The intents that a step must see at a standby region. The step has declared `keys`.
+fn intents_to_preview(core: &EngineState, step: &Step<'_>, keys: &KeySet) -> BTreeSet<Ticket> {
+    if !visibility::has_previews(core) {
+        return BTreeSet::new();
+    }
+
+    let declares_all_keys = |op: &Op<'_>| {
+        let command = op.command().filter(|_| op.kind == OpKind::Command);
+        command.is_some_and(|(spec, _)| locks::declares_all_keys(spec))
+    };
+    let is_complete = step.ops.iter().all(declares_all_keys);
+    let keys = is_complete.then(|| Vec::from_iter(keys.iter()));
+    visibility::intents_to_preview(core, keys.as_deref())
 }
 
 fn decides_for_others(step: &Step<'_>) -> bool {

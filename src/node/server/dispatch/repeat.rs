@@ -69,8 +69,7 @@ impl LastCommand {
             request.check_memory(flags, false)?;
         }
         request.await_cold_values(flags)?;
-        request.await_locks()?;
-        Ok(Action::Execute)
+        request.await_locks()
     }
 }
 

@@ -20,7 +20,7 @@ use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, 
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::shard::MOVING;
-use pontoon_engine::{EngineState, indexes};
+use pontoon_engine::{EngineState, indexes, region};
 use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::slot;
 
@@ -437,6 +437,10 @@ impl Request<'_> {
             (Control::Exec, _) if self.session.is_watching() => true,
             (_, Reach::Several) if spec.has(Flags::BLOCKING) => {
                 return DispatchResult::NeedsProcedure(shards::waits::start);
+            }
+            // The parts of a divided read could see different times of a standby region's source.
+            (_, Reach::Several) if region::is_standby(self.core) && spec.has(Flags::READONLY) => {
+                true
             }
             (_, Reach::Several) if Split::of(spec, args.len()).is_none() => {
                 single(self.slots().into_iter().map(|slot| own.map.owner(slot))).is_err()

@@ -6,6 +6,7 @@
 
 use pontoon_engine::command::table::{self, Flags, Properties, Spec};
 use pontoon_engine::command::{self, CommandError};
+use pontoon_engine::region::visibility;
 use pontoon_engine::{Role, indexes};
 use pontoon_resp::slot;
 
@@ -30,7 +31,7 @@ impl Request<'_> {
         // receives its invalidations is served there.
         let session = &self.session;
         let reads_here = session.readonly && !session.tracking.redirects && session.multi.is_none();
-        if !reads_here || !is_plain_read(self.spec) {
+        if !reads_here || !is_plain_read(self.spec) || visibility::is_restricted(self.core) {
             return Err(self.send_to_primary());
         }
 

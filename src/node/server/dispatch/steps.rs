@@ -13,7 +13,7 @@ use pontoon_engine::command::table::{self, Flags};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::{Action, Blocked, DispatchResult, REPLIED, Request, Stop, execute, refuse};
+use super::{Action, Blocked, DispatchResult, REPLIED, Request, Stop, execute, locks, refuse};
 use crate::clients::footprint::indexed_bytes;
 use crate::{Server, Session};
 
@@ -117,7 +117,7 @@ impl Step {
             args,
             proto: out.proto(),
         };
-        let Action::Execute = request.check()? else {
+        let (Action::Execute | Action::Preview) = request.check()? else {
             return Err(CommandError::SYNTAX.into());
         };
         if self == Step::Try {
@@ -161,14 +161,13 @@ fn track(
 impl Request<'_> {
     fn try_without_blocking(self, out: &mut ReplyBuffer) -> DispatchResult {
         let client = self.session.client.id;
-        let mut result = execute(
-            self.server,
-            self.core,
-            self.session,
-            self.spec,
-            self.args,
-            out,
-        );
+        let Request {
+            server, spec, args, ..
+        } = self;
+        let mut result =
+            locks::with_preview(self.core, self.session, spec, args, |core, session| {
+                execute(server, core, session, spec, args, out)
+            });
 
         if let Some(waiter) = blocking::remove(&mut self.core.blocking, client) {
             self.session.client.footprint.blocked.set(0);

@@ -191,6 +191,7 @@ impl<'a> Transaction<'a> {
         }
 
         let prepared = self.step_on(&others, Some(decider)).await?;
+        self.confirm_revocable(decider, &prepared).await?;
         let Sent { call, ids } = self.send_step(decider, Then::Commit { prepared })?;
         let receipt = match call.await {
             Err(Failure::Lost(_)) => return Err(Interruption::UnknownOutcome),
@@ -214,9 +215,32 @@ impl<'a> Transaction<'a> {
         let prepared = Vec::new();
         let sent = self.send_step(last, Then::Commit { prepared })?;
         self.receive(sent).await?;
+        self.release(others).await
+    }
 
+    /// A standby region stores no intent, so no decider can fence its `prepared` parts. They must
+    /// instead have lasted until the decider has run its operations.
+    async fn confirm_revocable(
+        &mut self,
+        decider: u16,
+        prepared: &[Receipt],
+    ) -> Result<(), Interruption> {
+        let revocable = prepared
+            .iter()
+            .filter(|part| part.stamp == Receipt::REVOCABLE);
+        let shards = Vec::from_iter(revocable.map(|part| part.shard));
+        if shards.is_empty() {
+            return Ok(());
+        }
+
+        self.step_on(&[decider], None).await?;
+        self.release(&shards).await
+    }
+
+    /// Ends parts that have only read. Fails unless all have kept their locks until now.
+    async fn release(&mut self, shards: &[u16]) -> Result<(), Interruption> {
         let mut releases = Vec::new();
-        for shard in others {
+        for shard in shards {
             releases.push(self.send(*shard, &Request::Release)?);
         }
         for release in releases {
