@@ -16,7 +16,6 @@ use tokio::time::{Instant, sleep};
 
 use pontoon_backup::restore::later_data_warning;
 use pontoon_backup::rules::{self, Installed, Replacement, Report, SavedRules};
-use pontoon_backup::shards::coverage::RestoredShard;
 use pontoon_backup::{Error, Repository, events};
 use pontoon_common::{background, data_dir, fs, memory};
 use pontoon_config as config;
@@ -300,13 +299,7 @@ async fn stage(
         tracing::warn!("{}", events::damaged(&restore.source.timeline, &damage));
     }
 
-    let shard = RestoredShard {
-        own: slots.own,
-        has_keys: slots.has_keys,
-        time_ms: done.time_ms,
-        index: done.index,
-        dependencies: slots.dependencies,
-    };
+    let shard = slots.summary(&done);
     let restored = Restored {
         index: done.index,
         time_ms: done.time_ms,

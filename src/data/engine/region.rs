@@ -11,6 +11,7 @@ pub mod held;
 pub mod mirror;
 pub mod restored;
 pub mod roles;
+pub mod roll_forward;
 #[cfg(test)]
 mod tests;
 pub mod time;

@@ -113,16 +113,19 @@ impl HeldBatch {
     /// All held batches, in the order of the source's log.
     pub fn all(system: &System) -> impl Iterator<Item = HeldBatch> {
         let rows = system.table(Table::Following).iter();
-        rows.filter_map(|(name, row)| {
-            let index = name.strip_prefix(HELD_PREFIX)?.try_into().ok()?;
-            let (time_ms, rest) = row.split_first_chunk()?;
-            let (digest, mutations) = rest.split_first_chunk()?;
-            Some(HeldBatch {
-                index: u64::from_be_bytes(index),
-                time_ms: u64::from_be_bytes(*time_ms),
-                digest: u128::from_be_bytes(*digest),
-                mutations: row.slice_ref(mutations),
-            })
+        rows.filter_map(|(name, row)| HeldBatch::decode(name, row))
+    }
+
+    /// Returns `None` for the other entries of `Table::Following`.
+    pub fn decode(name: &[u8], row: &Bytes) -> Option<HeldBatch> {
+        let index = name.strip_prefix(HELD_PREFIX)?.try_into().ok()?;
+        let (time_ms, rest) = row.split_first_chunk()?;
+        let (digest, mutations) = rest.split_first_chunk()?;
+        Some(HeldBatch {
+            index: u64::from_be_bytes(index),
+            time_ms: u64::from_be_bytes(*time_ms),
+            digest: u128::from_be_bytes(*digest),
+            mutations: row.slice_ref(mutations),
         })
     }
 

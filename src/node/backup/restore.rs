@@ -8,13 +8,14 @@ mod step_back;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use pontoon_wal::Entry;
 
 use crate::chain::{self, Chain};
 use crate::download::read_part;
 use crate::inventory::Inventory;
-use crate::manifest::{LogPosition, Manifest};
+use crate::manifest::{Kind, LogPosition, Manifest};
 use crate::repository::READ_ATTEMPTS_MAX;
 use crate::repository::copies::Side;
 use crate::target::Target;
@@ -121,7 +122,11 @@ impl<'a> Search<'a> {
     /// Returns `error` if another chain would not help, as when the store or the disk has failed.
     pub async fn recover(&mut self, chain: &Chain, error: Error) -> Result<(), Error> {
         let name = findings::damaged_object(&error);
-        let Some(file) = chain.files().find(|file| name == Some(&file.part.name)) else {
+        // The file can also be one that `replay_after` has read.
+        let mut files = chain.files().chain(self.inventory.of_kind(Kind::Log));
+        let file = files.find(|file| name == Some(&file.part.name)).cloned();
+        drop(files);
+        let Some(file) = &file else {
             return Err(error);
         };
 
@@ -188,6 +193,40 @@ impl<'a> Search<'a> {
             )));
         }
         Ok(cursor.reached)
+    }
+
+    /// Like [`Search::replay`], for the entries after `reached`. Stops at the archive's end, at a
+    /// gap, or after the file during which `is_done` is set.
+    ///
+    /// # Errors
+    /// Fails as [`Search::replay`] does.
+    pub async fn replay_after(
+        &self,
+        reached: Reached,
+        is_done: &AtomicBool,
+        apply: impl Fn(Vec<Entry>) -> io::Result<()> + Clone + Send + 'static,
+    ) -> Result<(), Error> {
+        let mut logs: Vec<_> = self.inventory.of_kind(Kind::Log).collect();
+        logs.retain(|log| !self.failed.contains(&log.number));
+        logs.sort_by_key(|log| log.part.first.index);
+
+        let mut cursor = Cursor {
+            index: u64::MAX,
+            until_ms: None,
+            is_stopped: false,
+            reached,
+        };
+        for log in logs {
+            let next = cursor.reached.position.index + 1;
+            let continues = (log.part.first.index..=log.part.last.index).contains(&next);
+            if continues && !is_done.load(Relaxed) {
+                let apply = apply.clone();
+                let read = move |file: &mut dyn Read| cursor.advance(file, apply);
+                cursor =
+                    read_part(self.repository, &log.part, &self.inventory.manifests, read).await?;
+            }
+        }
+        Ok(())
     }
 }
 

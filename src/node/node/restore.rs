@@ -6,6 +6,7 @@
 //! against its manifest.
 
 mod capacity;
+mod standby;
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -17,10 +18,12 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use pontoon_backup::chain::Chain;
 use pontoon_backup::download::read_part;
 use pontoon_backup::inventory::Inventory;
-use pontoon_backup::restore::{Reached, Search};
+use pontoon_backup::restore::Search;
 use pontoon_backup::rules::{Installed, Replacement};
+use pontoon_backup::shards::coverage::RestoredShard;
 use pontoon_backup::target::Target;
 use pontoon_backup::{Error, Repository, format};
+use pontoon_engine::EngineState;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::transactions::{Stamp, dependencies};
 use pontoon_raft::force_recover::{bootstrap_checked, shift_after};
@@ -101,6 +104,26 @@ pub struct Slots {
     pub own: Option<Arc<Ownership>>,
     pub has_keys: bool,
     pub dependencies: Vec<(u16, Stamp)>,
+    /// For a shard of a standby region, where its data ends in its source's log.
+    pub end_in_source: Option<Stamp>,
+}
+
+impl Slots {
+    /// Describes the shard that was `restored`, for the comparison with the other shards.
+    pub fn summary(&self, restored: &Restored) -> RestoredShard {
+        let end = self.end_in_source.unwrap_or(Stamp {
+            time_ms: restored.time_ms,
+            index: restored.index,
+        });
+        RestoredShard {
+            own: self.own.clone(),
+            has_keys: self.has_keys,
+            time_ms: end.time_ms,
+            index: end.index,
+            dependencies: self.dependencies.clone(),
+            is_standby: self.end_in_source.is_some(),
+        }
+    }
 }
 
 /// Like [`restore_node`], but also returns the slots of the restored data.
@@ -122,6 +145,7 @@ pub async fn restore_shard(
         let chain = search.chain()?;
         let attempt = Attempt {
             chain: &chain,
+            target: request.target,
             shift_expiry: request.shift_expiry,
             is_loaded: Arc::default(),
         };
@@ -140,6 +164,7 @@ pub async fn restore_shard(
 /// The restore of one chain.
 struct Attempt<'a> {
     chain: &'a Chain,
+    target: Target,
     shift_expiry: bool,
     /// Set once the full backup has loaded. A later failure is not that backup's fault.
     is_loaded: Arc<AtomicBool>,
@@ -180,8 +205,22 @@ async fn try_restore(
         None
     });
     let dir = data_dir.to_path_buf();
+    let (supplier, consumer) = standby::channel(attempt.target);
     let bootstrap = tokio::task::spawn_blocking(move || {
+        let consumer = RefCell::new(consumer);
         let slots = RefCell::default();
+        let continuation = |data: &EngineState| consumer.borrow_mut().next_payload(data);
+        let check = |data: &EngineState, installed: &mut Installed| {
+            slots.replace(Slots {
+                own: Ownership::of(&data.ks.system).cloned(),
+                has_keys: !data.ks.is_empty(),
+                dependencies: dependencies(&data.ks.system).collect(),
+                end_in_source: consumer.borrow().end_in_source(),
+            });
+            node.capacity
+                .map_or(Ok(()), |capacity| capacity.check(data, installed))
+        };
+
         let result = bootstrap_checked(
             &dir,
             (&unpacked, at),
@@ -189,44 +228,27 @@ async fn try_restore(
             (node.id, node.member),
             &node.cluster,
             (&node.rules, node.pair.as_ref()),
-            &|data, installed| {
-                slots.replace(Slots {
-                    own: Ownership::of(&data.ks.system).cloned(),
-                    has_keys: !data.ks.is_empty(),
-                    dependencies: dependencies(&data.ks.system).collect(),
-                });
-                node.capacity
-                    .map_or(Ok(()), |capacity| capacity.check(data, installed))
-            },
+            (&continuation, &check),
         );
         result.map(|(_, installed)| (installed, slots.take()))
     });
 
-    let sender = out.clone();
-    let apply = move |batch: Vec<Entry>| {
-        let sent = sender.send(batch.into_iter().map(Ok).collect());
-        sent.map_err(|_| io::Error::other("the log cannot be applied"))
-    };
-    let Reached { position, time_ms } = match search.replay(chain, apply).await {
+    let reached = match search.replay(chain, pass_on(out.clone())).await {
         Ok(reached) => reached,
         Err(error) => {
-            // Pass the error to the bootstrap thread, so that it does not mark the directory as
-            // complete.
-            let why = anyhow::anyhow!("{error}");
-            let sent = tokio::task::spawn_blocking(move || out.send(vec![Err(why)]).is_ok()).await;
-            return Err(match (sent, bootstrap.await) {
+            return Err(match (abort(out, &error).await, bootstrap.await) {
                 // The bootstrap thread had already failed, for example on a full disk, so its error
                 // is the cause.
-                (Ok(false), Ok(Err(cause))) => Error::Content(format!("{cause:#}")),
+                (false, Ok(Err(cause))) => Error::Content(format!("{cause:#}")),
                 _ => error,
             });
         }
     };
 
     let mut last = Restored {
-        index: position.index,
-        term: position.term,
-        time_ms,
+        index: reached.position.index,
+        term: reached.position.term,
+        time_ms: reached.time_ms,
         base: at.index,
         shifted_ms: None,
     };
@@ -236,9 +258,27 @@ async fn try_restore(
         drop(out);
     }
 
+    let supplied = supplier.run(search, reached).await;
     let result = bootstrap.await.map_err(|e| Error::Content(e.to_string()))?;
+    supplied?;
     let (installed, slots) = result.map_err(|e| Error::Content(format!("{e:#}")))?;
     Ok((last, installed, slots))
+}
+
+/// Returns a callback that sends log entries to the bootstrap thread.
+fn pass_on(out: SyncSender<Batch>) -> impl Fn(Vec<Entry>) -> io::Result<()> + Clone {
+    move |batch| {
+        let sent = out.send(batch.into_iter().map(Ok).collect());
+        sent.map_err(|_| io::Error::other("the log cannot be applied"))
+    }
+}
+
+/// Passes an error to the bootstrap thread, so that it does not mark the directory as complete.
+/// Returns false if that thread has already ended.
+async fn abort(out: SyncSender<Batch>, error: &Error) -> bool {
+    let why = anyhow::anyhow!("{error}");
+    let sent = tokio::task::spawn_blocking(move || out.send(vec![Err(why)]).is_ok());
+    sent.await.unwrap_or(true)
 }
 
 /// Appends entries that postpone all expiry times by the age of the last restored entry. Returns

@@ -24,7 +24,7 @@ use pontoon_store::compat::backend::{self, Backend};
 use pontoon_store::{Position, Store, compat as released_store};
 use pontoon_wal as wal;
 
-use crate::force_recover::{DataCheck, bootstrap_checked};
+use crate::force_recover::{Continuation, DataCheck, bootstrap_checked};
 use crate::lease::Lease;
 use crate::listener::{self, OptionalServices};
 use crate::log_retention::Archive;
@@ -60,6 +60,7 @@ pub fn bootstrap_with_rules(
     cluster: &str,
     rules: &Replacement,
 ) -> anyhow::Result<(wal::Id, Installed)> {
+    const ADD_NOTHING: Continuation<'static> = &|_| Ok(None);
     const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
     bootstrap_checked(
         data_dir,
@@ -68,7 +69,7 @@ pub fn bootstrap_with_rules(
         node,
         cluster,
         (rules, None),
-        ACCEPT_ANY,
+        (ADD_NOTHING, ACCEPT_ANY),
     )
 }
 

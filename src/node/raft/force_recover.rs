@@ -39,6 +39,10 @@ use crate::limits;
 /// add a message for the user to `Installed::notes`.
 pub type DataCheck<'a> = &'a dyn Fn(&EngineState, &mut Installed) -> anyhow::Result<()>;
 
+/// A callback that is called after the last entry of a backup, and before any entry that postpones
+/// expiry times. It returns further entries to apply, one at a time.
+pub type Continuation<'a> = &'a dyn Fn(&EngineState) -> anyhow::Result<Option<Payload>>;
+
 /// The data directory of a stopped node, locked by this process.
 pub struct Survivor {
     /// The node's id.
@@ -365,7 +369,7 @@ pub fn bootstrap_checked(
     (id, member): (NodeId, Member),
     cluster: &str,
     (rules, pair): (&Replacement, Option<&Rejoin>),
-    check: DataCheck<'_>,
+    (continuation, check): (Continuation<'_>, DataCheck<'_>),
 ) -> anyhow::Result<(wal::Id, Installed)> {
     /// The database count in the checkpoint's JSON metadata (`Position::extra`).
     #[derive(serde::Deserialize)]
@@ -408,7 +412,7 @@ pub fn bootstrap_checked(
     });
 
     let opened = (store, Some(position));
-    let purpose = Purpose::Restore(check, pair);
+    let purpose = Purpose::Restore(continuation, check, pair);
     let (last, installed) = replay(data_dir, opened, databases, entries, rules, purpose)?;
 
     let log = Log::open(data_dir.join("log"), wal::Options::default())?;

@@ -104,6 +104,7 @@ impl Service {
             time_ms: END.time_ms,
             index: END.index,
             dependencies: Vec::from_iter(dependency),
+            is_standby: false,
         }
     }
 

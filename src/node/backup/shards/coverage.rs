@@ -26,6 +26,9 @@ pub struct RestoredShard {
     pub index: u64,
     /// See [`pontoon_keyspace::transactions::dependencies`].
     pub dependencies: Vec<(u16, Stamp)>,
+    /// The data is a standby region's. The time and the index then refer to its source's log, as
+    /// the dependencies do.
+    pub is_standby: bool,
 }
 
 /// The shards that a restored service needs.
@@ -71,6 +74,7 @@ impl RestoredShard {
             time_ms: u64::from_be_bytes(*time),
             index: u64::from_be_bytes(*index),
             dependencies: dependencies.collect::<Option<_>>()?,
+            is_standby: false,
         })
     }
 
@@ -82,8 +86,19 @@ impl RestoredShard {
 /// Returns the layout of a service whose shards, by number, are the `restored` ones.
 ///
 /// # Errors
-/// Fails if the keys of some slots are in none of them.
+/// Fails if the keys of some slots are in none of them, or if they belong to a standby region and
+/// have only a part of a transaction.
 pub fn check(restored: &[RestoredShard]) -> anyhow::Result<Layout> {
+    if let Some(tear) = Tear::find(restored) {
+        ensure!(
+            !restored[usize::from(tear.shard)].is_standby,
+            "the backup of shard {} of this standby region ends before its part of a transaction \
+             that another shard has; run `pontoon backup archive` and restore the latest state, or \
+             choose a time after the first full backups of all shards",
+            tear.shard
+        );
+    }
+
     let maps = restored.iter().filter_map(RestoredShard::map);
     let Some(newest) = maps.max_by_key(|map| map.epoch) else {
         // These shards had no slot map yet.
@@ -249,6 +264,7 @@ mod tests {
             time_ms: 1000,
             index: 10,
             dependencies: Vec::new(),
+            is_standby: false,
         }
     }
 
@@ -313,6 +329,7 @@ mod tests {
             time_ms,
             index: 10,
             dependencies: vec![(1, Stamp::default())],
+            is_standby: false,
         };
         let emptied = shard(1, &SlotMap::even(1, 9), Phase::Idle);
         assert_eq!(check(&[alone(900), emptied]).unwrap().count, 1);

@@ -14,20 +14,22 @@ use std::task::{self, Poll};
 
 use anyhow::{Context, anyhow};
 use futures_util::stream;
+use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
 
 use pontoon_engine::command::Settings;
 use pontoon_engine::region::restored::{self, Rejoin};
 use pontoon_engine::{Engine, thread_waker, tiering};
+use pontoon_keyspace::mutation::entry;
 use pontoon_keyspace::rules::{Installed, Replacement};
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, region};
 use pontoon_store::{Position, Store};
 use pontoon_wal as wal;
 
-use super::DataCheck;
-use crate::state_machine::OpenOptions;
-use crate::types::Entry;
+use super::{Continuation, DataCheck};
+use crate::state_machine::{OpenOptions, StateMachine};
+use crate::types::{Entry, LogId};
 
 /// Why entries are replayed.
 pub(super) enum Purpose<'a> {
@@ -35,7 +37,7 @@ pub(super) enum Purpose<'a> {
     Recovery,
     /// The data starts a new cluster, if it passes the check. That is a service of its own, unless
     /// it replaces one that is paired with another region.
-    Restore(DataCheck<'a>, Option<&'a Rejoin>),
+    Restore(Continuation<'a>, DataCheck<'a>, Option<&'a Rejoin>),
 }
 
 /// Applies `entries` to the store of `data_dir`, which is at `position`, installs the users and
@@ -65,11 +67,21 @@ pub(super) fn replay(
     let mut machine = options.open(engine.clone(), store.clone(), position)?;
     machine.drop_snapshots_before(u64::MAX)?;
 
+    let mut continuation = match purpose {
+        Purpose::Recovery => None,
+        Purpose::Restore(continuation, ..) => Some(continuation),
+    };
+    let mut added = 0;
     for entry in entries {
-        let entry = entry?;
-        let index = entry.log_id.index;
-        let applied = block_on(machine.apply(stream::iter([Ok((entry, None))])));
-        applied.map_err(|error| anyhow!("cannot apply log entry {index}: {error}"))?;
+        let mut entry = entry?;
+        if let Some(continuation) = continuation.take_if(|_| is_shift(&entry)) {
+            added = apply_continuation(&mut machine, &engine, continuation)?;
+        }
+        entry.log_id.index += added;
+        apply(&mut machine, entry)?;
+    }
+    if let Some(continuation) = continuation {
+        added = apply_continuation(&mut machine, &engine, continuation)?;
     }
 
     let applied = machine.applied().context("the node has no data")?;
@@ -83,8 +95,13 @@ pub(super) fn replay(
 
     let mut core = engine.lock();
     let mut effects = Effects::default();
-    let mut installed = rules.install(&mut core.ks, &mut effects, last)?;
-    if let Purpose::Restore(check, pair) = purpose {
+    // The rules are compared with a position in the original log, which lacks the added entries.
+    let original = wal::Id {
+        index: last.index - added,
+        ..last
+    };
+    let mut installed = rules.install(&mut core.ks, &mut effects, original)?;
+    if let Purpose::Restore(_, check, pair) = purpose {
         installed.notes.extend(match pair {
             Some(known) => restored::rejoin(&mut core.ks, &mut effects, known)?,
             None => region::unpair(&mut core.ks, &mut effects),
@@ -101,6 +118,41 @@ pub(super) fn replay(
     store.submit(effects.rows, position);
     store.close()?;
     Ok((last, installed))
+}
+
+fn apply(machine: &mut StateMachine, entry: Entry) -> anyhow::Result<()> {
+    let index = entry.log_id.index;
+    let applied = block_on(machine.apply(stream::iter([Ok((entry, None))])));
+    applied.map_err(|error| anyhow!("cannot apply log entry {index}: {error}"))
+}
+
+fn is_shift(entry: &Entry) -> bool {
+    let EntryPayload::Normal(payload) = &entry.payload else {
+        return false;
+    };
+    matches!(entry::decode(&payload.0), Ok(entry::Entry::Shift { .. }))
+}
+
+/// Applies the entries that `continuation` returns, and counts them.
+fn apply_continuation(
+    machine: &mut StateMachine,
+    engine: &Engine,
+    continuation: Continuation<'_>,
+) -> anyhow::Result<u64> {
+    let last = machine.applied().context("the node has no data")?;
+    let mut count = 0;
+    loop {
+        let Some(payload) = continuation(&engine.lock())? else {
+            return Ok(count);
+        };
+
+        count += 1;
+        let entry = Entry {
+            log_id: LogId::new_term_index(last.leader_id.term, last.index + count),
+            payload: EntryPayload::Normal(payload),
+        };
+        apply(machine, entry)?;
+    }
 }
 
 /// Runs a future without a runtime. Applying an entry waits only for the store.

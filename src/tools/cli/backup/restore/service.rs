@@ -510,13 +510,7 @@ pub(super) async fn check_slots(restored: &NodeRestored) -> anyhow::Result<()> {
 }
 
 fn summary(((point, ..), slots): &NodeRestored) -> RestoredShard {
-    RestoredShard {
-        own: slots.own.clone(),
-        has_keys: slots.has_keys,
-        time_ms: point.time_ms,
-        index: point.index,
-        dependencies: slots.dependencies.clone(),
-    }
+    slots.summary(point)
 }
 
 /// Warns if one shard, which is restored alone, lacks slots that it has among `count` shards.
