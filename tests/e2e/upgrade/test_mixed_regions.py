@@ -19,6 +19,8 @@ from regions import (
     wait_equal,
     write_past,
 )
+from shards import KEYS, Shard, Sharded, free_ports_in_a_row
+from test_rolling import restart_with, use_program
 
 RELEASE = "0.5.0"
 pytestmark = [pytest.mark.old_release, needs_release(RELEASE)]
@@ -29,6 +31,10 @@ class OldCluster(harness.Cluster):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(harness, "BIN", release_binary(RELEASE))
             super().start()
+
+
+class OldSharded(Sharded, OldCluster):
+    pass
 
 
 @pytest.fixture
@@ -91,3 +97,29 @@ def test_one_upgraded_service_notices_that_an_idle_source_was_rolled_back(
     link.heal()
     wait_diverged(west)
     assert west.client().keys() == [b"discarded"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)], ids=["ascending", "descending"])
+def test_a_standby_serves_reads_while_its_shards_are_upgraded(launch, order):
+    east = launch(OldSharded, "hobbyist", 2)
+    west = OldCluster(east.dir.with_name("west"), "hobbyist", [])
+    west.args[west.args.index("--port") + 1] = free_ports_in_a_row(3)
+
+    def check_transaction(value):
+        east.client().pipeline().mset(dict.fromkeys(KEYS, value)).execute()
+        wait_for("the transaction", lambda: west.client().mget(KEYS) == [value] * len(KEYS))
+
+    with contextlib.closing(Link(east, west)), contextlib.ExitStack() as stack:
+        stack.callback(west.stop)
+        west.start()
+        check_transaction(b"old")
+
+        use_program(west, "hobbyist", harness.BIN)
+        shards = [Shard(west.dir), Shard(west.dir / "shard-1")]
+        for number in order:
+            restart_with(shards[number], shards[number].primary()["id"], harness.BIN)
+            check_transaction(b"%d" % number)
+
+        dev("promote", west)
+        assert west.client().pipeline().mset(dict.fromkeys(KEYS, 2)).execute() == [True]
