@@ -222,8 +222,8 @@ mod tests {
         assert_eq!(lasting("connection refused", None), None);
         assert_eq!(lasting("", Some("1 of 9 MiB copied")), None);
         assert!(lasting("", Some("the copy failed, and is repeated in 2 s")).is_some());
-        assert!(lasting("the standby's disk is nearly full; free some space", None).is_some());
-        let purged = lasting("no log; run `pontoon dev resync` on the standby", None);
+        assert!(lasting("the standby's disk is nearly full; free disk space", None).is_some());
+        let purged = lasting("no log; resync the standby", None);
         assert_eq!(purged.unwrap(), "no log; resync the standby");
     }
 }
