@@ -290,6 +290,15 @@ impl Authenticator {
         })
     }
 
+    /// The member whom a name in the sign-in form stands for. Phone keyboards capitalize a name and
+    /// append a space.
+    pub fn find_member(&self, name: &str) -> anyhow::Result<Option<Principal>> {
+        let typed = input::trim(name);
+        let in_lower_case = self.store.member(&typed.to_ascii_lowercase())?;
+        let found = self.store.member(typed)?.or(in_lower_case);
+        Ok(found.map(|(principal, _)| principal))
+    }
+
     /// Authenticates a sign-in attempt. A refused sign-in is the inner error.
     pub async fn check_client(
         &self,
@@ -298,14 +307,13 @@ impl Authenticator {
         password: &str,
     ) -> anyhow::Result<Result<Principal, Refused>> {
         let throttle = &self.throttle;
-        // Phone keyboards capitalize a name and append a space. Normalize the name, so that all its
-        // spellings share one count of attempts.
+        // Normalize the name, so that all its spellings share one count of attempts.
         let typed = input::trim(name);
         let name = &typed.to_ascii_lowercase();
-        let found = self.store.member(typed)?.or(self.store.member(name)?);
+        let found = self.find_member(typed)?;
         let member = found
             .as_ref()
-            .map_or(typed, |(principal, _)| principal.name.as_str());
+            .map_or(typed, |principal| principal.name.as_str());
 
         // Identify an IPv6 client by its /64 prefix, because it rotates addresses within that prefix.
         let address = network(client.ip).to_string();

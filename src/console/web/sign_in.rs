@@ -156,7 +156,7 @@ fn start_session(
 /// Records a failed sign-in in the member's organization. An unknown name is omitted, because it
 /// may be a password typed into the wrong field.
 fn note_failure(console: &Console, name: &str, from: IpAddr) -> anyhow::Result<()> {
-    let member = console.store.member(name)?.map(|(member, _)| member);
+    let member = console.auth.find_member(name)?;
     let text = match &member {
         Some(member) => format!("failed sign-in as {} from {from}", member.name),
         None => format!("failed sign-in from {from}"),
