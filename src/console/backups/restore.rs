@@ -16,6 +16,7 @@ use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, R
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::users::STALE_PASSWORDS;
 use pontoon_control::model::{RecoveryOption, Service};
+use pontoon_supervisor::restore_warnings;
 
 use crate::backups::{Backups, GRACE_DAYS, ensure_on};
 use crate::choice::Resolved;
@@ -195,6 +196,9 @@ impl Backups {
         for (id, summary) in ids.iter().zip(&summaries).skip(1) {
             self.events.note(Some(id), "restore", summary);
         }
+        for warning in self.restore_warnings(id) {
+            self.events.note(Some(id), "problem", &warning);
+        }
         let report = self.rules.report(id);
         if report.as_ref().is_some_and(|report| report.current) {
             self.store.set(&stale_key, &was_stale)?;
@@ -204,6 +208,12 @@ impl Backups {
             summaries[0] += &format!("; {SINGLE_SHARD_WARNING}");
         }
         Ok(format!("{}{rules}", summaries[0]))
+    }
+
+    /// What the restore or fork that has just produced `id` has warned of.
+    pub fn restore_warnings(&self, id: &str) -> Vec<String> {
+        let dir = self.cluster_dir(id);
+        dir.map_or_else(|_| Vec::new(), |dir| restore_warnings::read(&dir))
     }
 
     /// Replaces the data of the `shards`, of which `id` is the first.

@@ -576,6 +576,10 @@ impl Forks {
         };
         self.note_fork_event(job, new, "create", &text);
         self.note_fork_event(job, &job.source, "fork", &text);
+
+        for warning in self.backups.restore_warnings(new) {
+            self.note_fork_event(job, new, "problem", &warning);
+        }
     }
 }
 

@@ -32,6 +32,7 @@ mod process;
 pub mod region;
 pub mod replaced;
 mod replica_port;
+pub mod restore_warnings;
 mod run;
 pub mod self_exec;
 pub mod shards;

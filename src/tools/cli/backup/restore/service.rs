@@ -21,7 +21,7 @@ use pontoon_reconciler::{EventKind, Reporter};
 use pontoon_supervisor::encryption;
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{
-    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, managed, replaced,
+    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, managed, replaced, restore_warnings,
 };
 
 use super::super::shards::Printout;
@@ -81,6 +81,7 @@ struct Restore<'a> {
     failure: Option<anyhow::Error>,
     has_loaded_again: bool,
     outcomes: Vec<Outcome>,
+    warnings: Vec<String>,
 }
 
 impl Shard {
@@ -243,6 +244,7 @@ impl<'a> Restore<'a> {
             failure: None,
             has_loaded_again: false,
             outcomes: Vec::new(),
+            warnings: Vec::new(),
         })
     }
 
@@ -356,6 +358,7 @@ impl Reporter for Warnings {
 
 impl Reporter for Restore<'_> {
     async fn report(&mut self, kind: EventKind, text: String) {
+        self.warnings.push(text.clone());
         Warnings.report(kind, text).await;
     }
 }
@@ -433,14 +436,15 @@ impl Platform for Restore<'_> {
     }
 
     async fn accept(&mut self, layout: Layout) -> anyhow::Result<()> {
-        if let Some(only) = self
-            .restored()
-            .next()
-            .filter(|_| self.scope == Scope::OneShard)
-        {
-            warn_if_outdated(only, self.layout.count);
+        if self.scope == Scope::OneShard {
+            let only = self.restored().next();
+            if let Some(text) = only.and_then(|only| outdated_warning(only, self.layout.count)) {
+                self.report(EventKind::Problem, text).await;
+            }
+            // A console has this one in its summary of the restore.
             eprintln!("warning: {}", coverage::SINGLE_SHARD_WARNING);
         }
+        restore_warnings::write(&self.shards[0].dir, &self.warnings)?;
 
         if self.sets_layout() {
             let switches = self.shards.iter().filter_map(|shard| shard.switch.clone());
@@ -513,15 +517,15 @@ fn summary(((point, ..), slots): &NodeRestored) -> RestoredShard {
     slots.summary(point)
 }
 
-/// Warns if one shard, which is restored alone, lacks slots that it has among `count` shards.
-fn warn_if_outdated((_, slots): &NodeRestored, count: u16) {
-    let current = SlotMap::even(count, 0);
-    if let Some(missing @ 1..) = slots.own.as_ref().map(|own| own.missing_slots(&current)) {
-        eprintln!(
-            "warning: {missing} slots moved to this shard after the restored time, and will be empty; \
-             to get their keys back, restore all shards to one time"
-        );
-    }
+/// The warning if one shard, which is restored alone, lacks slots that it has among `count` shards.
+fn outdated_warning((_, slots): &NodeRestored, count: u16) -> Option<String> {
+    let missing = slots.own.as_ref()?.missing_slots(&SlotMap::even(count, 0));
+    (missing > 0).then(|| {
+        format!(
+            "{missing} slots moved to this shard after the restored time, and will be empty; to get \
+             their keys back, restore all shards to one time"
+        )
+    })
 }
 
 /// Returns the current users and settings for `own`, one of the `held` clusters. If its disks are
