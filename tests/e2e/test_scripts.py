@@ -113,6 +113,7 @@ SCRIPTS = [
     script("engines", "e2e/docker/engines shards", "quiet downloads long root broken_disk"),
     script("engines", "e2e/docker/engines encrypted", "quiet downloads long root wrong_disk_key"),
     script("engines", "e2e/docker/engines regions", "quiet downloads long root"),
+    script("engines", "e2e/docker/engines region-shards", "quiet downloads long root"),
     script(
         "managed", "e2e/docker/engines killed", "quiet downloads long root broken_disk", minutes=90
     ),

@@ -8,16 +8,16 @@ use std::io::ErrorKind;
 
 use anyhow::Context;
 
-use pontoon_console_provisioning::now_ms;
 use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
-use pontoon_supervisor::{archive_key, replaced};
+use pontoon_supervisor::{archive_key, replaced, shards};
 
 use crate::backups::Backups;
 
 impl Backups {
-    /// Records that a copy has replaced the timeline `replaced`, and makes a full backup due.
-    pub fn record_copy(&self, id: &str, replaced: &str) -> anyhow::Result<()> {
-        self.record_replacement(id, replaced, now_ms())?;
+    /// Records that a copy has replaced the timeline `replaced`, and makes a full backup due. All
+    /// shards of a service must get the same `at_ms`.
+    pub fn record_copy(&self, id: &str, replaced: &str, at_ms: i64) -> anyhow::Result<()> {
+        self.record_replacement(id, replaced, at_ms)?;
         self.begin_timeline(id)
     }
 
@@ -40,7 +40,10 @@ impl Backups {
             .is_some_and(|u| u.timeline == timeline);
         let is_recorded = self.store.timelines(id)?.iter().any(|t| t.0 == timeline);
         let has_own_writes = |old: &replaced::ReplacedCluster| !old.unarchived_nodes().is_empty();
-        let is_complete = !replaced::list(&dir)?.iter().any(has_own_writes);
+        let mut is_complete = true;
+        for shard in shards::dirs(&dir)? {
+            is_complete &= !replaced::list(&shard)?.iter().any(has_own_writes);
+        }
         // The supervisor may be adding to its archive.
         let is_in_use = pairs.get(id)?.is_some_and(|pair| pair.needs_copy);
         if !is_reported || !is_recorded || !is_complete || is_in_use {

@@ -147,7 +147,12 @@ impl Backups {
 
     /// Fails if the directory of one of several shards is lost, because nothing can replace it.
     pub(crate) fn check_all_present(&self, id: &str) -> Result<(), Error> {
-        let ids = self.store.shard_ids(id)?;
+        let mut ids = self.store.shard_ids(id)?;
+        if self.store.resharding(id)?.is_some() {
+            // The directories of new shards may not have been created yet.
+            ids.truncate(pontoon_supervisor::shards::count(&self.cluster_dir(id)?)?.into());
+        }
+
         let mut clusters = ids.iter().map(|id| self.services.cluster_of(id));
         match clusters.position(|cluster| cluster.is_none()) {
             Some(number) if ids.len() > 1 => Err(Error::Conflict(format!(
@@ -283,9 +288,11 @@ impl Backups {
     ) -> Result<Vec<Source>, Error> {
         let Some(ms) = self.time_before_resharding(id, choice)? else {
             let mut ids = self.store.shard_ids(id)?;
-            // A deletion archives every shard that has run. Others were still being added.
-            let is_deleted = self.store.service(id)?.is_none();
-            while is_deleted
+            // A deletion archives every shard that has run, and a resharding archives a new shard
+            // before that gets slots. Others were still being added.
+            let may_be_new =
+                self.store.service(id)?.is_none() || self.store.resharded_ms(id)?.is_some();
+            while may_be_new
                 && ids.len() > 1
                 && self.store.timelines(&ids[ids.len() - 1])?.is_empty()
             {

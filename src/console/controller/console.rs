@@ -197,8 +197,13 @@ impl Console {
     /// Adopts services that exist on disk but not in the database, because the database was lost or
     /// they were created outside the console.
     fn adopt(&self) -> anyhow::Result<()> {
+        let known = self.store.services()?;
         for found in self.services.provider.found()? {
-            if self.store.service(&found.id)?.is_some() {
+            // A new shard of such a service gets the service's properties from its reconciler.
+            let id = service_of(&found.id);
+            let is_followed =
+                known.iter().any(|known| known.id == id) && self.services.may_reshard_itself(id)?;
+            if is_followed || self.store.service(&found.id)?.is_some() {
                 continue;
             }
 

@@ -50,10 +50,7 @@ impl LoopContext {
     /// Records that the service `id` has the number of shards that `change` asked for.
     pub fn end_resharding(&self, id: &str, change: Resharding) -> anyhow::Result<()> {
         if self.store.end_resharding(id, change, now_ms())? {
-            let text = match change.goal {
-                1 => "the service has no shards any more".into(),
-                count => format!("the service now has {count} shards"),
-            };
+            let text = crate::resharding::describe_count(change.goal);
             self.events.note(Some(id), "reshard", &text);
         }
         Ok(())

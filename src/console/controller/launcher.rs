@@ -1,6 +1,9 @@
 //! Starts the control loop of a service where that service runs, and assigns ports and DNS names.
 
+mod directory;
+
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -8,8 +11,9 @@ use parking_lot::Mutex;
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::provider::sharding_of;
+use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::model::{DesiredState, Service};
-use pontoon_control::shards::service_of;
+use pontoon_control::shards::{id_of, service_of};
 use pontoon_supervisor::shards::resize;
 
 use crate::control_loop::LoopContext;
@@ -62,26 +66,47 @@ impl Launcher {
         self.resume_resharding(id)
     }
 
-    /// Goes on with a recorded change, or with one that was in progress at a restored time.
-    fn resume_resharding(self: &Arc<Self>, id: &str) -> anyhow::Result<()> {
-        let store = &self.context.store;
-        let is_busy =
-            |shard: &Service| !shard.restore.is_empty() || shard.wanted == DesiredState::Gone;
-        let may_begin = !store.shards(id)?.iter().any(is_busy);
+    /// Goes on with a recorded change, or with one that was in progress at a restored time or at a
+    /// promotion.
+    pub(crate) fn resume_resharding(self: &Arc<Self>, id: &str) -> anyhow::Result<()> {
+        if self.context.store.resharding(id)?.is_some() {
+            self.resharding.start(self.context.clone(), id);
+            return Ok(());
+        }
+
         let dir = self.context.backups.cluster_dir(id).ok();
-        let unfinished = dir.and_then(|dir| resize::goal(&dir)).filter(|_| may_begin);
-        match (store.resharding(id)?, unfinished) {
-            (Some(_), _) => self.resharding.start(self.context.clone(), id),
-            (None, Some(goal)) => self.reshard(
-                id,
-                Resharding {
-                    goal,
-                    ..Resharding::default()
-                },
-            )?,
-            (None, None) => {}
+        if let Some(goal) = dir.and_then(|dir| resize::goal(&dir))
+            && self.may_begin_resharding(id)?
+        {
+            let change = Resharding {
+                goal,
+                ..Resharding::default()
+            };
+            self.reshard(id, change)?;
         }
         Ok(())
+    }
+
+    /// Whether the console may take over a change that the directory of the service `id` records.
+    fn may_begin_resharding(&self, id: &str) -> anyhow::Result<bool> {
+        let services = &self.context.services;
+        let is_busy =
+            |shard: &Service| !shard.restore.is_empty() || shard.wanted == DesiredState::Gone;
+        if services.provider.kept_elsewhere(id) || services.store.shards(id)?.iter().any(is_busy) {
+            return Ok(false);
+        }
+
+        // The recorded role may date from before a promotion of the other region.
+        let is_current = services.pairs.observed(id).is_current;
+        let pair = services.pairs.get(id)?;
+        Ok(pair.is_none_or(|pair| pair.role == PairRole::Source && is_current))
+    }
+
+    /// Whether a removed shard of the service `id` with one of these `numbers` still has its control
+    /// loop, which would also run a new shard of that number.
+    fn has_stopping_shard(&self, id: &str, mut numbers: Range<u16>) -> bool {
+        let status_cache = &self.context.services.status_cache;
+        numbers.any(|number| status_cache.overview(&id_of(id, number)).is_some())
     }
 
     fn start_shard(self: &Arc<Self>, shard: Service) -> anyhow::Result<()> {
@@ -111,9 +136,7 @@ impl Launcher {
         let has_name = deployment.is_some_and(|deployment| !deployment.name.is_empty());
         let needs_name = has_name || store.shards(&shard.id)?.len() == 1;
         let dns_name = self.dns_name(&shard.id).filter(|_| needs_name);
-        let launcher = self.clone();
-        let resume = Box::new(move |id: &str| launcher.resume_resharding(id));
-        reconciler::start(self.context.clone(), resume, shard, dns_name);
+        reconciler::start(self.context.clone(), self.clone(), shard, dns_name);
         Ok(())
     }
 
@@ -127,6 +150,7 @@ impl Launcher {
                 .transpose()
         };
 
+        let _guard = self.resharding.lock_shards();
         for added in store.begin_resharding(id, change, port)? {
             self.start_shard(store.existing_service(&added)?)?;
         }
@@ -141,6 +165,12 @@ impl Launcher {
     /// Records a restore in place that needs `count` shards, and starts the loops of the new ones.
     pub(crate) fn restore(self: &Arc<Self>, id: &str, to: &str, count: u16) -> Result<(), Error> {
         let store = &self.context.store;
+        let _guard = self.resharding.lock_shards();
+        if self.has_stopping_shard(id, self.context.services.shard_count(id)?..count) {
+            let text = "a removed shard is still stopping; try again in a moment";
+            return Err(Error::Conflict(text.into()));
+        }
+
         let port = |taken: &[u16]| self.free_ports(taken, 1, |_, _| {}).map(Some);
         for added in store.begin_restore(id, to, count, port)? {
             self.start_shard(store.existing_service(&added)?)?;

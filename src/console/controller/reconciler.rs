@@ -43,6 +43,7 @@ use pontoon_net::tls::peer::Credentials;
 use pontoon_reconciler::repair::{self, Step};
 
 use crate::control_loop::{LoopContext, wait};
+use crate::launcher::Launcher;
 use observe::{any_node_reports, committed, node_conditions, node_of, observe, role_of};
 use status::{colocation_warnings, connection_of, limits_of};
 
@@ -51,14 +52,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a step that failed.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Makes the service with this ID go on with the change of its shards that a restore has left.
-pub(crate) type Resume = Box<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
-
 /// Spawns the reconciler and the backup task of a service. `dns_name` is the service's name in the
 /// console's DNS zone, if there is one.
 pub(crate) fn start(
     context: Arc<LoopContext>,
-    resume_resharding: Resume,
+    launcher: Arc<Launcher>,
     service: Service,
     dns_name: Option<String>,
 ) {
@@ -70,7 +68,7 @@ pub(crate) fn start(
         let id = service.id.clone();
         let mut reconciler = Reconciler {
             context: context.clone(),
-            resume_resharding,
+            launcher,
             service,
             dns_name,
             wakeup,
@@ -105,7 +103,7 @@ pub(crate) fn start(
 
 struct Reconciler {
     context: Arc<LoopContext>,
-    resume_resharding: Resume,
+    launcher: Arc<Launcher>,
     service: Service,
     dns_name: Option<String>,
     wakeup: Arc<Notify>,
@@ -178,7 +176,7 @@ impl Reconciler {
             return Ok(true);
         }
         self.service = stored.context("the service is no longer in the database")?;
-        if self.stand_by() {
+        if self.stand_by() || self.await_removal()? {
             return Ok(false);
         }
         self.context.start_scheduled_upgrade(&mut self.service)?;
@@ -202,6 +200,8 @@ impl Reconciler {
         {
             return Ok(false);
         }
+
+        self.follow_directory();
 
         self.update_watcher(deployment.as_ref())?;
         let view = self.watch.as_ref().map(|(_, w)| w.view().borrow().clone());
@@ -342,8 +342,10 @@ impl Reconciler {
             let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
             self.conditions.insert(alerts::FULL_BACKUP, overdue);
 
-            let of_pair = self.pairing().conditions(id)?;
-            self.conditions.extend(of_pair);
+            if service_of(id) == id {
+                let of_pair = self.pairing().conditions(id)?;
+                self.conditions.extend(of_pair);
+            }
         }
 
         let monitoring = &self.context.monitoring;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::schedule::Base;
@@ -18,31 +18,66 @@ use pontoon_console_backups::GRACE_MS;
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::task_failures::TaskFailures;
+use pontoon_console_service_state::Services;
 use pontoon_control::model::{DesiredState, Service};
-use pontoon_control::shards::{SHARDS_MAX, id_of};
+use pontoon_control::shards::{SHARDS_MAX, id_of, service_of};
 use pontoon_net::shard_status::Status;
 use pontoon_reconciler::resharding::{Change, Driver, Occasion, Platform, Step};
 use pontoon_supervisor::shards::resize;
 
 use crate::advice::WORDING;
 use crate::control_loop::LoopContext;
+use crate::standby::Pairing;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
-/// The running tasks, by service, with what each is doing.
+/// The unfinished change of the service to which `id` belongs. That includes one which the command
+/// line makes to the cluster that has started this console.
+pub(crate) fn in_progress(services: &Services, id: &str) -> anyhow::Result<Option<Resharding>> {
+    let id = service_of(id);
+    if !services.provider.kept_elsewhere(id) || services.pairs.is_standby(id)? {
+        return services.store.resharding(id);
+    }
+
+    let file = services.provider.rules_file(id);
+    let goal = file.and_then(|file| resize::goal(file.parent()?));
+    Ok(goal.map(|goal| Resharding {
+        goal,
+        ..Resharding::default()
+    }))
+}
+
+/// The text of the event for a service that now has `count` shards.
+pub(crate) fn describe_count(count: u16) -> String {
+    match count {
+        1 => "the service has no shards any more".into(),
+        _ => format!("the service now has {count} shards"),
+    }
+}
+
+/// The tasks of all services.
 #[derive(Default)]
-pub(crate) struct Tasks(Mutex<HashMap<String, String>>);
+pub(crate) struct Tasks {
+    /// What each running task is doing, by service.
+    running: Mutex<HashMap<String, String>>,
+    shards: Mutex<()>,
+}
 
 impl Tasks {
+    /// Keeps others from adding and removing shards in the database, until the guard is dropped.
+    pub(crate) fn lock_shards(&self) -> MutexGuard<'_, ()> {
+        self.shards.lock()
+    }
+
     pub(crate) fn doing(&self, id: &str) -> Option<String> {
-        self.0.lock().get(id).cloned()
+        self.running.lock().get(id).cloned()
     }
 
     /// Starts the task of the service `id`, unless it is running.
     pub(crate) fn start(self: &Arc<Self>, context: Arc<LoopContext>, id: &str) {
-        let mut running = self.0.lock();
+        let mut running = self.running.lock();
         if running.contains_key(id) {
             return;
         }
@@ -77,7 +112,7 @@ impl Task {
         let mut failures = TaskFailures::default();
         while let Some(change) = self.current() {
             let result = async { self.step(&mut driver, change?).await }.await;
-            // A power-off or a deletion stops the nodes in the middle of a step.
+            // A power-off, a deletion or a restore interrupts a step.
             let result = if self.is_stopped() { Ok(()) } else { result };
             let mut delay = POLL_INTERVAL;
             if let Err(error) = &result {
@@ -97,7 +132,7 @@ impl Task {
 
     /// Returns the unfinished change. Without one, the task counts as ended.
     fn current(&self) -> Option<anyhow::Result<Resharding>> {
-        let mut running = self.tasks.0.lock();
+        let mut running = self.tasks.running.lock();
         let change = self.context.store.resharding(&self.id).transpose();
         if change.is_none() {
             running.remove(&self.id);
@@ -107,11 +142,16 @@ impl Task {
 
     fn is_stopped(&self) -> bool {
         let stored = self.context.store.service(&self.id);
-        stored.is_ok_and(|service| service.is_none_or(|s| s.wanted != DesiredState::On))
+        let is_stopped = |s: Service| s.wanted != DesiredState::On || !s.restore.is_empty();
+        stored.is_ok_and(|service| service.is_none_or(is_stopped))
     }
 
     fn report(&self, doing: String) {
-        let before = self.tasks.0.lock().insert(self.id.clone(), doing.clone());
+        let before = self
+            .tasks
+            .running
+            .lock()
+            .insert(self.id.clone(), doing.clone());
         if before != Some(doing) {
             self.context.services.changes.notify();
         }
@@ -129,7 +169,36 @@ impl Task {
             self.report("waiting until the service is powered on".into());
             return Ok(());
         }
+
+        // A standby must not get empty shards, and the recorded role may be outdated.
+        let pairing = Pairing {
+            services: &self.context.services,
+            events: &self.context.events,
+        };
+        let may_add = self.prepared != Some(record) && !record.is_ending;
+        if may_add && pairing.has_link(&self.id) && pairing.refresh(&self.id).await.is_err() {
+            self.report("waiting for shard 0, which has no primary".into());
+            return Ok(());
+        }
+        if self.context.services.pairs.is_standby(&self.id)? {
+            return self.give_way();
+        }
+
         driver.advance(self).await.map(drop)
+    }
+
+    /// Ends the change of a service that has become a standby.
+    fn give_way(&mut self) -> anyhow::Result<()> {
+        let context = &self.context;
+        self.prepared = None;
+        if context
+            .store
+            .end_resharding(&self.id, self.record, now_ms())?
+        {
+            let text = "the service is a standby now, and gets its shards from its source";
+            context.events.note(Some(&self.id), "reshard", text);
+        }
+        Ok(())
     }
 
     fn root(&self) -> anyhow::Result<PathBuf> {
@@ -177,6 +246,9 @@ impl Platform for Task {
         let goal = self.record.goal;
         let ports: Vec<u16> = self.shards.iter().map(|shard| shard.port).collect();
 
+        // A service that was promoted may have copied shards that never came to count.
+        resize::retire(&root).await?;
+
         // A shard of an earlier goal has a row too, and must be able to start.
         let begin = move || {
             let port_of = |number| ports.get(usize::from(number)).copied();
@@ -206,6 +278,12 @@ impl Platform for Task {
         let goal = self.record.goal;
         let removed = self.shards.get(usize::from(goal)..).unwrap_or_default();
         let _paused = self.context.backups.pause_backups(removed).await;
+
+        // A restore that was requested meanwhile may need these shards.
+        let _guard = self.tasks.lock_shards();
+        if self.context.store.resharding(&self.id)? != Some(self.record) {
+            return Ok(());
+        }
 
         resize::shrink(&self.root()?, goal)?;
         forget_shards(&self.context, &self.shards, goal)
@@ -255,9 +333,10 @@ pub(crate) async fn delete_shards(
 ) -> anyhow::Result<()> {
     let services = &context.services;
     for id in (count..SHARDS_MAX).map(|number| id_of(service, number)) {
-        // Its reconciler would start it again.
+        // Its reconciler would start it again, unless a restore has added the shard once more.
+        let is_added = || services.service(&id).is_ok();
         let has_ended = async {
-            while services.status_cache.overview(&id).is_some() {
+            while services.status_cache.overview(&id).is_some() && !is_added() {
                 services.status_cache.wake(&id);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -14,6 +14,7 @@ pub use pontoon_reconciler::resharding::STALLED;
 use pontoon_resp::slot;
 
 use crate::console::Console;
+use crate::resharding;
 use crate::resharding::progress::Distribution;
 pub use crate::resharding::progress::ReshardProgress;
 
@@ -75,7 +76,7 @@ impl Console {
             overview.doing = combined_activity(&all);
         }
 
-        let change = self.store.resharding(id).ok().flatten();
+        let change = resharding::in_progress(&self.services, id).ok().flatten();
         if let Some(change) = change.filter(|_| overview.service.wanted == DesiredState::On) {
             // A shard that is being added does not keep the service from serving.
             let serves = overview.nodes.iter().any(|node| node.role == "primary");
@@ -155,7 +156,7 @@ impl Console {
     }
 
     fn distribution(&self, id: &str) -> Option<Distribution> {
-        let change = self.store.resharding(id).ok()??;
+        let change = resharding::in_progress(&self.services, id).ok()??;
         Some(self.launcher.observers.distribution(service_of(id), change))
     }
 

@@ -53,6 +53,14 @@ fn write(db: &Connection, id: &str, change: Resharding) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Ends the unfinished change of the service `id`, if it has one.
+pub(crate) fn end(db: &Connection, id: &str, now_ms: i64) -> anyhow::Result<()> {
+    let sql = "UPDATE OR REPLACE settings SET name = ?2, value = ?3 WHERE name = ?1";
+    let names = [RESHARDING, RESHARDED].map(|name| format!("{name}/{id}"));
+    db.execute(sql, params![names[0], names[1], now_ms.to_string()])?;
+    Ok(())
+}
+
 /// Adds the row of the shard `number`, as a copy of that of shard 0. Without a `port`, the shard
 /// runs in Kubernetes.
 fn add_shard(db: &Connection, id: &str, number: u16, port: Option<u16>) -> anyhow::Result<String> {
@@ -105,7 +113,7 @@ impl Store {
         }
     }
 
-    /// Records that a restore may have given the service `id` other shards at `now_ms`.
+    /// Records that the service `id` may have got other shards at `now_ms`, without a recorded change.
     pub fn mark_resharded(&self, id: &str, now_ms: i64) -> anyhow::Result<()> {
         self.set_json(&format!("{RESHARDED}/{id}"), &now_ms)
     }
@@ -139,6 +147,11 @@ impl Store {
         write(&tx, id, Resharding { from, ..change })?;
         tx.commit().map_err(anyhow::Error::from)?;
         Ok(added)
+    }
+
+    /// Adds the shard `number`, which already listens on `port`, to the service `id`.
+    pub fn adopt_shard(&self, id: &str, number: u16, port: u16) -> anyhow::Result<String> {
+        add_shard(&self.writer.lock(), id, number, Some(port))
     }
 
     /// Records that all slots have moved, unless the `change` has been replaced meanwhile.
@@ -188,9 +201,6 @@ impl Store {
         if read(&db, id)? != Some(change) {
             return Ok(false);
         }
-        let sql = "UPDATE OR REPLACE settings SET name = ?2, value = ?3 WHERE name = ?1";
-        let names = [RESHARDING, RESHARDED].map(|name| format!("{name}/{id}"));
-        db.execute(sql, params![names[0], names[1], now_ms.to_string()])?;
-        Ok(true)
+        end(&db, id, now_ms).map(|()| true)
     }
 }

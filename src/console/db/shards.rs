@@ -8,10 +8,11 @@
 
 use rusqlite::Connection;
 
-use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_control::model::Service;
 use pontoon_control::shards;
 
+use crate::kubernetes::STATE;
 use crate::resharding;
 use crate::store::{Store, service};
 
@@ -38,7 +39,11 @@ fn check_restorable(db: &Connection, id: &str, count: u16) -> Result<u16, Error>
     let shards = shards_in(db, id).map_err(anyhow::Error::from)?;
     let existing = shards.len() as u16;
 
-    let obstacle = if resharding::read(db, id)?.is_some() {
+    let sql = "SELECT EXISTS (SELECT 1 FROM settings WHERE name = ?)";
+    let is_in_kubernetes = db.query_row(sql, [format!("{STATE}/{id}")], |row| row.get(0));
+    let is_in_kubernetes: bool = is_in_kubernetes.map_err(anyhow::Error::from)?;
+
+    let obstacle = if is_in_kubernetes && resharding::read(db, id)?.is_some() {
         "the number of shards is changing; fork the service, or try again when that has finished"
     } else if existing.max(count) > 1 && shards.iter().any(|shard| !shard.restore.is_empty()) {
         "a restore is already in progress; try again when it has finished"
@@ -76,7 +81,8 @@ impl Store {
     }
 
     /// Sets the target of a pending restore of the whole service `id`, and adds shards until it has
-    /// `count`. Returns their IDs. `port` chooses a port that is not among the given ones.
+    /// `count`. Returns their IDs. `port` chooses a port that is not among the given ones. A change
+    /// of the number of shards ends here, because the restored data decides that number.
     pub fn begin_restore(
         &self,
         id: &str,
@@ -87,6 +93,7 @@ impl Store {
         let mut db = self.writer.lock();
         let tx = db.transaction().map_err(anyhow::Error::from)?;
         let existing = check_restorable(&tx, id, count)?;
+        resharding::end(&tx, id, now_ms())?;
         let added = resharding::add_shards(&tx, id, existing..count, port)?;
 
         let marker = format!("{JOINT_RESTORE}{:016x}", rand::random::<u64>());

@@ -300,7 +300,7 @@ impl Store {
         now_ms: i64,
     ) -> anyhow::Result<()> {
         let name = if discovered.name.is_empty() {
-            &discovered.id
+            shards::service_of(&discovered.id)
         } else {
             &discovered.name
         };

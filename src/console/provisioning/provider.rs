@@ -25,7 +25,7 @@ use pontoon_net::tls::peer::Files;
 
 use crate::catalog::Plan;
 pub use local::{Local, set_port_range};
-pub use ports::{InvalidPortRange, PortRange};
+pub use ports::{InvalidPortRange, PortRange, ShardPorts};
 pub use request::{ForkOptions, RestoreRequest, RestoreTo, fork_args};
 pub use sharding::{Sharding, sharding_of, sources_flag};
 

@@ -13,6 +13,7 @@ use pontoon_console_provisioning::catalog::{Catalog, Plan, Runtime};
 use pontoon_console_provisioning::provider::{DeployedNode, Deployment, Provider, sharding_of};
 use pontoon_console_provisioning::{Error, limits};
 use pontoon_control::model::{DesiredState, Node, Overview, Service};
+use pontoon_control::shards::service_of;
 use pontoon_net::tls::peer::Credentials;
 
 use crate::changes::Changes;
@@ -180,6 +181,13 @@ impl Services {
     /// The number of shards of the service to which `id` belongs.
     pub fn shard_count(&self, id: &str) -> anyhow::Result<u16> {
         Ok(self.store.shard_ids(id)?.len().try_into()?)
+    }
+
+    /// Whether the service to which `id` belongs can get other shards without this console: as a
+    /// standby from its source, or from the command line if it has started this console.
+    pub fn may_reshard_itself(&self, id: &str) -> anyhow::Result<bool> {
+        let id = service_of(id);
+        Ok(self.provider.kept_elsewhere(id) || self.pairs.has_been_paired(id)?)
     }
 
     /// Returns notes for the user on which plan limits and guarantees the provider enforces.

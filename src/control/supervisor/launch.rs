@@ -14,9 +14,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use pontoon_net::outbound;
 
-use crate::Error;
 use crate::self_exec::{self, Report};
 use crate::spec::{ExternalCert, SpecOverrides};
+use crate::{Error, region};
 
 /// How long a supervisor may take to start its processes.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -184,7 +184,7 @@ impl SpecOverrides {
 }
 
 /// Starts the supervisor of `dir` and waits until it has written `service.json`. If `dir` holds a
-/// shard, the service's other shards are not started.
+/// shard, the service's other shards are not started, unless the service has a bundled console.
 pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let stderr_path = dir.join("printed.log");
@@ -192,7 +192,10 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
 
     let mut command = self_exec::command()?;
     command.args(["cluster", "start", "--dir"]).arg(dir);
-    command.args(crate::shards::root_of(dir).map(|_| "--single-shard"));
+    let has_console = crate::spec::require(dir).is_ok_and(|spec| spec.console_port != 0);
+    if crate::shards::root_of(dir).is_some() && !has_console {
+        command.arg("--single-shard");
+    }
     // Unlike standard error, this log is rotated: a supervisor may run for years.
     command.arg("--log-file").arg(dir.join("supervisor.log"));
     command.args(overrides.to_args()).stderr(stderr);
@@ -226,8 +229,9 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     let started = {
         let mut started = std::pin::pin!(started);
         loop {
-            // A standby's first copy takes as long as its source's data needs.
-            let is_copying = crate::region::awaits_first_copy(dir);
+            // A standby's copy takes as long as its source's data needs.
+            let is_copying = region::awaits_first_copy(dir)
+                || region::interrupted_switch(dir).is_ok_and(|peer| peer.is_some());
             match tokio::time::timeout(START_TIMEOUT, &mut started).await {
                 Err(_) if is_copying => {}
                 result => break result,

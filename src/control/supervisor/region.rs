@@ -22,7 +22,7 @@ use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
 use crate::replaced::unless_missing;
 use crate::spec::{self, Spec, new_cluster_id};
 use crate::status_file::{SERVICE_PASSWORD, node_dir};
-use crate::{ClusterDir, certs, managed, shards};
+use crate::{ClusterDir, certs, shards};
 
 /// The directory in which a copy is downloaded, and its nodes are built.
 const STAGING: &str = "copy";
@@ -77,33 +77,15 @@ pub fn is_loopback(endpoint: &str) -> bool {
     endpoint.starts_with("localhost:") || address.is_ok_and(|at| at.ip().is_loopback())
 }
 
-/// Whether the service in `root` can have shards while it is paired. One supervisor must run all of
-/// them, as local processes.
-pub fn supports_shards(root: &Path, spec: &Spec) -> bool {
-    spec.engines.is_none() && managed::refuse(root, "").is_ok()
-}
-
 /// Fails for a kind of cluster that cannot be part of a pair.
 pub fn check_supported(dir: &Path, spec: &Spec) -> anyhow::Result<()> {
     shards::refuse_shard(dir, "--dir")?;
-    let obstacles = [
-        (
-            shards::root_of(dir).is_some() && !supports_shards(dir, spec),
-            "has shards",
-        ),
-        (
-            spec.engines.is_some() && is_loopback(&endpoint(spec)),
-            "runs on Docker hosts, and has no --service-host that containers can reach",
-        ),
-        (spec.console_port != 0, "has a console"),
-    ];
-    for (applies, obstacle) in obstacles {
-        ensure!(
-            !applies,
-            "the service in {} {obstacle}, so it cannot be paired with another region",
-            dir.display()
-        );
-    }
+    ensure!(
+        spec.engines.is_none() || !is_loopback(&endpoint(spec)),
+        "the service in {} runs on Docker hosts, and has no --service-host that containers can \
+         reach, so it cannot be paired with another region",
+        dir.display()
+    );
     Ok(())
 }
 
@@ -113,6 +95,12 @@ impl Invitation {
     pub fn create(dir: &Path, standby: Option<&str>) -> anyhow::Result<Invitation> {
         let spec = spec::require(dir)?;
         check_supported(dir, &spec)?;
+        // The shards of release 0.4.0 were created without a name for the link.
+        for shard in &shards::dirs(dir)?[1..] {
+            if shard.exists() {
+                shards::link_shared_files(shard)?;
+            }
+        }
 
         let (own, link) = Link::create(&endpoint(&spec), standby.unwrap_or_default())?;
         let service_password = dir.join(SERVICE_PASSWORD);
@@ -179,9 +167,16 @@ pub fn announce_endpoint(cluster: &ClusterDir) -> anyhow::Result<()> {
     link.write(&link_path(&cluster.dir))
 }
 
+/// Whether the service in `dir` was created as a standby. That is false for a shard other than 0,
+/// which shares the link, but starts empty if the service adds it after a promotion.
+fn is_invited(dir: &Path) -> anyhow::Result<bool> {
+    let is_service = shards::refuse_shard(dir, "--dir").is_ok();
+    Ok(is_service && link(dir)?.is_some_and(|link| link.end == End::Second))
+}
+
 /// Whether the cluster is a standby that has not got its first copy.
 pub fn lacks_first_copy(cluster: &ClusterDir) -> anyhow::Result<bool> {
-    Ok(!cluster.spec.formed && link(&cluster.dir)?.is_some_and(|link| link.end == End::Second))
+    Ok(!cluster.spec.formed && is_invited(&cluster.dir)?)
 }
 
 /// Keeps the stopped service in `root` from starting without another copy from `peer`, until
@@ -205,10 +200,19 @@ pub fn interrupted_switch(root: &Path) -> anyhow::Result<Option<String>> {
     }
 }
 
+/// Fails unless all shards of the service in `root` are known to have data of the same copy.
+pub fn check_not_switching(root: &Path) -> anyhow::Result<()> {
+    ensure!(
+        interrupted_switch(root)?.is_none(),
+        "the service is switching to a new copy, which shard 0 must complete first"
+    );
+    Ok(())
+}
+
 /// Like [`lacks_first_copy`], for a directory that another process may be creating.
 pub fn awaits_first_copy(dir: &Path) -> bool {
-    let is_invited = link(dir).is_ok_and(|link| link.is_some_and(|link| link.end == End::Second));
-    is_invited && spec::read_spec(dir).is_ok_and(|spec| spec.is_none_or(|spec| !spec.formed))
+    is_invited(dir).unwrap_or(false)
+        && spec::read_spec(dir).is_ok_and(|spec| spec.is_none_or(|spec| !spec.formed))
 }
 
 /// Whether a process holds the lock of [`try_lock`]. A concurrent attempt to take it may fail.

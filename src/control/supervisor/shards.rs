@@ -12,6 +12,7 @@
 pub(crate) mod directory;
 pub(crate) mod releases;
 pub mod resize;
+mod separate;
 mod stop_reason;
 mod supervise;
 
@@ -27,6 +28,7 @@ use pontoon_common::fs::{self, sync_dir};
 pub use pontoon_net::shard_directory::SHARDS_MAX;
 use pontoon_net::tls::files;
 
+pub use self::separate::{start_others, stop_others};
 pub use self::stop_reason::why_stopped;
 pub use self::supervise::run;
 use crate::cluster_dir::{ClusterDir, refuse_console_dir, try_held};
@@ -231,12 +233,10 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
         return check_not_restoring(root).map(|()| count);
     }
 
-    for (flag, is_given) in [
-        ("--console", overrides.console.is_some_and(|port| port != 0)),
-        ("--name", !overrides.name.is_empty()),
-    ] {
-        ensure!(!is_given, "{flag} is not supported with shards; omit it");
-    }
+    ensure!(
+        overrides.name.is_empty(),
+        "--name is not supported with shards; omit it"
+    );
     check_not_restoring(root)?;
     if is_new {
         check_ports(root, count, overrides)?;
@@ -259,7 +259,7 @@ fn check_ports(root: &Path, count: u16, overrides: &SpecOverrides) -> anyhow::Re
     let first = overrides.port.unwrap_or(spec::DEFAULT_PORT);
     let bind = overrides.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
     let mut taken = spec::neighbor_ports(&std::path::absolute(root)?);
-    taken.extend(overrides.replica_port);
+    taken.extend(overrides.replica_port.into_iter().chain(overrides.console));
 
     let is_free = |port: u16| !taken.contains(&port) && TcpListener::bind((bind, port)).is_ok();
     for number in 0..count {
@@ -355,7 +355,9 @@ fn open_in(root: &Path, dir: &Path, overrides: &SpecOverrides) -> anyhow::Result
 
     if root != dir {
         ensure!(dir.join(spec::FILE).exists(), missing(dir));
-        return ClusterDir::open(dir, overrides);
+        // A switch that begins after this check finds the shard locked, and stops it.
+        let shard = ClusterDir::open(dir, overrides)?;
+        return crate::region::check_not_switching(root).map(|()| shard);
     }
 
     let dirs = dirs(root)?;
@@ -462,7 +464,7 @@ fn created(overrides: &SpecOverrides, first: &Spec, number: u16) -> SpecOverride
     }
 }
 
-fn link_shared_files(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn link_shared_files(dir: &Path) -> anyhow::Result<()> {
     create_dir(dir)?;
     for name in SHARED_FILES {
         let link = dir.join(name);

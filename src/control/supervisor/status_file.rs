@@ -292,14 +292,6 @@ impl StatusFile {
 
     /// The connection details, formatted for display.
     pub fn text(&self) -> String {
-        let console = self.console.as_ref().map_or(String::new(), |c| {
-            format!(
-                "\n  console     {} (user: operator, password file: {}, CA: {})",
-                c.url,
-                c.password_file.display(),
-                c.ca.display()
-            )
-        });
         let replicas = self.replica_uri.as_ref();
         let replicas = replicas.map_or(String::new(), |uri| format!("\n  replicas    {uri}"));
 
@@ -317,19 +309,32 @@ impl StatusFile {
             quoted(&self.ca.display().to_string()),
             self.uri,
         );
-        text + &self.http_text() + &console
+        text + &self.http_text() + &self.console_text()
     }
 
     /// Like [`StatusFile::text`], for the first of `count` shards.
     pub fn text_for_shards(&self, count: usize) -> String {
         let ca = self.ca.display().to_string();
         format!(
-            "  plan        {} for each of {count} shards\n  URI         {uri}\n  CA          {ca}\n  redis-cli   redis-cli -c --cacert {} -u {uri}{}",
+            "  plan        {} for each of {count} shards\n  URI         {uri}\n  CA          {ca}\n  redis-cli   redis-cli -c --cacert {} -u {uri}{}{}",
             self.plan,
             quoted(&ca),
             self.http_text(),
+            self.console_text(),
             uri = self.uri,
         )
+    }
+
+    /// The line for the bundled console, preceded by a line break.
+    fn console_text(&self) -> String {
+        self.console.as_ref().map_or(String::new(), |c| {
+            format!(
+                "\n  console     {} (user: operator, password file: {}, CA: {})",
+                c.url,
+                c.password_file.display(),
+                c.ca.display()
+            )
+        })
     }
 
     /// The lines for HTTP clients, each preceded by a line break.

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
-use anyhow::{anyhow, ensure};
+use anyhow::anyhow;
 use clap::Subcommand;
 use pontoon_common::{input, preflight, telemetry};
 use pontoon_console_controller::Integrations;
@@ -24,7 +24,7 @@ use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime, shutdown_signal};
 use serde_json::json;
 
-use self::region::standby::{self, Source};
+use self::region::standby::{self, ReadyCopy, Source};
 use crate::backup::delete;
 use crate::disk_key::DiskKeyArgs;
 
@@ -104,7 +104,7 @@ pub(super) struct Start {
     /// Create the service as the standby region of another, given by its directory or by a file
     /// from `invite`. It has that service's data, shards, users and password, and by default
     /// its plan and memory. It refuses writes until `promote`
-    #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["shards", "single_shard", "engines", "console"])]
+    #[arg(long, value_name = "DIR|FILE", conflicts_with_all = ["shards", "single_shard", "engines"])]
     standby_of: Option<PathBuf>,
     /// Confirm that the standby of an encrypted source is created without a disk key
     #[arg(long, requires = "standby_of")]
@@ -392,10 +392,6 @@ impl Start {
             preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
         }
         if self.console.is_some_and(|port| port != 0) {
-            ensure!(
-                !pontoon_supervisor::region::link_path(&dir).exists(),
-                "a console cannot manage a service that is paired with another region; omit --console"
-            );
             super::console::check::bundled_console(&dir, integrations)?;
         }
 
@@ -460,8 +456,9 @@ impl Start {
             disk_key: None,
             ..overrides.clone()
         };
-        if self.single_shard {
-            return self.open(dir, &overrides);
+        // The copy may have given a console's service its shards, or have removed them.
+        if shards::is_managed(dir) {
+            return Ok(vec![shards::open_one(dir, &overrides)?]);
         }
         shards::open(dir, None, &overrides)
     }
@@ -519,15 +516,18 @@ impl Start {
             };
             shards::run(clusters, overrides, announce, stop).await?;
 
-            let Some(copy) = copy else {
+            let Some(ReadyCopy { stage, lock }) = copy else {
                 return Ok(());
             };
-            let can_cancel = copy.needs_download();
+            let can_cancel = stage.needs_download();
             tokio::select! {
-                () = copy.install(pontoon_supervisor::hold(&dir)?) => {}
+                () = stage.install(pontoon_supervisor::hold(&dir)?) => {}
                 received = &mut signal, if can_cancel => return received,
             }
+
             clusters = self.reopen(&dir, overrides)?;
+            shards::start_others(&dir).await;
+            drop(lock);
         }
     }
 }

@@ -4,10 +4,10 @@ import time
 from datetime import UTC, datetime
 
 import pytest
-from test_sharded_services import Wide
+from test_sharded_services import Wide, lose_directory
 
 from harness import wait_for
-from shards import unavailable_archive
+from shards import KEYS, unavailable_archive
 
 pytestmark = pytest.mark.long_lease
 
@@ -43,9 +43,44 @@ def test_a_fork_within_a_shrink_keeps_its_shards_until_their_slots_have_moved(ne
     with unavailable_archive(service.console):
         start_move(service, 1)
         moment = time.time()
-        assert "is changing" in service.call("POST", "/restore", {}, 409)["message"]
 
     assert assert_fork_is_whole(service, moment).call("GET")["shards"] == []
+
+
+@pytest.mark.parametrize("is_earlier", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_restore_in_place_interrupts_a_change(new_console, is_earlier):
+    service = filled(new_console(), 2)
+    before = datetime.now(UTC).isoformat()
+    service.client().set("later", 1)
+    service.call("POST", "/reshard", {"shards": 3})
+    wait_for("a move", lambda: service.call("GET")["resharding"]["slots_moved"])
+
+    service.restore(**{"time": before} if is_earlier else {})
+    assert "interrupts the change to 3 shards" in str(service.texts("restore"))
+    overview = service.call("GET")
+    assert (overview["resharding"], len(overview["shards"])) == (None, 2 if is_earlier else 3)
+    assert service.client().mget(list(DATA)) == list(DATA.values())
+    assert service.client().exists("later") != is_earlier
+
+
+def test_the_warnings_of_a_fork_are_events(new_console):
+    """Two archives end at different times, with a transaction across both in between."""
+    console = new_console()
+    service = filled(console, 3)
+    service.write("archived")
+    service.call("POST", "/backups", {})
+    # A fork that goes back omits the last millisecond of the shortest archive.
+    service.client().set(f"{{{KEYS[1]}}}later", 1)
+    service.call("POST", "/backups", {})
+
+    # Shard 0 coordinates, shard 1 prepares, and shard 2 decides.
+    first = service.shards[0]
+    first.client(first.primary()).pipeline().set(KEYS[1], "torn").set(KEYS[2], "torn").execute()
+    lose_directory(service.shards[1], console.dir / "lost")
+    created = service.call("POST", "/fork", {"name": "fork", "plan": "startup"}, 201)
+    fork = Wide(console, created["service"]["id"])
+    assert "shard 1 ends before its part of a transaction" in str(fork.texts("problem"))
+    assert fork.values() == ["archived"] * 3
 
 
 @pytest.mark.long

@@ -47,6 +47,8 @@ impl CreateOptions {
 
     fn shard_count(&self, inherited: Option<&Inherited>) -> Result<u16, Error> {
         let count = shards::checked_count(self.shards.unwrap_or(1)).map_err(Error::Invalid)?;
+        // An invitation does not say how many shards its source will have at the first copy.
+        let inherited = inherited.filter(|inherited| inherited.source.is_some());
         match inherited.map(|inherited| inherited.shards) {
             Some(needed) if self.shards.is_some() && count != needed => {
                 Err(Error::Invalid(format!(
@@ -90,7 +92,9 @@ impl Operations {
         let count = options.shard_count(inherited.as_ref())?;
         console.services.check_service_limit(count)?;
 
-        let port = |taken: &[u16]| console.launcher.free_ports(taken, count, |_, _| {});
+        // A standby's other shards are recorded once its supervisor has copied them.
+        let recorded = if inherited.is_some() { 1 } else { count };
+        let port = |taken: &[u16]| console.launcher.free_ports(taken, recorded, |_, _| {});
         let memory = plan.memory_mib;
         let store = &console.store;
         let org = &self.who.org;
@@ -113,7 +117,7 @@ impl Operations {
             }
             if !in_kubernetes {
                 let details = (&request, memory, release);
-                return store.create_shards(&id, org, details, now_ms(), count, port);
+                return store.create_shards(&id, org, details, now_ms(), recorded, port);
             }
             let service = new_service(&id, org, (&request, memory, release));
             store.add_kubernetes_shards(&service, false, count)?;

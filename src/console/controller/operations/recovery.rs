@@ -81,6 +81,7 @@ impl Operations {
             warning = Some(warning.map_or(text.into(), |other| format!("{other}; {text}")));
         }
 
+        let change = self.console.store.resharding(id)?;
         let count = self.console.services.shard_count(id)?;
         if needed > count {
             self.check_room_for_shards(&service, count, needed)?;
@@ -92,6 +93,9 @@ impl Operations {
         let mut text = format!("restore to {} requested", state.description);
         if choice.target.shift_expiry {
             text += ", keeping the TTLs of that point";
+        }
+        if let Some(change) = change {
+            text += &format!("; this interrupts the change to {} shards", change.goal);
         }
         if let Some(warning) = &warning {
             text += &format!("; {warning}");

@@ -82,6 +82,9 @@ impl Operations {
             )));
         }
 
+        // A service that has just been promoted may have shards that are not recorded yet.
+        self.console.launcher.follow_directory(id)?;
+
         let services = &self.console.services;
         let count = services.shard_count(id)?;
         let unfinished = self.console.store.resharding(id)?;
@@ -104,7 +107,7 @@ impl Operations {
                 is_forced: request.force || request.check,
                 survey_time: Duration::from_secs(seconds),
                 is_changing: unfinished.is_some(),
-                supports_standby: false,
+                supports_standby: true,
                 wording: WORDING,
             };
             let admitted = admit(request, sessions).await;

@@ -123,7 +123,7 @@ impl Reconciler {
         let forgotten = self.forget_removed_shards().await;
         // Clear the request even after a failure, so that the service restarts with its old data.
         self.context.store.end_restore(id, &self.service.restore)?;
-        let resumed = forgotten.and_then(|()| (self.resume_resharding)(service_of(id)));
+        let resumed = forgotten.and_then(|()| self.launcher.resume_resharding(service_of(id)));
         if let Err(error) = &restored {
             self.fail_restore(format!("{error:#}"));
         }

@@ -74,6 +74,39 @@ impl Reconciler {
         true
     }
 
+    /// Returns true if the service's directory no longer has this shard, and the database still does.
+    pub(super) fn await_removal(&mut self) -> anyhow::Result<bool> {
+        let (service, number) = shards::split(&self.service.id);
+        let is_removed = |count| number >= count;
+        if number == 0
+            || !self
+                .launcher
+                .count_in_directory(service)?
+                .is_some_and(is_removed)
+        {
+            return Ok(false);
+        }
+
+        self.context.services.status_cache.wake(service);
+        self.watch = None;
+        self.availability.expect(Expectation::Off);
+        Ok(true)
+    }
+
+    /// Notices the shards that the service has got or lost without this console.
+    pub(super) fn follow_directory(&mut self) {
+        let id = &self.service.id;
+        if service_of(id) != id {
+            return;
+        }
+
+        const FAILURE: &str = "cannot record the service's shards";
+        let followed = self.launcher.follow_directory(id).map_err(Into::into);
+        if let Some(text) = self.failures.record(FAILURE, followed) {
+            self.note("problem", text);
+        }
+    }
+
     /// Whether `action` must wait for the reconciler of another shard.
     pub(super) fn awaits_other_shards(&self, action: &Action) -> anyhow::Result<bool> {
         let services = &self.context.services;
@@ -88,10 +121,18 @@ impl Reconciler {
                     pontoon_supervisor::shards::count(&self.context.backups.cluster_dir(service)?)?;
                 anyhow::Ok(first.is_some_and(|first| !first.cluster.is_empty()) && number < count)
             };
-            return Ok(*action == Action::Start && !is_created()?);
+            // The supervisor that has started this console runs all shards of its cluster.
+            let is_external = services.provider.kept_elsewhere(id);
+            return Ok(*action == Action::Start && (is_external || !is_created()?));
         }
         if !matches!(action, Action::Restore | Action::Delete) {
             return Ok(false);
+        }
+
+        // A requested restore has ended the change of the shards, whose last step may still run.
+        let has_task = self.launcher.resharding.doing(id).is_some();
+        if has_task && self.context.store.resharding(id)?.is_none() {
+            return Ok(true);
         }
 
         let has_noticed = |shard: &Service| {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A standby never starts without its link, because it would be an empty, writable service.
-//! - The reconciler does not act while the supervisor switches to a new copy.
+//! - No shard's reconciler acts while the supervisor of shard 0 switches them to a new copy.
 
 use std::time::{Duration, Instant};
 
@@ -71,14 +71,15 @@ impl Reconciler {
         }
     }
 
-    /// Whether the service is a standby that has no data yet.
+    /// Whether the service is a standby that has no data yet, or none that all shards share.
     pub(super) fn needs_first_copy(&self) -> anyhow::Result<bool> {
         let id = &self.service.id;
         if service_of(id) != id || !self.context.services.pairs.is_standby(id)? {
             return Ok(false);
         }
-        let spec = read_spec(&self.pairing().dir(id)?)?;
-        Ok(spec.is_none_or(|spec| !spec.formed))
+        let dir = self.pairing().dir(id)?;
+        let is_new = read_spec(&dir)?.is_none_or(|spec| !spec.formed);
+        Ok(is_new || region::interrupted_switch(&dir)?.is_some())
     }
 
     /// Starts a new standby, which takes its first copy. Returns false if the service was powered
@@ -143,27 +144,30 @@ impl Reconciler {
             return Ok(false);
         };
 
-        // The supervisor releases the directory for a moment, and must not be started again then.
+        // The supervisor releases the directories for a moment, and no shard must be started then.
         // The cluster ID is read afterwards, so that one of the two shows the switch.
-        let dir = self.pairing().dir(&id)?;
-        let is_between =
-            !deployment.supervised && region::is_locked(&dir) || region::resync::is_running(&dir);
-        let spec = Cluster::at(&dir).spec().ok();
+        let root = self.pairing().dir(service_of(&id))?;
+        let shard = Cluster::at(self.pairing().dir(&id)?);
+        let is_between = !deployment.supervised && (region::is_locked(&root) || shard.is_locked())
+            || region::resync::is_running(&root);
+        let spec = shard.spec().ok();
         let Some(cluster) = spec.filter(|spec| spec.formed).map(|spec| spec.cluster_id) else {
             return Ok(false);
         };
 
+        let is_mixed = region::interrupted_switch(&root)?.is_some();
         let known = pairs.cluster(&id)?;
-        let replaced = known.as_deref().filter(|known| *known != cluster);
-        if let Some(replaced) = replaced {
-            self.note_copy(replaced)?;
-        }
-        if known.as_ref() != Some(&cluster) {
+        let is_replaced = !is_mixed && known.as_ref().is_some_and(|known| *known != cluster);
+        if is_replaced {
+            self.record_copy()?;
+        } else if known.is_none() {
             pairs.set_cluster(&id, &cluster)?;
         }
 
+        // Only a start of shard 0 completes a switch that was interrupted.
+        let awaits_copy = is_mixed && (deployment.supervised || service_of(&id) != id);
         let is_starting = deployment.supervised && deployment.cluster != cluster;
-        let is_switching = is_between || is_starting || replaced.is_some();
+        let is_switching = is_between || awaits_copy || is_starting || is_replaced;
         if is_switching {
             self.watch = None;
             self.primary = None;
@@ -181,16 +185,35 @@ impl Reconciler {
         Ok(is_switching && self.service.wanted == DesiredState::On)
     }
 
-    fn note_copy(&self, replaced: &str) -> anyhow::Result<()> {
+    /// Records the end of the timelines that a copy has replaced, at one time for all shards.
+    fn record_copy(&self) -> anyhow::Result<()> {
+        let services = &self.context.services;
+        let _guard = services.pairs.lock();
+        let at_ms = now_ms();
+
+        for id in services.store.shard_ids(&self.service.id)? {
+            let clusters = services.pairs.cluster(&id)?.zip(services.cluster_of(&id));
+            let Some((replaced, current)) = clusters.filter(|(old, new)| old != new) else {
+                continue;
+            };
+
+            self.context.backups.record_copy(&id, &replaced, at_ms)?;
+            if service_of(&id) == id {
+                self.note_copy(&id, &replaced)?;
+            }
+            services.pairs.set_cluster(&id, &current)?;
+        }
+        Ok(())
+    }
+
+    fn note_copy(&self, id: &str, replaced: &str) -> anyhow::Result<()> {
         let context = &self.context;
         let pairs = &context.services.pairs;
-        let id = &self.service.id;
-        context.backups.record_copy(id, replaced)?;
         let text = format!(
             "the data was replaced with a new copy from the source; the replaced timeline \
              {replaced} can be forked for {GRACE_DAYS} days"
         );
-        self.note(STANDBY, text);
+        context.events.note(Some(id), STANDBY, &text);
 
         let reported = pairs.unreplicated(id)?.map(|data| data.timeline);
         let superseded = context.backups.superseded_timeline(id);
@@ -204,7 +227,7 @@ impl Reconciler {
                 kept_until_ms: now_ms() + GRACE_MS,
             };
             pairs.set_unreplicated(id, &data)?;
-            self.note(PROBLEM, text);
+            context.events.note(Some(id), PROBLEM, &text);
         }
         Ok(())
     }

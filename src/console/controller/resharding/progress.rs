@@ -149,7 +149,7 @@ impl Observers {
     /// Returns the unfinished change. Without one, the observer counts as stopped.
     fn current(&self, context: &LoopContext, id: &str) -> Option<anyhow::Result<Resharding>> {
         let mut running = self.0.lock();
-        let change = context.store.resharding(id).transpose();
+        let change = super::in_progress(&context.services, id).transpose();
         if change.is_none() {
             running.remove(id);
         }

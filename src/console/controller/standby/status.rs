@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 use pontoon_common::time::stamp;
 use pontoon_console_monitoring::alerts::{self, Kind};
 use pontoon_console_provisioning::now_ms;
+use pontoon_console_provisioning::provider::ShardPorts;
 use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated};
 use pontoon_control::model::DesiredState;
 use pontoon_reconciler::needs_user;
@@ -30,6 +31,8 @@ pub const RESTORED: &str = "this service was restored, so it accepts writes and 
 pub const NO_PRIMARY: &str = "the service has no primary";
 const PASSWORD_OUTDATED: &str = "the source has revoked the password in this standby's URI; use \
     the source's password, and give it to this console with PUT /api/v1/services/ID/standby/password";
+const SUPERVISOR_OUTDATED: &str = "the service has been running since before the console's upgrade, \
+    and so cannot copy the shards of the other region; power it off and on";
 
 const UNENCRYPTED: &str = "the source's disks are encrypted, but the standby stores the same data \
     unencrypted; turn on encrypted disks for the standby";
@@ -78,6 +81,12 @@ fn lasting_problem(pair: &Pair, observed: &Observed, progress: Option<&str>) -> 
     needs_user(problem).then(|| WORDING.explain(problem))
 }
 
+/// Whether the service is a standby that has yet to copy the shards which its source has added.
+fn lacks_shards(observed: &Observed) -> bool {
+    let status = observed.status.as_ref();
+    status.is_some_and(|status| status.wanted_shards > status.listed_shards)
+}
+
 /// A source gets a new password instead.
 fn password_problem(pair: &Pair, observed: &Observed) -> Option<String> {
     let is_outdated = observed.is_password_outdated && pair.role == PairRole::Standby;
@@ -95,6 +104,14 @@ impl Pairing<'_> {
         Some(text).filter(|text| !text.is_empty())
     }
 
+    fn supervisor_problem(&self, id: &str, observed: &Observed) -> Option<String> {
+        let status = observed.status.as_ref()?;
+        let is_outdated = status.listed_shards.max(status.wanted_shards) > 1
+            && !self.services.provider.kept_elsewhere(id)
+            && !ShardPorts::are_available(&self.dir(id).ok()?);
+        is_outdated.then(|| SUPERVISOR_OUTDATED.into())
+    }
+
     /// Returns `None` unless the service `id` is paired.
     pub(crate) fn status(&self, id: &str) -> anyhow::Result<Option<StandbyStatus>> {
         let pairs = &self.services.pairs;
@@ -106,8 +123,10 @@ impl Pairing<'_> {
         let is_new = pair.generation == 0;
         let dir = self.dir(id).ok();
         let is_rebuilding = dir.as_deref().is_some_and(resync::is_running);
-        let wants_copy =
-            pair.needs_copy || is_rebuilding || is_new && pair.role == PairRole::Standby;
+        let wants_copy = pair.needs_copy
+            || is_rebuilding
+            || lacks_shards(&observed)
+            || is_new && pair.role == PairRole::Standby;
         let progress = self.copy_progress(id).filter(|_| wants_copy && is_on);
 
         let current = observed.status.as_ref();
@@ -115,6 +134,8 @@ impl Pairing<'_> {
         let link_up = current.is_some_and(|status| status.link_up);
         let measured = current.filter(|status| status.current_ms != 0 && !status.needs_copy);
 
+        let lasting = self.supervisor_problem(id, &observed);
+        let lasting = lasting.or_else(|| lasting_problem(&pair, &observed, progress.as_deref()));
         let problem = match current {
             _ if !is_on => Some("the service is not powered on".into()),
             _ if is_new => observed.start_error.clone(),
@@ -125,8 +146,8 @@ impl Pairing<'_> {
                 None if is_rebuilding || pair.role == PairRole::Source => NO_PRIMARY.into(),
                 None => format!("{NO_PRIMARY}; if its disks or their key are lost, resync it"),
             }),
-            Some(_) if link_up => password_problem(&pair, &observed),
-            Some(status) => lasting_problem(&pair, &observed, progress.as_deref())
+            Some(_) if link_up => lasting.or_else(|| password_problem(&pair, &observed)),
+            Some(status) => lasting
                 .or_else(|| Some(WORDING.explain(&status.problem)))
                 .filter(|text| !text.is_empty()),
         };
@@ -158,11 +179,15 @@ impl Pairing<'_> {
         let pairs = &self.services.pairs;
         let observed = pairs.observed(id);
         let pair = pairs.get(id)?.filter(|pair| pair.generation > 0);
-        let progress = pair.as_ref().filter(|pair| pair.needs_copy);
+        let progress = pair
+            .as_ref()
+            .filter(|pair| pair.needs_copy || lacks_shards(&observed));
         let progress = progress.and_then(|_| self.copy_progress(id));
 
-        let stopped = pair.as_ref();
-        let stopped = stopped.and_then(|p| lasting_problem(p, &observed, progress.as_deref()));
+        let stopped = pair.as_ref().and_then(|pair| {
+            let outdated = self.supervisor_problem(id, &observed);
+            outdated.or_else(|| lasting_problem(pair, &observed, progress.as_deref()))
+        });
         let password = pair.as_ref().and_then(|p| password_problem(p, &observed));
         // A standby whose encryption a user has chosen needs no alert.
         let is_standby = pair.as_ref().is_some_and(|p| p.role == PairRole::Standby);

@@ -19,6 +19,7 @@ use pontoon_backup::rules::{self, SavedRules};
 use pontoon_backup::stall::stalled;
 use pontoon_common::fs;
 use pontoon_control::model::{Connection, Service};
+use pontoon_control::shards::service_of;
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
@@ -252,6 +253,14 @@ impl Provider for Local {
             let overrides = self.overrides(service, template)?;
             let cluster = self.cluster(&service.id);
             let is_new = !cluster.was_started();
+            if service_of(&service.id) == service.id && !self.kept_elsewhere(&service.id) {
+                // A standby's supervisor needs these for the shards of its first copy.
+                let dir = self.service_dir(&service.id);
+                std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
+                managed::record(&dir)?;
+                self.ports.record_range(&dir)?;
+            }
+
             let started = cluster.start(&overrides).await;
             started.context("cannot start the service")?;
             if !is_new {
@@ -573,7 +582,7 @@ impl Provider for Local {
 
     fn kept_elsewhere(&self, id: &str) -> bool {
         // A supervisor that starts its own console puts a symlink to its cluster directory here.
-        self.service_dir(id).is_symlink()
+        self.service_dir(service_of(id)).is_symlink()
     }
 
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String> {

@@ -12,16 +12,19 @@ use std::net::{IpAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
 use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 
-use pontoon_common::input;
-use pontoon_supervisor::SERVICE_PORTS;
+use pontoon_common::{fs, input};
+use pontoon_supervisor::{Cluster, SERVICE_PORTS, neighbor_ports};
 
 /// Lower ports need privileges that a gateway may lack.
 const PORT_MIN: u16 = 1024;
+/// The file in a service's directory that holds its console's [`PortRange`].
+const RANGE_FILE: &str = "service-ports";
 
 /// The value of `--service-ports`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +65,16 @@ pub(super) struct Ports {
 }
 
 impl Ports {
+    /// Records the range for the supervisor that is about to start in `root`; see [`ShardPorts`].
+    pub(super) fn record_range(&self, root: &Path) -> anyhow::Result<()> {
+        let path = root.join(RANGE_FILE);
+        let text = format!("{}-{}", self.range.0.start(), self.range.0.end());
+        if std::fs::read_to_string(&path).is_ok_and(|recorded| recorded == text) {
+            return Ok(());
+        }
+        pontoon_supervisor::replace(&path, text.as_bytes(), true)
+    }
+
     /// Claims the ports of the console's services, if it can, and releases all others.
     pub(super) fn claim_only(&self, ports: &[u16]) {
         let mut claims = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,6 +117,57 @@ impl Ports {
             _ => format!("{count} free ports in a row"),
         };
         bail!("no {wanted} between {first} and {last}; widen the console's --service-ports")
+    }
+}
+
+/// Ports for the shards that the supervisor of a console's standby region adds by itself. No console
+/// chooses them until this is dropped.
+pub struct ShardPorts {
+    chosen: Vec<u16>,
+    _claims: Ports,
+}
+
+impl ShardPorts {
+    /// Whether the supervisor in `root` can add shards, which one of release 0.5.0 cannot.
+    pub fn are_available(root: &Path) -> bool {
+        fs::may_exist(&root.join(RANGE_FILE))
+    }
+
+    /// Claims `count` ports in the range of the console that has started the service in `root`, if
+    /// one has.
+    ///
+    /// # Errors
+    /// Fails if the range has too few free ports.
+    pub fn claim(root: &Path, count: u16) -> anyhow::Result<Option<ShardPorts>> {
+        if !ShardPorts::are_available(root) {
+            return Ok(None);
+        }
+
+        let path = root.join(RANGE_FILE);
+        let context = || path.display().to_string();
+        let text = std::fs::read_to_string(&path).with_context(context)?;
+        let ports = Ports {
+            range: text.parse().with_context(context)?,
+            ..Ports::default()
+        };
+
+        let bind = Cluster::at(root).spec()?.bind;
+        let mut taken = neighbor_ports(root);
+        let mut chosen = Vec::new();
+        for _ in 0..count {
+            let port = ports.choose(bind, &taken, 1)?;
+            taken.push(port);
+            chosen.push(port);
+        }
+        Ok(Some(ShardPorts {
+            chosen,
+            _claims: ports,
+        }))
+    }
+
+    /// The port at this position among the claimed ones.
+    pub fn get(&self, position: u16) -> Option<u16> {
+        self.chosen.get(usize::from(position)).copied()
     }
 }
 

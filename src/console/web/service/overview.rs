@@ -161,7 +161,9 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
                 form.actions method="post" action=(path) {
                     (csrf_field(caller))
                     a.button.plain href={ (path) "/resize" } { "Resize" }
-                    a.button.plain href={ (path) "/shards" } { "Shards" }
+                    @if !crate::standby::status::is_standby(caller, &service.id) {
+                        a.button.plain href={ (path) "/shards" } { "Shards" }
+                    }
                     @if encryption.is_some() {
                         a.button.plain href={ (path) "/encryption" } { "Encryption" }
                     }

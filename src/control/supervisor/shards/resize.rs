@@ -14,7 +14,7 @@ use pontoon_common::fs::sync_dir;
 use super::{Layout, SHARDS_MAX, created, dir_of, directory, link_shared_files, read_layout};
 use crate::{Cluster, ClusterDir, SpecOverrides, replaced, spec};
 
-/// How long the supervisor of all shards may take to stop a removed one.
+/// How long a removed shard may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The number of shards that an unfinished change of the service in `root` leads to.
@@ -143,14 +143,22 @@ pub fn shrink(root: &Path, count: u16) -> anyhow::Result<()> {
 /// Fails if a shard does not stop.
 pub async fn retire(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut retired = Vec::new();
-    for number in (read_layout(root)?.count..SHARDS_MAX).rev() {
+    let layout = read_layout(root)?;
+    for number in (layout.count..SHARDS_MAX).rev() {
         let dir = dir_of(root, number);
         let shard = Cluster::at(&dir);
         if !shard.exists() {
             continue;
         }
 
-        let lock = tokio::time::timeout(STOP_TIMEOUT, shard.wait_for_lock()).await;
+        let stopped = async {
+            // A supervisor of all shards stops this one by itself.
+            if layout.is_managed {
+                shard.stop().await?;
+            }
+            shard.wait_for_lock().await
+        };
+        let lock = tokio::time::timeout(STOP_TIMEOUT, stopped).await;
         let lock = lock.with_context(|| format!("shard {number} does not stop"))??;
         shard.stop_leftovers(&lock).await?;
 

@@ -224,7 +224,7 @@ async fn pass(
 
         // A console replaces the nodes of its services, and archives their replaced clusters.
         let is_managed = is_single || managed::refuse(root, "").is_err();
-        let has_console = is_managed || spec.console_port != 0;
+        let has_console = is_managed || Cluster::at(root).spec()?.console_port != 0;
         if !has_console && !encryption::mismatched(&spec).is_empty() {
             let step = replacer.step(root, number, &spec).await?;
             let has_shards = shards::root_of(root).is_some();

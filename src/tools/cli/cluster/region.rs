@@ -191,11 +191,6 @@ pub(super) async fn check_can_reshard(dir: &Path) -> anyhow::Result<()> {
     }
 
     ensure!(
-        region::supports_shards(dir, &Cluster::at(dir).spec()?),
-        "a service on Docker hosts cannot have shards while it is paired with another region; run \
-         `pontoon dev detach` first"
-    );
-    ensure!(
         query(dir).await?.role != "standby",
         "the service is a standby region, and gets its shards from its source; run this there"
     );

@@ -125,17 +125,13 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 fn lock(root: &Path) -> anyhow::Result<File> {
     shards::refuse_shard(root, "--dir")?;
     let cluster = Cluster::at(root);
-    let spec = cluster.spec()?;
+    cluster.spec()?;
     let shown = root.display();
     ensure!(
         cluster.try_is_locked()?,
         "the service in {shown} is not running; start it first"
     );
     managed::refuse(root, "use `pontoon service reshard`")?;
-    ensure!(
-        spec.console_port == 0,
-        "--console is not supported with shards; start the service with --console 0"
-    );
 
     let file = File::create(root.join("reshard.lock"))?;
     let locked = file.try_lock();

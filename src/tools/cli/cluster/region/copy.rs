@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 
 use pontoon_common::transfer::Meter;
 use pontoon_config::MAXMEMORY_PERCENT;
+use pontoon_console_provisioning::provider::ShardPorts;
 use pontoon_disk_key::unlock_scratch;
 use pontoon_proto::{RegionCopyHeader, RegionStatus};
 use pontoon_raft::force_recover::seed::{Disk, NewCluster};
@@ -18,14 +19,14 @@ use pontoon_region::copy::{self, Download, Wanted};
 use pontoon_supervisor::encryption::unlock_new;
 use pontoon_supervisor::region::{self, Replacement};
 use pontoon_supervisor::shards::{self, SHARDS_MAX, dir_of, resize};
-use pontoon_supervisor::{Cluster, ClusterDir, Spec, hold};
+use pontoon_supervisor::{ClusterDir, Spec, hold, managed};
 
 /// How long a copy waits for a source that is starting or failing over.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The nodes that will replace all of a service's.
-pub(super) struct ServiceCopy {
+pub(crate) struct ServiceCopy {
     first: Replacement,
     /// Those of the shards from 1 on.
     others: Vec<Replacement>,
@@ -40,12 +41,7 @@ impl ServiceCopy {
         status: &RegionStatus,
         meter: &Meter,
     ) -> anyhow::Result<ServiceCopy> {
-        let wanted = if region::supports_shards(root, &Cluster::at(root).spec()?) {
-            Wanted::First
-        } else {
-            Wanted::Unsharded
-        };
-        let (first, header) = build_shard(root, status, wanted, meter).await?;
+        let (first, header) = build_shard(root, status, Wanted::First, meter).await?;
         let count = create_shards(root, header.shards).await?;
 
         let mut others = Vec::new();
@@ -64,7 +60,7 @@ impl ServiceCopy {
         })
     }
 
-    /// Switches the stopped service to the copy. `first` is its shard 0.
+    /// Switches the service to the copy. `first` is its stopped shard 0.
     pub(super) async fn install(self, first: ClusterDir) -> anyhow::Result<()> {
         let root = &first.dir.clone();
         let count = u16::try_from(self.others.len() + 1)?;
@@ -74,6 +70,7 @@ impl ServiceCopy {
         }
 
         region::begin_switch(root, &self.peer)?;
+        shards::stop_others(root).await?;
         for (number, replacement) in (1..).zip(self.others) {
             replacement.install(hold(&dir_of(root, number))?)?;
         }
@@ -113,11 +110,19 @@ async fn create_shards(root: &Path, count: u32) -> anyhow::Result<u16> {
         "the source has {count} shards; upgrade the standby"
     );
 
-    if count > shards::count(root)? {
-        // An earlier attempt may have left some.
-        resize::retire(root).await?;
-        resize::create(root, count, false, |_| None)?;
+    let existing = shards::count(root)?;
+    if count <= existing {
+        return Ok(count);
     }
+
+    // An earlier attempt may have left some.
+    resize::retire(root).await?;
+
+    let is_managed = managed::refuse(root, "").is_err();
+    let claimed = is_managed.then(|| ShardPorts::claim(root, count - existing));
+    let ports = claimed.transpose()?.flatten();
+    let port_of = |number: u16| ports.as_ref()?.get(number - existing);
+    resize::create(root, count, is_managed, port_of)?;
     Ok(count)
 }
 

@@ -21,18 +21,17 @@ use pontoon_term::progress::reported;
 use super::copy::ServiceCopy;
 use super::standby::with_progress;
 
-/// A copy that has passed its checks. No forced promotion can start while this exists.
+/// A copy that has passed its checks.
 pub(crate) struct Rebuild {
     /// What the copy reports to the source.
     status: RegionStatus,
     may_have_own_writes: bool,
-    _lock: File,
 }
 
 impl Rebuild {
     /// Checks that the service in `root` can take a copy. `peer` is the other region's endpoint, or
-    /// empty.
-    pub(super) async fn prepare(root: &Path, peer: &str) -> anyhow::Result<Rebuild> {
+    /// empty. No forced promotion can start until the returned lock is dropped.
+    pub(super) async fn prepare(root: &Path, peer: &str) -> anyhow::Result<(Rebuild, File)> {
         let lock = region::try_lock(root)?;
         let lock = lock.context("the service is being promoted or copied; try again shortly")?;
         let last = last_role::read(root);
@@ -69,25 +68,25 @@ impl Rebuild {
             0 => last.as_ref().map_or(0, |last| last.generation),
             generation => generation,
         };
-        Ok(Rebuild {
+        let rebuild = Rebuild {
             status: RegionStatus {
                 generation,
                 peer,
                 ..RegionStatus::default()
             },
             may_have_own_writes: last.is_none_or(|last| last.may_have_own_writes()),
-            _lock: lock,
-        })
+        };
+        Ok((rebuild, lock))
     }
 
     /// Accepts or refuses the request that awaits the supervisor of `root`, if there is one.
-    pub(super) async fn answer(root: &Path) -> anyhow::Result<Option<Rebuild>> {
+    pub(super) async fn answer(root: &Path) -> anyhow::Result<Option<(Rebuild, File)>> {
         let Some(peer) = resync::requested(root) else {
             return Ok(None);
         };
 
         match Rebuild::prepare(root, &peer).await {
-            Ok(rebuild) => Ok(resync::accept(root)?.then_some(rebuild)),
+            Ok(prepared) => Ok(resync::accept(root)?.then_some(prepared)),
             Err(error) => {
                 let text = format!("nothing was changed: {error:#}");
                 resync::end(root, Some(&text)).map(|()| None)
@@ -95,10 +94,13 @@ impl Rebuild {
         }
     }
 
-    /// Switches the stopped service, of which `first` is shard 0, to a new copy. After a failure it
-    /// still has its nodes.
+    /// Switches the service, of which `first` is the stopped shard 0, to a new copy. After a failure
+    /// it still has its nodes.
     pub(super) async fn run(&self, first: ClusterDir) -> anyhow::Result<()> {
         let root = &first.dir.clone();
+        // The source gives no copy while any shard follows it.
+        shards::stop_others(root).await?;
+
         let meter = Meter::default();
         let copying = with_progress(root, &meter, ServiceCopy::build(root, &self.status, &meter));
         let copy = reported("resync", || meter.describe(), copying).await?;

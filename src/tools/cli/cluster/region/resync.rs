@@ -42,8 +42,9 @@ pub(super) async fn run(target: &Target, is_confirmed: bool) -> anyhow::Result<(
         target.print(describe(&status), document(&status));
     } else {
         let first = hold(&dir)?;
-        let rebuild = Rebuild::prepare(&dir, "").await;
-        rebuild.context("nothing was changed")?.run(first).await?;
+        let prepared = Rebuild::prepare(&dir, "").await;
+        let (rebuild, _lock) = prepared.context("nothing was changed")?;
+        rebuild.run(first).await?;
 
         let shown = dir.display();
         let text = format!("the standby has a new copy; start it with: pontoon dev --dir {shown}");

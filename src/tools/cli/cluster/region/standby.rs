@@ -124,21 +124,26 @@ pub(crate) async fn take_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     built.context(context)?.install(cluster).await
 }
 
-/// A copy for which the nodes must stop. No forced promotion can start while this exists.
-pub(crate) struct ReadyCopy(Stage);
+/// A copy for which the nodes must stop.
+pub(crate) struct ReadyCopy {
+    pub stage: Stage,
+    /// Keeps a forced promotion from starting, and a console from starting the stopped shards.
+    pub lock: File,
+}
 
-enum Stage {
+/// How much of a [`ReadyCopy`] exists.
+pub(crate) enum Stage {
     /// The new nodes are complete.
-    Built { copy: Box<ServiceCopy>, _lock: File },
+    Built(Box<ServiceCopy>),
     /// The service has no primary, and is copied once it has stopped.
     Rebuild(Box<Rebuild>),
 }
 
-impl ReadyCopy {
+impl Stage {
     /// Switches the stopped `cluster` to the copy. After a failure its old nodes ask for another.
     pub(crate) async fn install(self, cluster: ClusterDir) {
-        match self.0 {
-            Stage::Built { copy, _lock } => match copy.install(cluster).await {
+        match self {
+            Stage::Built(copy) => match copy.install(cluster).await {
                 Ok(()) => tracing::info!("starting the nodes of the new copy"),
                 Err(error) => {
                     tracing::warn!("cannot switch to the new copy (will retry): {error:#}");
@@ -148,9 +153,9 @@ impl ReadyCopy {
         }
     }
 
-    /// Whether [`ReadyCopy::install`] has yet to download the data, and can be cancelled.
+    /// Whether [`Stage::install`] has yet to download the data, and can be cancelled.
     pub(crate) fn needs_download(&self) -> bool {
-        matches!(self.0, Stage::Rebuild(_))
+        matches!(self, Stage::Rebuild(_))
     }
 }
 
@@ -158,16 +163,19 @@ impl ReadyCopy {
 pub(crate) async fn next_copy(dir: &Path) -> ReadyCopy {
     tokio::select! {
         copy = next_built_copy(dir) => copy,
-        rebuild = next_rebuild(dir) => ReadyCopy(Stage::Rebuild(Box::new(rebuild))),
+        copy = next_rebuild(dir) => copy,
     }
 }
 
 /// Completes when another process has asked for a copy without the primary, and that can start.
-async fn next_rebuild(dir: &Path) -> Rebuild {
+async fn next_rebuild(dir: &Path) -> ReadyCopy {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         match Rebuild::answer(dir).await {
-            Ok(Some(rebuild)) => return rebuild,
+            Ok(Some((rebuild, lock))) => {
+                let stage = Stage::Rebuild(Box::new(rebuild));
+                return ReadyCopy { stage, lock };
+            }
             Ok(None) => {}
             Err(error) => tracing::warn!("cannot answer a request for a new copy: {error:#}"),
         }
@@ -243,10 +251,8 @@ impl pair::Platform for Standby<'_> {
         let copy = with_progress(self.root, &meter, copying).await?;
 
         let lock = region::try_lock(self.root)?.context("the service is being promoted")?;
-        Ok(ReadyCopy(Stage::Built {
-            copy: Box::new(copy),
-            _lock: lock,
-        }))
+        let stage = Stage::Built(Box::new(copy));
+        Ok(ReadyCopy { stage, lock })
     }
 
     async fn status(&mut self) -> anyhow::Result<RegionStatus> {
@@ -272,7 +278,7 @@ async fn give_way_if_outranked(dir: &Path) -> anyhow::Result<()> {
 async fn follow_shards(root: &Path, status: &RegionStatus) -> anyhow::Result<()> {
     let count = shards::count(root)?;
     let wanted = u16::try_from(status.wanted_shards)?;
-    if wanted == 0 || !region::supports_shards(root, &Cluster::at(root).spec()?) {
+    if wanted == 0 {
         return Ok(());
     }
 
@@ -304,6 +310,7 @@ async fn change_count(root: &Path, count: u16) -> anyhow::Result<()> {
         return Ok(());
     }
     resize::follow(root, count)?;
+    shards::start_others(root).await;
 
     let deadline = Instant::now() + LIST_TIMEOUT;
     let is_listed = |status: RegionStatus| status.listed_shards == u32::from(count);
