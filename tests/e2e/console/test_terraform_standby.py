@@ -115,6 +115,21 @@ def test_a_promotion_causes_no_drift_and_changes_reach_the_new_source(new_consol
     assert service_ids(console) == []
 
 
+@pytest.mark.long_lease
+def test_a_change_of_shards_reaches_whichever_service_is_the_source(new_console, tmp_path):
+    def with_shards(count):
+        return EAST.replace('"hobbyist"', f'"hobbyist"\n  shards = {count}') + WEST
+
+    tofu, east, west, _ = create_pair(tmp_path, new_console(), with_shards(2))
+    assert west.state["shards"] == 2
+    west.take_over_from(east)
+
+    tofu.write(with_shards(3))
+    assert "0 added, 1 changed, 0 destroyed" in tofu.apply()
+    assert [len(side.api("GET")["shards"]) for side in (east, west)] == [3, 3]
+    tofu.assert_settled()
+
+
 @pytest.mark.long
 def test_no_plan_destroys_the_only_source(new_console, tmp_path):
     console = new_console()

@@ -293,7 +293,7 @@ impl Resource for Service {
             "deletion_protection": overview["deletion_protection"] == true,
             "encrypted_disks": overview["encrypted_disks"] == true,
             "powered_on": service["wanted"] == "on",
-            "shards": overview["shards"].as_array().map_or(1, |shards| shards.len().max(1)),
+            "shards": status::shard_count(&overview),
             "maintenance_day": service["window"]["day"],
             "maintenance_hour": service["window"]["hour"],
             "standby_role": overview["standby"]["role"],

@@ -48,8 +48,19 @@ pub(super) async fn running(api: &Api, id: &str) -> anyhow::Result<()> {
     shows(api, id, |overview| overview["health"] == "running").await
 }
 
+/// The number of shards that the service in `overview` has now.
+pub(super) fn shard_count(overview: &Json) -> usize {
+    overview["shards"]
+        .as_array()
+        .map_or(1, |shards| shards.len().max(1))
+}
+
 /// Waits until the overview of a service that is powered on meets a condition.
-pub(super) async fn shows(api: &Api, id: &str, condition: fn(&Json) -> bool) -> anyhow::Result<()> {
+pub(super) async fn shows(
+    api: &Api,
+    id: &str,
+    condition: impl Fn(&Json) -> bool,
+) -> anyhow::Result<()> {
     until(api, id, |overview| Ok(condition(powered_on(overview)?))).await
 }
 

@@ -221,7 +221,27 @@ impl Transition<'_> {
         status::running(self.api, self.id).await
     }
 
+    /// Changes the number of shards. A standby gets them from its source.
     async fn reshard(&self) -> anyhow::Result<()> {
+        let Source::Local(id) = Source::of(self.api, self.id).await? else {
+            return self.reshard_here().await;
+        };
+
+        let shards = &self.next["shards"];
+        let source = status::overview(self.api, &id).await?.unwrap_or_default();
+        let at_source = Transition {
+            id: &id,
+            next: &json!({ "shards": shards, "plan": source["service"]["plan"] }),
+            ..*self
+        };
+        power::while_on(self.api, &id, at_source.reshard_here()).await?;
+
+        let has_followed = |now: &Json| *shards == status::shard_count(now);
+        status::shows(self.api, self.id, has_followed).await?;
+        status::running(self.api, self.id).await
+    }
+
+    async fn reshard_here(&self) -> anyhow::Result<()> {
         // The plan of an interrupted run may still be changing. Moving slots can be redirected.
         let is_ready = |now: &Json| now["health"] != "changing" || now["resharding"].is_object();
         status::shows(self.api, self.id, is_ready).await?;
