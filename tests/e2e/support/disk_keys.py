@@ -65,6 +65,8 @@ def missing(client, numbers):
 class MarkedWriter(threading.Thread):
     """Writes marked keys from `with` until its end, and records the acknowledged ones."""
 
+    interval = 0.005
+
     def __init__(self, service, first=0):
         super().__init__(daemon=True)
         self.service, self.first = service, first
@@ -82,7 +84,7 @@ class MarkedWriter(threading.Thread):
     def run(self):
         client = self.service.client(socket_timeout=10)
         for number in itertools.count(self.first):
-            if self.stopping.wait(0.005):
+            if self.stopping.wait(self.interval):
                 return
             with contextlib.suppress(redis.RedisError):
                 client.set(name(number), value(number))
