@@ -18,11 +18,15 @@ from long_share import BUDGET_SECONDS, FILE_NAME, LongTest, draw, read_durations
 from scheduler import Job, next_job
 
 SAMPLE_CONFTEST = """
-import installs
+import installs, pytest
 
 pytest_plugins = ["resume", "scheduler", "long_share"]
 installs.PEERS = {}
 installs.os.sync = lambda: None
+
+@pytest.fixture(scope="module", autouse=True)
+def check_of_every_module():
+    pass
 
 def pytest_addoption(parser):
     parser.addoption("--long", action="store_true")
@@ -272,6 +276,12 @@ def test_a_share_has_all_or_none_of_the_tests_that_share_a_cluster(checkout):
 
     shares = [long_tests_in(checkout.run("--only", "share", f"--seed={n}")) for n in (0, 1)]
     assert shares == [{"1"}, {"x", "y"}]
+
+
+def test_a_share_divides_a_file_whose_tests_share_nothing(checkout):
+    add_long_tests(checkout, {"1": 100, "2": 100, "3": 100, "4": 100})
+    shares = [long_tests_in(checkout.run("--only", "share", f"--seed={n}")) for n in (3, 4)]
+    assert shares == [{"1", "4"}, {"2", "3"}]
 
 
 def test_every_eligible_test_is_drawn_over_many_commits():

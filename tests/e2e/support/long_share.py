@@ -18,8 +18,6 @@ BUDGET_SECONDS = 240
 # The number of jobs that run at a time in the scheduler's first phase, on a small machine.
 OVERLAP = 2
 SHARED_SCOPES = {"class", "module"}
-# Every test has this fixture of its module, which starts nothing.
-LEFTOVERS_FIXTURE = "processes_end_with_the_module"
 
 FILE_NAME = "long-durations.txt"
 HEADER = """\
@@ -90,8 +88,12 @@ def missing_in_ci(item):
 
 def group_of(item):
     """A test's file if a fixture of that file outlives the test, and otherwise the test itself."""
+    # The fixtures that every test gets only check for leftovers and errors.
+    common = set(
+        item.session._fixturemanager._getautousenames(item.getparent(pytest.Module).parent)
+    )
     definitions = item._fixtureinfo.name2fixturedefs
-    used = (found[-1] for name, found in definitions.items() if name != LEFTOVERS_FIXTURE)
+    used = (found[-1] for name, found in definitions.items() if name not in common)
     is_shared = any(fixture.scope in SHARED_SCOPES for fixture in used)
     return file_of(item.nodeid) if is_shared else item.nodeid
 
