@@ -9,6 +9,7 @@
 use rusqlite::Connection;
 
 use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_control::combinations::RESTORE_DURING_RESHARDING;
 use pontoon_control::model::Service;
 use pontoon_control::shards;
 
@@ -44,7 +45,7 @@ fn check_restorable(db: &Connection, id: &str, count: u16) -> Result<u16, Error>
     let is_in_kubernetes: bool = is_in_kubernetes.map_err(anyhow::Error::from)?;
 
     let obstacle = if is_in_kubernetes && resharding::read(db, id)?.is_some() {
-        "the number of shards is changing; fork the service, or try again when that has finished"
+        RESTORE_DURING_RESHARDING.reason
     } else if existing.max(count) > 1 && shards.iter().any(|shard| !shard.restore.is_empty()) {
         "a restore is already in progress; try again when it has finished"
     } else {

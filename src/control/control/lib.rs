@@ -5,6 +5,7 @@
 
 pub mod clock;
 pub mod colocation;
+pub mod combinations;
 pub mod deletion;
 pub mod durability;
 pub mod encryption;

@@ -25,6 +25,7 @@ use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use pontoon_common::fs::{self, sync_dir};
+use pontoon_control::combinations::NAME_WITH_SHARDS;
 pub use pontoon_net::shard_directory::SHARDS_MAX;
 use pontoon_net::tls::files;
 
@@ -233,10 +234,7 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
         return check_not_restoring(root).map(|()| count);
     }
 
-    ensure!(
-        overrides.name.is_empty(),
-        "--name is not supported with shards; omit it"
-    );
+    ensure!(overrides.name.is_empty(), NAME_WITH_SHARDS.reason);
     check_not_restoring(root)?;
     if is_new {
         check_ports(root, count, overrides)?;
